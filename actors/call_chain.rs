@@ -15,7 +15,7 @@ use tumen_core::partitions::request::Reply;
 use tumen_core::trace_context::TraceContext;
 
 pub use self::causes::{cause, cause_of_timer, caused_by, for_timer, within};
-use crate::admission::limits;
+use crate::overload::limits;
 use crate::trace::{self, Outcome, Step};
 
 tokio::task_local! {

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 use tumen_core::Boot;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::request::MessageId;
 
 use self::changes::HandlerChanges;

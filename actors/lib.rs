@@ -24,7 +24,6 @@
 //! compile the whole runtime again.
 
 pub mod actor_port;
-pub mod admission;
 mod alarm;
 pub mod call_chain;
 pub mod caller;
@@ -33,11 +32,11 @@ pub mod cluster;
 pub mod compat;
 pub mod crashes;
 pub mod entities;
-pub mod exchange;
 pub mod log_limit;
 pub mod names;
 pub mod node;
 pub mod node_supervisor;
+pub mod overload;
 pub mod partitions;
 pub mod replication;
 pub mod restore_pause;
@@ -48,6 +47,7 @@ pub mod supervision;
 #[cfg(feature = "testing")]
 pub mod task;
 pub mod tasks;
+pub mod topics;
 pub mod trace;
 pub mod transport;
 pub mod upkeep;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use tumen_core::cluster::backup::restore::{Clear, Note, Restore, Stage};
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::restore::{Clear, Note, Restore, Stage};
 use tumen_core::ids::ConfigVersion;
 
 use crate::watch;

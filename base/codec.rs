@@ -342,10 +342,10 @@ mod tests {
                 let mut frame = BytesMut::new();
                 put_header(&mut frame, codec);
                 frame.extend_from_slice(&bytes);
-                let _ = decode::<tumen_core::cluster::snapshot::Snapshot>(&frame, 1 << 20);
+                let _ = decode::<tumen_core::cluster::placement::snapshot::Snapshot>(&frame, 1 << 20);
             }
-            let _ = decode::<tumen_core::cluster::snapshot::Snapshot>(&bytes, 1 << 20);
-            let _ = decode_body::<tumen_core::cluster::greeting::Greeting>(&bytes);
+            let _ = decode::<tumen_core::cluster::placement::snapshot::Snapshot>(&bytes, 1 << 20);
+            let _ = decode_body::<tumen_core::cluster::membership::greeting::Greeting>(&bytes);
         }
     }
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 use tumen::config::Value;
 use tumen_actors::transport::tls::TlsFiles;
 use tumen_core::NodeName;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 
 use crate::bench::measuring::default_threads;
 use crate::bench::protocol::{Contestant, Role};

@@ -18,8 +18,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::entities::messages::Number;
 use crate::ids::{ConfigVersion, MessageId};
-use crate::names::tree::Record;
-use crate::names::{Claim, Directory, Name, records};
+use crate::names::children::records;
+use crate::names::children::tree::Record;
+use crate::names::{Claim, Directory, Name};
 use crate::partitions::session::key_rows::CopiedKey;
 
 /// Type of the id of a cut with a [`Step`].

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use crate::admission::Work;
 use crate::fields::{self, Field, FieldError, Unknown};
 use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
+use crate::overload::Work;
 use crate::partitions::refusal::refused;
 use crate::partitions::request::CallError;
 use crate::trace_context::TraceContext;

@@ -44,7 +44,6 @@ compile_error!(
     "tumen runs on Linux and macOS. On Windows, build and run it in WSL 2: https://learn.microsoft.com/windows/wsl/install"
 );
 
-pub mod admission;
 pub mod assignment;
 pub mod backoff;
 pub mod backup;
@@ -55,11 +54,11 @@ pub mod compat;
 pub mod crashes;
 pub mod encoding;
 pub mod entities;
-pub mod exchange;
 pub mod fields;
 pub mod ids;
 pub mod load;
 pub mod names;
+pub mod overload;
 pub mod partitioner;
 pub mod partitions;
 pub mod random;
@@ -71,6 +70,7 @@ pub mod supervision;
 pub mod table;
 mod text;
 pub mod time;
+pub mod topics;
 pub mod trace_context;
 pub mod wire;
 

@@ -42,45 +42,25 @@
 //! The directory is the only authority. A write quorum (W) of its replicas holds a claim *before* anything runs under
 //! it. A crash between two steps therefore leaves no orphan and starts no second instance.
 
-use crate::cluster::settings::mode_of_names;
-use crate::cluster::snapshot::{GroupSpec, Mode};
+pub mod arbiter;
+pub mod children;
+pub mod queue;
+pub mod registry;
+
+use crate::cluster::configuration::settings::mode_of_names;
+use crate::cluster::placement::snapshot::{GroupSpec, Mode};
 use crate::ids::{GroupId, PartitionId};
 use crate::partitioner::Partitioner;
 
-pub mod claim;
-pub mod cluster_copy;
-pub mod commands;
-pub mod conflict;
-pub mod declaration;
-pub mod directory;
-pub mod ending;
-pub mod era;
-pub mod fences;
-pub mod given_up;
-pub mod handover;
-pub mod kept;
-pub mod meta;
-pub mod needs;
-pub mod pace;
-pub mod placement;
-pub mod placement_registry;
-pub mod planner;
-pub mod queue;
-pub mod records;
-pub mod request;
-pub mod running_children;
-pub mod saved;
-pub mod schedules;
-pub mod shards;
-pub mod specification;
-pub mod tree;
+// The tests of earlier versions, which `.ci/released` runs, use these paths.
+#[doc(hidden)]
+pub use self::{children::ending, children::schedules, children::shards, registry::claim};
+pub use children::specification::Specification;
+pub use registry::claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason};
+pub use registry::directory::Directory;
+pub use registry::meta::Meta;
 
-pub use claim::{ActorAddress, Child, ChildStatus, Claim, FencingToken, Owner, Reason};
-pub use directory::Directory;
-pub use meta::Meta;
-pub use specification::Specification;
-
-pub use crate::cluster::directory_replicas::DIRECTORY_REPLICAS;
+pub use crate::cluster::placement::directory_replicas::DIRECTORY_REPLICAS;
 pub use crate::compat::arguments::Arguments;
 pub use crate::ids::name::{self, Name, NameLenError};
 

@@ -40,4 +40,4 @@ pub(crate) mod test_snapshots;
 pub mod transaction;
 pub mod transfers;
 
-pub use crate::cluster::replica_set;
+pub use crate::cluster::replication::replica_set;

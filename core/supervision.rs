@@ -30,7 +30,7 @@ pub use self::policy::Supervision;
 pub use self::streak::Streak;
 pub use self::troubles::{Case, Finding, TroubleReport, TroubledKind, shortened};
 use crate::backoff::Backoff;
-pub use crate::cluster::trouble::Trouble;
+pub use crate::cluster::health::actor_problems::Trouble;
 use crate::time::Moment;
 
 /// Condition for the restart of a child that stopped.

@@ -8,17 +8,17 @@
 //! ```
 
 pub use tumen_actors::node::{NotRecovered, Recovered, Survey};
-pub use tumen_core::cluster::coordinator::{AskError, Move as PlannedMove, Preview};
-pub use tumen_core::cluster::drains::{Progress as DrainProgress, Stage as DrainStage};
-pub use tumen_core::cluster::format::Format;
-pub use tumen_core::cluster::margin::{
-    Consequence, ConsequenceKind, Margin, Shortfall, StopCheck, Tolerance,
-};
-pub use tumen_core::cluster::recovery::Lineage;
-pub use tumen_core::cluster::requests::AcceptLossOutcome;
-pub use tumen_core::cluster::settings::{
+pub use tumen_core::cluster::configuration::settings::{
     ClusterSetting, Difference as SettingDifference, DifferenceKind, InvalidSetting,
 };
+pub use tumen_core::cluster::consensus::requests::AcceptLossOutcome;
+pub use tumen_core::cluster::deploys::format::Format;
+pub use tumen_core::cluster::health::margin::{
+    Consequence, ConsequenceKind, Margin, Shortfall, StopCheck, Tolerance,
+};
+pub use tumen_core::cluster::placement::coordinator::{AskError, Move as PlannedMove, Preview};
+pub use tumen_core::cluster::placement::drains::{Progress as DrainProgress, Stage as DrainStage};
+pub use tumen_core::cluster::recovery::lost_majority::Lineage;
 pub use tumen_core::partitions::invariants::{Report as InvariantReport, Violation};
 pub use tumen_core::partitions::replica_check;
 pub use tumen_core::partitions::request_stats::RequestStats;

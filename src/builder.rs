@@ -17,15 +17,15 @@ use std::time::Duration;
 
 use ractor::ActorCell;
 use tumen_actors::calls::{WorkerInfo, WorkerKind};
-use tumen_actors::names::conflicts::Resolver;
+use tumen_actors::names::registry::conflicts::Resolver;
 use tumen_core::NodeName;
 use tumen_core::assignment::Strategy;
-use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
-use tumen_core::cluster::sides::SplitPolicy;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::membership::sides::SplitPolicy;
+use tumen_core::cluster::placement::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::names::Name;
-use tumen_core::names::conflict::{Conflict, ConflictPolicy, Resolution};
-use tumen_core::names::placement::Placement;
+use tumen_core::names::children::placement::Placement;
+use tumen_core::names::registry::conflict::{Conflict, ConflictPolicy, Resolution};
 use tumen_core::partitioner::Partitioner;
 
 use self::settings::{ChildRegistrations, RuntimeHooks};
@@ -40,9 +40,9 @@ use crate::names::echo::Echo;
 use crate::names::{Child, ChildHandlers, ChildSpec, child_kind};
 #[allow(deprecated, reason = "`on_event` delivers it")]
 use crate::node::EventRecord;
-use crate::node::declarations::Singleton;
-use crate::node::shards::DeclaredSet;
-use crate::node::singletons::add_former_name;
+use crate::node::children::declarations::Singleton;
+use crate::node::children::shards::DeclaredSet;
+use crate::node::children::singletons::add_former_name;
 use crate::node::{Application, ClusterEvent, Node};
 use crate::worker::kv::Kv;
 use crate::worker::{Replicated, Worker, WorkerHandlers, WorkerKindResult, replicated_kind, worker_kind};

@@ -10,4 +10,5 @@ mod indexes;
 pub(crate) mod keyed_calls;
 pub(crate) mod kv;
 pub(crate) mod message_paths;
+pub(crate) mod message_snapshots;
 pub(crate) mod questions;

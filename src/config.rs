@@ -17,11 +17,11 @@ use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use tumen_actors::private_files;
 use tumen_actors::transport::tls::{Credentials, CredentialsError, TlsFiles};
-use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
-use tumen_core::cluster::member::Zone;
-use tumen_core::cluster::sides::SplitPolicy;
-use tumen_core::cluster::snapshot::Mode;
-use tumen_core::names::conflict::ConflictPolicy;
+use tumen_core::cluster::membership::member::Zone;
+use tumen_core::cluster::membership::sides::SplitPolicy;
+use tumen_core::cluster::placement::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+use tumen_core::cluster::placement::snapshot::Mode;
+use tumen_core::names::registry::conflict::ConflictPolicy;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::{ClusterName, NodeName};
 
@@ -58,7 +58,7 @@ pub use secret_file::tokens_to_try;
 pub use setting::Setting;
 pub use size::Size;
 pub use tumen_actors::transport::tls::TlsMode;
-pub use tumen_core::cluster::labels::{InvalidLabels, Labels};
+pub use tumen_core::cluster::membership::labels::{InvalidLabels, Labels};
 pub use value::{HttpTls, LogFormat, Secret, Value};
 pub use warning::Warning;
 

@@ -51,7 +51,7 @@ mod entity_ref;
 mod listing;
 mod sending;
 
-pub use crate::node::entity_events::Watched;
+pub use crate::node::entities::entity_events::Watched;
 pub(crate) use address::check_understood;
 pub use context::EntityContext;
 pub use effects::projections::{Change, Projected};

@@ -80,7 +80,7 @@ pub mod arbiter;
 mod audit;
 pub mod cluster;
 pub mod collections;
-mod compat;
+pub(crate) mod compat;
 pub mod config;
 pub mod error;
 /// Only for the package `tumen-cli`; it may change in every version.
@@ -135,7 +135,7 @@ pub use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 pub use tumen_core::assignment;
 /// Result of [`Node::health`].
 pub use tumen_core::cluster::health;
-pub use tumen_core::cluster::snapshot::Mode;
+pub use tumen_core::cluster::placement::snapshot::Mode;
 pub use tumen_core::partitions::public_error::CallError;
 #[doc = include_str!("names/macro.md")]
 pub use tumen_macros::child;

@@ -23,9 +23,9 @@
 //!
 //! The [reference](crate::manual::reference::deadlines) has the rules.
 
-use tumen_actors::admission::limits::DeclaredLimit;
+use tumen_actors::overload::limits::DeclaredLimit;
 use tumen_core::Kind;
-use tumen_core::admission::Size;
+use tumen_core::overload::Size;
 
 pub use crate::reports::limits::{LimitSetting, LimitSettings, TopLimit, TopTenant};
 

@@ -53,21 +53,21 @@ pub(crate) use tree::tree_error;
 /// Reason why a name was not claimed, or a child was not started. Used in [`Error::Name`](crate::Error::Name).
 pub use tumen_actors::names::NameFailure;
 /// Maximum time for the start of a child, and for its last methods when it stops.
-pub use tumen_actors::names::child::{START_WITHIN, STOP_WITHIN};
+pub use tumen_actors::names::children::child::{START_WITHIN, STOP_WITHIN};
 #[doc(inline)]
-pub use tumen_actors::names::conflicts::NameLost;
+pub use tumen_actors::names::registry::conflicts::NameLost;
 #[doc(inline)]
 pub use tumen_actors::names::{WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
-pub use tumen_core::cluster::labels::NodeTraits;
+pub use tumen_core::cluster::membership::labels::NodeTraits;
 pub use tumen_core::compat::spec::Spec;
-pub use tumen_core::names::conflict::{Claimant, Conflict, ConflictPolicy, Resolution};
-pub use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
-pub use tumen_core::names::handover::HANDOVER_LEN_MAX;
+pub use tumen_core::names::children::handover::HANDOVER_LEN_MAX;
+pub use tumen_core::names::children::needs::Needs;
+pub use tumen_core::names::children::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
+pub use tumen_core::names::children::tree::DEPTH_MAX;
 pub use tumen_core::names::name::NAME_LEN_MAX;
-pub use tumen_core::names::needs::Needs;
-pub use tumen_core::names::placement::{Candidate, Placement, PlacementRequest, PlacementStrategy};
 pub use tumen_core::names::queue::{WAITING_BYTES_MAX, WAITING_MAX};
-pub use tumen_core::names::tree::DEPTH_MAX;
+pub use tumen_core::names::registry::conflict::{Claimant, Conflict, ConflictPolicy, Resolution};
+pub use tumen_core::names::registry::directory::{Refused, VALUE_LEN_MAX};
 pub use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, NameLenError, Reason};
 pub use tumen_core::supervision::Restart;
 

@@ -13,72 +13,24 @@
 
 // The parts.
 pub(crate) mod backup;
-mod calls;
-pub(crate) mod child_kind;
-mod cluster_client;
-mod cluster_event;
-mod cluster_settings;
-mod cluster_view;
-mod cluster_wide;
-mod cuts;
-mod deadlines;
-pub(crate) mod declarations;
-mod draining;
-pub(crate) mod entity_copies;
-pub(crate) mod entity_events;
-mod entity_records;
-pub(crate) mod events;
+pub(crate) mod children;
+pub(crate) mod configuration;
+pub(crate) mod deploys;
+pub(crate) mod entities;
 pub(crate) mod health;
-pub(crate) mod http_discovery;
-pub(crate) mod index_client;
-mod inquiries;
-pub(crate) mod knowledge;
-pub(crate) mod letters;
-mod limit_settings;
-mod lines;
-mod load;
-pub(crate) mod load_survey;
-mod margin;
-mod message_cuts;
-pub(crate) mod message_names;
-mod name_client;
-mod obstacles;
-pub(crate) mod partition;
-mod partition_client;
-mod purge;
-pub(crate) mod question;
-mod readiness;
+pub(crate) mod membership;
+pub(crate) mod messages;
+pub(crate) mod placement;
+pub(crate) mod recovery;
 mod resources;
-mod restores;
-mod room;
-mod round_trips;
-mod secrets;
+pub(crate) mod security;
 mod server;
-pub(crate) mod set_aside;
-pub(crate) mod shards;
 mod sockets;
-mod stop_report;
-mod storage;
-mod subscription;
-pub(crate) mod supervision;
-pub(crate) mod token_role;
-mod top;
-mod top_limits;
-mod topic;
-pub(crate) mod topic_traces;
-mod views;
-mod waiting_queries;
+pub(crate) mod topics;
+pub(crate) mod workers;
 
 // The tasks and registrations that hold the node.
 pub(crate) mod application;
-mod certificates;
-mod changed_methods;
-mod child_states;
-mod load_balancer;
-pub(crate) mod redeclare;
-mod rollout;
-mod shard_keeper;
-pub(crate) mod singletons;
 
 mod assembly;
 
@@ -98,53 +50,65 @@ pub(crate) use api::messages::all_control_effects;
 pub use api::signals::Signals;
 pub use api::subscriptions::News;
 pub(crate) use application::{Application, NodeCell, OwnNode};
-pub(crate) use backup::Backups;
-pub(crate) use calls::{EncodedMessage, PreparedCall, ReplyBody, WorkerClient, read_named_reply, read_reply};
-pub(crate) use changed_methods::call_instead;
-pub(crate) use events::NotStored;
+pub(crate) use backup::worker_state::Backups;
+pub(crate) use children::name_client::KnownChild;
+pub(crate) use deploys::changed_methods::call_instead;
+pub(crate) use deploys::readiness::Probe;
 pub(crate) use handle::HttpRouters;
 pub use handle::Node;
-pub(crate) use message_names::{Address, Forms, Payload, is_unknown_type, with_message_name};
-pub(crate) use name_client::KnownChild;
-pub(crate) use partition_client::PartitionClient;
+pub(crate) use health::events::NotStored;
 /// Supervisor that a node can be started under. See [`Builder::under`].
 #[doc(no_inline)]
 pub use ractor::ActorCell;
-pub(crate) use readiness::Probe;
-pub(crate) use room::wait_for_room;
-pub(crate) use secrets::Secrets;
-pub use subscription::Subscription;
-pub(crate) use topic::PublishScope;
+pub(crate) use security::secrets::Secrets;
+pub use topics::subscription::Subscription;
+pub(crate) use topics::topic::PublishScope;
+pub(crate) use workers::calls::{
+    EncodedMessage, PreparedCall, ReplyBody, WorkerClient, read_named_reply, read_reply,
+};
+pub(crate) use workers::cast_backpressure::wait_for_room;
+pub(crate) use workers::message_names::{Address, Forms, Payload, is_unknown_type, with_message_name};
+pub(crate) use workers::partition_client::PartitionClient;
 
 // rustdoc shows these in the modules `admin`, `cluster`, `names`, `partitions` and `topics`.
 pub(crate) use self::assembly::Ingredients;
 pub(crate) use self::server::Server;
 #[doc(hidden)]
 pub use self::{
-    api::admin::Admin,
-    api::cluster::{CreateOutcome, RebalanceOutcome},
-    api::configuration::ClusterConfig,
-    api::message_check::{MessageCheck, MessageGap},
-    api::name_events::{Down, NameEvent},
-    api::names::ChildCounts,
-    api::replicas::{ReplicaComparison, SyncTask},
-    api::settings::{LeaseReason, LeaseStatus, UpgradeOutcome},
-    api::topics::{DeliveryPermit, Topic},
-    api::worker_registry::WorkerRegistration,
-    calls::WithPosition,
-    child_states::ChildState,
-    cluster_event::{
+    api::{
+        admin::Admin,
+        cluster::{CreateOutcome, RebalanceOutcome},
+        configuration::ClusterConfig,
+        message_check::{MessageCheck, MessageGap},
+        name_events::{Down, NameEvent},
+        names::ChildCounts,
+        replicas::{ReplicaComparison, SyncTask},
+        settings::{LeaseReason, LeaseStatus, UpgradeOutcome},
+        topics::{DeliveryPermit, Topic},
+        worker_registry::WorkerRegistration,
+    },
+    children::{
+        child_states::ChildState,
+        name_client::{ChildInfo, Registration},
+    },
+    configuration::{
+        cluster_settings::SettingChanged,
+        cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent},
+    },
+    hand_written::calls::ReplicaRead,
+    health::cluster_event::{
         ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
     },
-    cluster_settings::SettingChanged,
-    cluster_wide::{ConfigEvent, ConfigValue, ConfigWriteEvent},
-    hand_written::calls::ReplicaRead,
-    letters::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage},
-    name_client::{ChildInfo, Registration},
-    partition::{Location, Partition, PartitionStats, Replicas},
-    secrets::SecretsReloaded,
-    subscription::AssignmentsUpdated,
-    topic::{TOPIC_NAME_LEN_MAX, TopicEvent, TopicSubscription},
+    messages::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage},
+    security::secrets::SecretsReloaded,
+    topics::{
+        subscription::AssignmentsUpdated,
+        topic::{TOPIC_NAME_LEN_MAX, TopicEvent, TopicSubscription},
+    },
+    workers::{
+        calls::WithPosition,
+        partition::{Location, Partition, PartitionStats, Replicas},
+    },
 };
 
 #[doc(hidden)]

@@ -6,16 +6,16 @@
 mod methods;
 
 use tumen_actors::calls::WorkerInfo;
-use tumen_actors::exchange::{GroupInfo, PublishAcks};
-use tumen_actors::names::conflicts::NameLost;
-use tumen_core::cluster::requests::AcceptLossOutcome;
-use tumen_core::exchange::{PublishReport, TopicInfo};
+use tumen_actors::names::registry::conflicts::NameLost;
+use tumen_actors::topics::{GroupInfo, PublishAcks};
+use tumen_core::cluster::consensus::requests::AcceptLossOutcome;
 use tumen_core::names::ActorAddress;
-use tumen_core::names::conflict::Claimant;
-use tumen_core::names::placement::PlacementRequest;
+use tumen_core::names::children::placement::PlacementRequest;
+use tumen_core::names::registry::conflict::Claimant;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::ReplicaId;
 use tumen_core::partitions::request_stats::RequestStats;
+use tumen_core::topics::{PublishReport, TopicInfo};
 
 use crate::{builder, names, node, topics, worker};
 
@@ -26,15 +26,15 @@ pub use tumen_actors::node::ConfigWriteStep as ControlReport;
 #[doc(hidden)]
 pub use tumen_core::cluster::configuration::ExpectedVersion as Expected;
 #[doc(hidden)]
-pub use tumen_core::cluster::coordinator::{
+pub use tumen_core::cluster::membership::sides::SplitPolicy as Consistency;
+#[doc(hidden)]
+pub use tumen_core::cluster::placement::coordinator::{
     CrashDetection as CrashProof, CreatePolicy as Create, RebalancePolicy as Rebalance,
 };
 #[doc(hidden)]
-pub use tumen_core::cluster::sides::SplitPolicy as Consistency;
+pub use tumen_core::names::children::placement::PlacementStrategy as Placing;
 #[doc(hidden)]
-pub use tumen_core::names::conflict::{ConflictPolicy as Rule, Resolution as Winner};
-#[doc(hidden)]
-pub use tumen_core::names::placement::PlacementStrategy as Placing;
+pub use tumen_core::names::registry::conflict::{ConflictPolicy as Rule, Resolution as Winner};
 #[doc(hidden)]
 pub use tumen_core::names::{ChildStatus as Stage, FencingToken as ClaimNumber};
 #[doc(hidden)]

@@ -10,7 +10,7 @@
 //! # }
 //! ```
 
-pub use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec};
+pub use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec};
 pub use tumen_core::partitioner::{KeyError, Partitioner, PartitionerError};
 pub use tumen_core::partitions::fence::Fence;
 pub use tumen_core::partitions::identity::{KeyLenError, LogPosition};

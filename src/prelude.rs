@@ -8,7 +8,7 @@ pub use crate::error::{Error, Result};
 pub use crate::names::{Child, ChildContext, ChildRef, Receive};
 pub use crate::node::Node;
 pub use crate::worker::{Context, Handle, Merge, Message, Query, Replicated, Worker};
-pub use tumen_core::cluster::snapshot::Mode;
+pub use tumen_core::cluster::placement::snapshot::Mode;
 pub use tumen_core::partitions::public_error::CallError;
 
 #[doc(hidden)]

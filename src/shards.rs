@@ -24,7 +24,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-pub use tumen_core::names::shards::{COUNT_MAX, Mapping};
+pub use tumen_core::names::children::shards::{COUNT_MAX, Mapping};
 
 /// Returns the index of the shard that owns a key in a set of `count` shards, or `None` for a count of 0. The result is the same
 /// on every platform and in every version, so a producer can use it to pick a queue. For a set that has chosen another

@@ -11,8 +11,8 @@
 
 use serde::{Deserialize, Serialize};
 use tumen_core::GroupId;
-use tumen_core::cluster::local_view::LocalView;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::membership::local_view::LocalView;
+use tumen_core::cluster::placement::snapshot::Mode;
 
 use crate::error::{Error, Result};
 use crate::node::{Admin, Node, Partition};

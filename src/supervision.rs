@@ -19,7 +19,7 @@
 pub use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
 pub use tumen_core::supervision::{Role, Supervision, Trouble};
 
-pub use crate::node::supervision::restart::ActorId;
-pub use crate::node::supervision::tree::{ClusterTree, NodeTree};
-pub use crate::node::supervision::troubled::TroubledActor;
+pub use crate::node::children::supervision::restart::ActorId;
+pub use crate::node::children::supervision::tree::{ClusterTree, NodeTree};
+pub use crate::node::children::supervision::troubled::TroubledActor;
 pub use crate::reports::top::{ClusterTop, TopEntry, TopNode, TopOrder, TopQuery};

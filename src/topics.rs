@@ -15,9 +15,9 @@
 mod group;
 mod presence;
 
-pub use tumen_actors::exchange::{GroupInfo, PublishAcks};
+pub use tumen_actors::topics::{GroupInfo, PublishAcks};
 pub use tumen_core::cluster::topics::Overflow;
-pub use tumen_core::exchange::{PublishReport, TopicInfo};
+pub use tumen_core::topics::{PublishReport, TopicInfo};
 
 #[doc(inline)]
 pub use self::group::{CastReport, Group, GroupEvent, GroupReplies, MemberEvent};

@@ -1,12 +1,12 @@
-//! This node's knowledge of how its cluster names kinds in logs and state snapshots. [`tumen_core::cluster::kinds`] decides.
+//! This node's knowledge of how its cluster names kinds in logs and state snapshots. [`tumen_core::cluster::deploys::kinds`] decides.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::greeting::Greeting;
-use tumen_core::cluster::kinds::{KnownKinds, Numbering, UnknownNumbering};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::deploys::kinds::{KnownKinds, Numbering, UnknownNumbering};
+use tumen_core::cluster::membership::greeting::Greeting;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
 
 use super::worker::Kinds;

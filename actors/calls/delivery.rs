@@ -33,12 +33,12 @@ use super::cast_order::{BatchPlace, IN_BATCH};
 use super::cast_run::{CAST_RUN, CastRun, RunCast};
 use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
-use crate::admission::backlog::Place;
-use crate::admission::limits::Watch;
-use crate::admission::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
 use crate::caller::CallId;
 use crate::caller::changes::Outside;
 use crate::codec;
+use crate::overload::backlog::Place;
+use crate::overload::limits::Watch;
+use crate::overload::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeBoot, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::invariants::{InvariantChecker, Report, is_settled};

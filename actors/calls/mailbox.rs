@@ -9,8 +9,8 @@ use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::ActorName;
 
-use crate::admission::backlog::Backlog;
-use crate::admission::queue_budget::{Entry, QueueLoad, queued_size};
+use crate::overload::backlog::Backlog;
+use crate::overload::queue_budget::{Entry, QueueLoad, queued_size};
 use crate::supervision::{Overseer, Watched};
 use crate::usage::Limit;
 

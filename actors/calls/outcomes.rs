@@ -1,4 +1,4 @@
-//! Counts how this node's calls end, by receiving node and kind. [`tumen_core::cluster::outcomes`] judges the counts.
+//! Counts how this node's calls end, by receiving node and kind. [`tumen_core::cluster::health::outcomes`] judges the counts.
 //!
 //! A successful call adds twice to one counter of its thread. It takes no lock, and the number of the round stands for the clock.
 
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
-use tumen_core::cluster::outcomes::{
+use tumen_core::cluster::health::outcomes::{
     KEPT_ROUNDS, LATE_DEADLINE_MAX, LATE_ROUNDS, Outcomes, Receiver, Tally, Verdict, is_hopeless,
 };
 use tumen_core::ids::NodeName;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::entities;
 use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;

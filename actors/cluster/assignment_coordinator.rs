@@ -18,22 +18,22 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tumen_core::cluster::configuration::Key;
-use tumen_core::cluster::control::{Command, ControlState, Outcome};
-use tumen_core::cluster::coordinator::{
+use tumen_core::cluster::consensus::control::{Command, ControlState, Outcome};
+use tumen_core::cluster::consensus::frames::{CoordinatorFrame, LeaseFrame};
+use tumen_core::cluster::consensus::lease::{self, Release, Reply};
+use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest, RequestResult};
+use tumen_core::cluster::deploys::format::SwitchStage;
+use tumen_core::cluster::deploys::kinds::KnownKinds;
+use tumen_core::cluster::deploys::requirements::Requirement;
+use tumen_core::cluster::health::PausedFailback;
+use tumen_core::cluster::membership::member::{Member, NodeInfo};
+use tumen_core::cluster::placement::coordinator::{
     AskError, Coordinator, Effect, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, Urgency,
     certify_change,
 };
-use tumen_core::cluster::failed_starts;
-use tumen_core::cluster::format::SwitchStage;
-use tumen_core::cluster::frames::{CoordinatorFrame, LeaseFrame};
-use tumen_core::cluster::health::PausedFailback;
-use tumen_core::cluster::kinds::KnownKinds;
-use tumen_core::cluster::lease::{self, Release, Reply};
-use tumen_core::cluster::member::{Member, NodeInfo};
-use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
-use tumen_core::cluster::requests::{ClusterReply, ClusterRequest, RequestResult};
-use tumen_core::cluster::requirements::Requirement;
-use tumen_core::cluster::snapshot::{GroupSpec, Snapshot};
+use tumen_core::cluster::placement::failed_starts;
+use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
+use tumen_core::cluster::placement::snapshot::{GroupSpec, Snapshot};
 use tumen_core::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
 use tumen_core::{Moment, SortedMap};

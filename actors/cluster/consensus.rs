@@ -24,7 +24,7 @@
 //! **Time to replace a leader.** openraft 0.9 voters reject every candidate for `election_timeout_max` after the last
 //! message of the leader that they know. This fixed leader lease has no setting of its own, and also applies to
 //! [`Handle::transfer_leadership`]. openraft's own timer would wait for this lease *and* a random election timeout, and would check
-//! only every 1.5 heartbeats: 450 to 675 ms by default. That timer is off here. Instead, [`tumen_core::cluster::election`]
+//! only every 1.5 heartbeats: 450 to 675 ms by default. That timer is off here. Instead, [`tumen_core::cluster::consensus::election`]
 //! starts an election shortly after the lease, within a sixth of `election_timeout_max`, if a majority misses the leader
 //! too. That is 300 to 355 ms after the last heartbeat, and so 225 to 355 ms after the crash.
 //!
@@ -59,8 +59,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
-use tumen_core::cluster::control::Founding;
-use tumen_core::cluster::election::{Effect, Election};
+use tumen_core::cluster::consensus::control::Founding;
+use tumen_core::cluster::consensus::election::{Effect, Election};
 use tumen_core::ids::Life;
 use tumen_core::time::Moment;
 

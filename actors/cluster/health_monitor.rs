@@ -23,7 +23,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::field::display;
 use tumen_core::Moment;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
 use tumen_core::supervision::TroubleReport;
 

@@ -12,13 +12,13 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::AbortHandle;
 use tumen_core::Moment;
 use tumen_core::cluster::arbiter::{Permit, has_outsiders};
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::frames::LeaseFrame;
-use tumen_core::cluster::lease::{
+use tumen_core::cluster::consensus::frames::LeaseFrame;
+use tumen_core::cluster::consensus::lease::{
     Config, Decision, Effect, Holder, Need, Refusal, Release, Reply, Request, Tuner,
 };
-use tumen_core::cluster::recovery::Lineage;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{NodeBoot, NodeName, Version};
 
 use crate::clock::Clock;

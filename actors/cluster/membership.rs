@@ -23,10 +23,12 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tumen_core::Moment;
-use tumen_core::cluster::founding::Search;
-use tumen_core::cluster::greeting::Greeting;
-use tumen_core::cluster::member::NodeInfo;
-use tumen_core::cluster::membership::{Config, ConfigError, Effect, Membership as MembershipLogic, View};
+use tumen_core::cluster::membership::bootstrap::Search;
+use tumen_core::cluster::membership::gossip::{
+    Config, ConfigError, Effect, Membership as MembershipLogic, View,
+};
+use tumen_core::cluster::membership::greeting::Greeting;
+use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::ids::NodeName;
 use tumen_core::wire::stable_hash;
 

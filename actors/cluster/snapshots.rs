@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::broadcast;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Version};
 
 use crate::watch;
@@ -146,7 +146,7 @@ impl Snapshots {
 #[cfg(test)]
 mod tests {
     use tokio::sync::broadcast::error::TryRecvError;
-    use tumen_core::cluster::snapshot::GroupPlan;
+    use tumen_core::cluster::placement::snapshot::GroupPlan;
     use tumen_core::ids::{ClusterName, Generation, NodeName, Term};
     use tumen_core::time::UnixMillis;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::release::Release;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 
 /// The encoding that every member of the newest snapshot can read. All clones share it.

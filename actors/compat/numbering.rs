@@ -1,8 +1,8 @@
 //! Reads the data directory of a version before 0.1.2.
 
-use tumen_core::cluster::kinds::Numbering;
-use tumen_core::cluster::member::workers_of;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::membership::member::workers_of;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::Kind;
 
 use crate::replication::store::offline::{StoredNode, VALUES_KIND};

@@ -2,8 +2,8 @@
 
 use tumen_core::ids::Kind;
 use tumen_core::names::Name;
-use tumen_core::names::directory::Refused;
 use tumen_core::names::queue::WAITING_MAX;
+use tumen_core::names::registry::directory::Refused;
 use tumen_core::partitions::public_error::CallError;
 use tumen_core::partitions::request;
 

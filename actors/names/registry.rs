@@ -6,6 +6,18 @@
 //!                  └─ its cell ended, reason unknown ───────────┘
 //! ```
 
+pub mod conflicts;
+pub(crate) mod directory_client;
+pub mod directory_worker;
+pub(crate) mod local_actors;
+pub(crate) mod log_follower;
+pub mod name_monitor;
+pub(crate) mod partial_directory;
+pub(crate) mod peer_requests;
+pub(crate) mod pending_reclaims;
+pub(crate) mod reclaim;
+pub mod table;
+
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,18 +26,18 @@ use bytes::Bytes;
 use dashmap::DashMap;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::time::Instant;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
-use tumen_core::names::directory::Refused;
-use tumen_core::names::request::{EntryState, Request};
+use tumen_core::names::registry::directory::Refused;
+use tumen_core::names::registry::request::{EntryState, Request};
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason};
 use tumen_core::partitions::request::CallError;
 
-use super::directory_client::DirectoryClient;
+use self::directory_client::DirectoryClient;
+use self::local_actors::{LocalActor, LocalActors, PendingClaim};
+use self::log_follower::{LogFollower, LogFollowers};
+use super::delivery::mailbox::hosted::{Converted, HostedMailbox};
 use super::failure::NameFailure;
-use super::local_actors::{LocalActor, LocalActors, PendingClaim};
-use super::log_follower::{LogFollower, LogFollowers};
-use super::mailbox::hosted::{Converted, HostedMailbox};
 use crate::actor_port::ActorPort;
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::mailbox::Mailbox;
@@ -41,7 +53,7 @@ const UNDO_WITHIN: Duration = Duration::from_secs(2);
 
 /// Hosts actors on this node, and claims names for them. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Registry {
+pub(crate) struct Registry {
     shared: Arc<RegistryParts>,
 }
 

@@ -8,21 +8,21 @@ use std::sync::Arc;
 
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use tumen_core::cluster::greeting::ClusterSummary;
-use tumen_core::cluster::member::NodeInfo;
+use tumen_core::cluster::membership::greeting::ClusterSummary;
+use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::ids::NodeBoot;
 use tumen_core::wire::PROTOCOL;
 
 use self::wiring::{CommonParts, Network};
-use super::arbiter_state::Arbitration;
-use super::cluster_identity::{ClusterIdentity, Greeter};
+use super::arbiter::record::Arbitration;
+use super::configuration::settings::{Settings, TransportFactory};
+use super::consensus::raft_node::{self, CurrentRaftNode, DamagedStorePolicy};
 use super::lifecycle::StartError;
-use super::members_store::MembersStore;
+use super::membership::cluster_identity::{ClusterIdentity, Greeter};
+use super::membership::members_store::MembersStore;
+use super::membership::{announcement, bootstrap, callers};
 use super::parts::NodeParts;
-use super::raft_node::{self, CurrentRaftNode, DamagedStorePolicy};
-use super::settings::{Settings, TransportFactory};
-use super::store_rollback::StoreMemory;
-use super::{announcement, callers, founding};
+use super::recovery::store_rollback::StoreMemory;
 use crate::calls::Kinds;
 use crate::cluster::consensus;
 use crate::cluster::membership::{Members, SeedDiscovery, Seeds};
@@ -45,7 +45,7 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
     let common = CommonParts::new(id.clone(), &settings, kinds);
     let kinds = &common.kinds;
     let replicas = load_replicas(&common, settings.storage()).await?;
-    let stored_cluster = founding::stored_cluster(&store, &replicas);
+    let stored_cluster = bootstrap::stored_cluster(&store, &replicas);
     let was_interrupted = stored_cluster.is_none() && consensus::has_raft_state(&store);
 
     let info = NodeInfo {
@@ -78,7 +78,7 @@ fn open_store(settings: &Settings, has_arbiter: bool) -> Result<Store, StartErro
         if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Refuse };
 
     if let Some(data_dir) = &settings.data_dir {
-        crate::admission::capacity::ballast::release_for_start(data_dir);
+        crate::overload::capacity::ballast::release_for_start(data_dir);
     }
 
     let Settings { name, clock, .. } = settings;

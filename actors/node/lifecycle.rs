@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tumen_core::cluster::margin::Exit;
+use tumen_core::cluster::health::margin::Exit;
 use tumen_core::ids::NodeBoot;
 use tumen_core::sorting::SharedSort;
 
@@ -44,15 +44,15 @@ pub enum StartError {
 }
 
 /// A node's actors and background tasks, and whether and why they end.
-pub(super) struct Lifecycle {
+pub(crate) struct Lifecycle {
     id: NodeBoot,
     worker_table: WorkerTable,
     /// Deadline for a graceful stop.
-    pub(super) stop_within: Duration,
+    pub(crate) stop_within: Duration,
     /// Time for which the node keeps its place after a graceful stop.
-    pub(super) rejoin_grace: Duration,
+    pub(crate) rejoin_grace: Duration,
     /// What the end of this node does to its partitions, as its stop last saw it.
-    pub(super) exit: Mutex<Exit>,
+    pub(crate) exit: Mutex<Exit>,
     supervisor: OnceLock<NodeSupervisor>,
     /// The application's runtime. Background tasks run there, even if a control thread starts them.
     runtime: Handle,
@@ -67,7 +67,7 @@ pub(super) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(super) fn new(
+    pub(crate) fn new(
         id: NodeBoot,
         worker_table: WorkerTable,
         stop_within: Duration,
@@ -90,39 +90,39 @@ impl Lifecycle {
     }
 
     /// Sets the supervisor of the node's actors, once they have started.
-    pub(super) fn set_supervisor(&self, supervisor: NodeSupervisor) {
+    pub(crate) fn set_supervisor(&self, supervisor: NodeSupervisor) {
         // The cell is empty, so this cannot fail.
         drop(self.supervisor.set(supervisor));
     }
 
     /// Runs a task that ends by itself. The node waits for it when it stops.
-    pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         self.tasks.spawn_on(work.boxed(), &self.runtime)
     }
 
     /// Runs a task until the node stops.
-    pub(super) fn spawn_until_stopping(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn_until_stopping(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn_on_until_stopping(&self.runtime, work.boxed());
     }
 
     /// Does the same on another runtime.
-    pub(super) fn spawn_on_until_stopping(&self, runtime: &Handle, work: BoxFuture<'static, ()>) {
+    pub(crate) fn spawn_on_until_stopping(&self, runtime: &Handle, work: BoxFuture<'static, ()>) {
         self.tasks.spawn_on(self.tasks_end.clone().run_until_cancelled_owned(work), runtime);
     }
 
     /// Marks the node as stopping. Returns false if it was stopping already.
-    pub(super) fn begin_stopping(&self) -> bool {
+    pub(crate) fn begin_stopping(&self) -> bool {
         !self.stop_begun.swap(true, Ordering::SeqCst)
     }
 
     /// Returns true if the node is stopping, or has stopped.
-    pub(super) fn is_stopping(&self) -> bool {
+    pub(crate) fn is_stopping(&self) -> bool {
         self.stop_begun.load(Ordering::SeqCst)
     }
 
     /// Ends this node because of a permanent failure. Its actors end, and callers that wait for the node's end receive the
     /// reason. Other nodes take over after its lease has expired.
-    pub(super) async fn fail(&self, why: String) {
+    pub(crate) async fn fail(&self, why: String) {
         tracing::error!(node = %self.id, error = why, "node failed permanently, stopping");
         // Only the first reason is stored.
         let _ = self.failure.set(why);
@@ -131,34 +131,34 @@ impl Lifecycle {
     }
 
     /// Closes all workers of this node. No reply leaves the node after this.
-    pub(super) fn close_workers(&self) {
+    pub(crate) fn close_workers(&self) {
         self.worker_table.close_all();
     }
 
     /// As [`Self::fail`], for a caller that the stop would end, or that must answer first: it runs on a separate task.
-    pub(super) fn spawn_fail(self: &Arc<Self>, why: String) {
+    pub(crate) fn spawn_fail(self: &Arc<Self>, why: String) {
         let lifecycle = Arc::clone(self);
         task::spawn_on(&self.runtime, async move { lifecycle.fail(why).await });
     }
 
     /// As [`Self::fail`]. The node must be started again.
-    pub(super) async fn fail_and_restart(&self, why: String) {
+    pub(crate) async fn fail_and_restart(&self, why: String) {
         self.needs_restart.store(true, Ordering::Release);
         self.fail(why).await;
     }
 
     /// Returns true if this node ended in order to be started again.
-    pub(super) fn needs_restart(&self) -> bool {
+    pub(crate) fn needs_restart(&self) -> bool {
         self.needs_restart.load(Ordering::Acquire)
     }
 
     /// Returns the reason why this node cannot continue, if it cannot.
-    pub(super) fn failure(&self) -> Option<&String> {
+    pub(crate) fn failure(&self) -> Option<&String> {
         self.failure.get()
     }
 
     /// Waits until the node's actors have ended, and returns how they did. `None`: they never started.
-    pub(super) async fn actors_ended(&self) -> Option<SupervisorExit> {
+    pub(crate) async fn actors_ended(&self) -> Option<SupervisorExit> {
         match self.supervisor.get() {
             Some(supervisor) => Some(supervisor.ended().await),
             None => None,
@@ -166,14 +166,14 @@ impl Lifecycle {
     }
 
     /// Stops the actors in the reverse order of their start.
-    pub(super) async fn stop_actors(&self) {
+    pub(crate) async fn stop_actors(&self) {
         if let Some(supervisor) = self.supervisor.get() {
             supervisor.stop().await;
         }
     }
 
     /// Kills the actors, so that none of their hooks runs.
-    pub(super) fn kill_actors(&self) {
+    pub(crate) fn kill_actors(&self) {
         // ractor would kill the children in a random order, so their callers would fail in another order in each run.
         let mut actors = Vec::from_iter(self.supervisor.get().map(NodeSupervisor::cell));
         while let Some(actor) = actors.pop() {
@@ -185,22 +185,22 @@ impl Lifecycle {
     }
 
     /// Ends the tasks that run until the node stops.
-    pub(super) fn end_tasks(&self) {
+    pub(crate) fn end_tasks(&self) {
         self.tasks_end.cancel();
     }
 
     /// Returns true if the background tasks have to end.
-    pub(super) fn is_ending_tasks(&self) -> bool {
+    pub(crate) fn is_ending_tasks(&self) -> bool {
         self.tasks_end.is_cancelled()
     }
 
     /// Waits until all tasks have ended and no further one is expected.
-    pub(super) async fn tasks_ended(&self) {
+    pub(crate) async fn tasks_ended(&self) {
         self.tasks.wait().await;
     }
 
     /// Waits for the remaining tasks, until the deadline at most.
-    pub(super) async fn close_tasks(&self, deadline: Instant) {
+    pub(crate) async fn close_tasks(&self, deadline: Instant) {
         self.tasks.close();
         drop(tokio::time::timeout_at(deadline, self.tasks.wait()).await);
     }

@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 
-use super::admission::ClusterAdmission;
-use super::arbiter_state::Arbitration;
-use super::cluster_config::ClusterConfig;
-use super::cluster_identity::ClusterIdentity;
-use super::cluster_view::ClusterView;
-use super::leader_requests::LeaderRequests;
+use super::arbiter::record::Arbitration;
+use super::configuration::cluster_config::ClusterConfig;
+use super::consensus::leader_requests::LeaderRequests;
+use super::consensus::raft_node::CurrentRaftNode;
 use super::lifecycle::Lifecycle;
-use super::raft_node::CurrentRaftNode;
-use super::sides::Sides;
-use super::store_rollback::RollbackDetector;
+use super::membership::cluster_identity::ClusterIdentity;
+use super::membership::cluster_view::ClusterView;
+use super::membership::join_blockers::ClusterAdmission;
+use super::membership::sides::Sides;
+use super::recovery::store_rollback::RollbackDetector;
 use crate::actor_port::ActorPort;
 use crate::calls::InvariantMonitor;
 use crate::clock::Clock;
@@ -26,67 +26,67 @@ use crate::cluster::lease_keeper::{Lease, LeaseKeeperMsg};
 use crate::cluster::membership::Members;
 use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
-use crate::exchange::Exchange;
 use crate::names::Names;
 use crate::partitions::partition_manager::{PartitionManagerMsg, Progress};
 use crate::partitions::router::RouterMsg;
 use crate::partitions::{ReplicaReads, Router, WorkerTable};
 use crate::replication::Replication;
+use crate::topics::Exchange;
 use crate::transport::Transport;
 use crate::watch;
 
 /// The services of a node. None of them knows this struct: it is for functions that coordinate several of them.
-pub(super) struct NodeParts {
-    pub(super) id: NodeBoot,
-    pub(super) clock: Clock,
-    pub(super) transport: Transport,
-    pub(super) members: Members,
-    pub(super) hub: Hub,
-    pub(super) lifecycle: Arc<Lifecycle>,
-    pub(super) view: Arc<ClusterView>,
-    pub(super) identity: Arc<ClusterIdentity>,
-    pub(super) admission: ClusterAdmission,
-    pub(super) arbitration: Option<Arc<Arbitration>>,
-    pub(super) sides: Sides,
-    pub(super) raft: Arc<CurrentRaftNode>,
-    pub(super) configuration: Arc<ClusterConfig>,
-    pub(super) rollback_detector: Arc<RollbackDetector>,
-    pub(super) leader_requests: LeaderRequests,
-    pub(super) runtime: LocalRuntime,
+pub(crate) struct NodeParts {
+    pub(crate) id: NodeBoot,
+    pub(crate) clock: Clock,
+    pub(crate) transport: Transport,
+    pub(crate) members: Members,
+    pub(crate) hub: Hub,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) identity: Arc<ClusterIdentity>,
+    pub(crate) admission: ClusterAdmission,
+    pub(crate) arbitration: Option<Arc<Arbitration>>,
+    pub(crate) sides: Sides,
+    pub(crate) raft: Arc<CurrentRaftNode>,
+    pub(crate) configuration: Arc<ClusterConfig>,
+    pub(crate) rollback_detector: Arc<RollbackDetector>,
+    pub(crate) leader_requests: LeaderRequests,
+    pub(crate) runtime: LocalRuntime,
 }
 
 /// The services for partitions and names on this node, and the lease that allows them to serve.
-pub(super) struct LocalRuntime {
-    pub(super) lease: Lease,
-    pub(super) lease_guard: LeaseGuard,
-    pub(super) worker_table: WorkerTable,
-    pub(super) invariant_monitor: InvariantMonitor,
-    pub(super) replication: Replication,
-    pub(super) replica_reads: ReplicaReads,
-    pub(super) router: Router,
-    pub(super) names: Names,
-    pub(super) exchange: Exchange,
-    pub(super) entities: EntityKinds,
-    pub(super) progress: watch::Sender<Progress>,
-    pub(super) ports: Ports,
+pub(crate) struct LocalRuntime {
+    pub(crate) lease: Lease,
+    pub(crate) lease_guard: LeaseGuard,
+    pub(crate) worker_table: WorkerTable,
+    pub(crate) invariant_monitor: InvariantMonitor,
+    pub(crate) replication: Replication,
+    pub(crate) replica_reads: ReplicaReads,
+    pub(crate) router: Router,
+    pub(crate) names: Names,
+    pub(crate) exchange: Exchange,
+    pub(crate) entities: EntityKinds,
+    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) ports: Ports,
     /// Held while components receive a snapshot, and while they receive the message that this node has left its cluster. All
     /// of them thereby receive both in the same order.
-    pub(super) delivery_lock: Mutex<()>,
+    pub(crate) delivery_lock: Mutex<()>,
 }
 
 /// Ports of the node's actors.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ports {
-    pub(super) coordinator: ActorPort<AssignmentCoordinatorMsg>,
-    pub(super) manager: ActorPort<PartitionManagerMsg>,
-    pub(super) router: ActorPort<RouterMsg>,
-    pub(super) lease_keeper: ActorPort<LeaseKeeperMsg>,
+pub(crate) struct Ports {
+    pub(crate) coordinator: ActorPort<AssignmentCoordinatorMsg>,
+    pub(crate) manager: ActorPort<PartitionManagerMsg>,
+    pub(crate) router: ActorPort<RouterMsg>,
+    pub(crate) lease_keeper: ActorPort<LeaseKeeperMsg>,
 }
 
 impl NodeParts {
     /// Handles a snapshot that lists this node, if the node only has a snapshot of another cluster that never admitted it. That
     /// cluster may have been dropped before it could. The node forgets it.
-    pub(super) fn adopt_cluster(&self, snapshot: &Snapshot) {
+    pub(crate) fn adopt_cluster(&self, snapshot: &Snapshot) {
         let is_other = |known: &Arc<Snapshot>| {
             known.cluster != snapshot.cluster && !known.names(&self.id) && snapshot.names(&self.id)
         };
@@ -120,7 +120,7 @@ impl NodeParts {
 
 impl LocalRuntime {
     /// See [`Self::delivery_lock`].
-    pub(super) fn lock_delivery(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn lock_delivery(&self) -> MutexGuard<'_, ()> {
         // The lock protects an order, and no data.
         self.delivery_lock.lock()
     }

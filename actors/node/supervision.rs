@@ -6,16 +6,16 @@ use std::sync::Arc;
 
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SpawnErr};
 use tokio::runtime::Handle;
-use tumen_core::cluster::coordinator::{self, Coordinator};
-use tumen_core::cluster::frames::LeaseFrame;
-use tumen_core::cluster::membership;
+use tumen_core::cluster::consensus::frames::LeaseFrame;
+use tumen_core::cluster::membership::gossip;
+use tumen_core::cluster::placement::coordinator::{self, Coordinator};
 
-use super::environment::NodeEnvironment;
-use super::events::Event;
-use super::partition_reports::PartitionReports;
+use super::configuration::settings::StrategyFactory;
+use super::health::events::Event;
+use super::health::partition_reports::PartitionReports;
 use super::parts::NodeParts;
-use super::settings::StrategyFactory;
-use super::snapshot_distribution;
+use super::placement::environment::NodeEnvironment;
+use super::placement::snapshot_distribution;
 use crate::calls::KindsByGroup;
 use crate::cluster::assignment_coordinator::{AssignmentCoordinator, AssignmentCoordinatorMsg};
 use crate::cluster::health_monitor::{ChangeListener, HealthMonitor, HealthSource};
@@ -33,7 +33,7 @@ use crate::task;
 /// Settings of the actors.
 pub(super) struct ActorSettings {
     pub(super) coordinator: coordinator::Config,
-    pub(super) membership: membership::Config,
+    pub(super) membership: gossip::Config,
     pub(super) strategies: StrategyFactory,
     pub(super) kinds: KindsByGroup,
     /// Inputs of the health monitor.
@@ -133,7 +133,7 @@ async fn start_lease_keeper(
         Arc::new(move || weak_parts.upgrade().is_none_or(|parts| parts.lifecycle.is_stopping()));
     let weak_parts = Arc::downgrade(&parts);
     let asking: GrantorFilter = Arc::new(move |node| match weak_parts.upgrade() {
-        Some(parts) if !super::arbitration::may_ask_for_lease(&parts, node) => Asking::Never,
+        Some(parts) if !super::arbiter::arbitration::may_ask_for_lease(&parts, node) => Asking::Never,
         Some(parts) if !parts.identity.is_of_other_side(node) => Asking::Freely,
         _ => Asking::IfLeader,
     });

@@ -11,8 +11,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::member::{Member, Status};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::membership::member::{Member, Status};
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeBoot};
 
 use crate::histogram::{BUCKETS, Histogram, HistogramCounts};

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
-use tumen_core::cluster::outcomes::is_hopeless;
+use tumen_core::cluster::health::outcomes::is_hopeless;
 use tumen_core::ids::{Epoch, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::{CallError, MessageId};

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::broadcast;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Kind, NodeName, PartitionId};
 use tumen_core::partitions::damage::{RowsNotGivenUp, RowsPage};
@@ -25,8 +25,8 @@ use super::store::purging;
 use super::transfer::compress::CompressionStats;
 use super::transfer::schedule::TransferEvent;
 use super::{RepairStats, ReplicaStatus, Replication, Status};
-use crate::admission::capacity::Usage;
 use crate::calls::ClusterKinds;
+use crate::overload::capacity::Usage;
 use crate::table::Table;
 
 impl Replication {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use tokio::sync::Notify;
-use tumen_core::cluster::capacity::{Budget, Level, Resource};
+use tumen_core::cluster::replication::capacity::{Budget, Level, Resource};
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::storage::MemoryBudget;
 
-use crate::admission::capacity::{Usage, WriteGate};
+use crate::overload::capacity::{Usage, WriteGate};
 
 /// Bounds of the write buffer of an arriving table, in bytes.
 const BUFFER_LEN_MIN: u64 = 256 << 10;

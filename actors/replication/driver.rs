@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tumen_core::cluster::control::InSyncUpdate;
+use tumen_core::cluster::consensus::control::InSyncUpdate;
 use tumen_core::ids::{Epoch, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replica_set::Record;

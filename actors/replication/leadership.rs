@@ -19,7 +19,7 @@ pub(super) mod worker_log;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeName, PartitionId};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;

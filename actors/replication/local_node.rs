@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio_util::sync::CancellationToken;
-use tumen_core::cluster::departures::Departures;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::membership::departures::Departures;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, NodeBoot, NodeName, PartitionId};
 use tumen_core::time::Moment;
 

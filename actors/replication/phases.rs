@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::time::Moment;
 

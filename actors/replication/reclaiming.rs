@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::capacity::{CHECK_EVERY, Level};
+use tumen_core::cluster::replication::capacity::{CHECK_EVERY, Level};
 use tumen_core::sorting::SharedSort;
 
 use super::capacity_guard::CapacityGuard;

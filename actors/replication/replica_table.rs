@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tumen_core::SortedMap;
-use tumen_core::cluster::snapshot::{Mode, Snapshot};
+use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::ids::{ClusterId, Generation, GroupId, Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replica_set::ReplicaId;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::capacity::LeftOut;
-use tumen_core::cluster::member::{Member, Status};
-use tumen_core::cluster::snapshot::{Assignment, Snapshot};
+use tumen_core::cluster::membership::member::{Member, Status};
+use tumen_core::cluster::placement::snapshot::{Assignment, Snapshot};
+use tumen_core::cluster::replication::capacity::LeftOut;
 use tumen_core::ids::{NodeName, PartitionId};
 
 use super::driver::Driver;

@@ -40,8 +40,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tumen_core::cluster::kinds::Numbering;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
 use tumen_core::storage::StoreMark;
 use tumen_storage::journal;

@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::ids::Kind;
-use tumen_core::names::{Name, shards};
+use tumen_core::names::Name;
+use tumen_core::names::children::shards;
 use tumen_core::supervision::shortened;
 
 /// Children that start alike.

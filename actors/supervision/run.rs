@@ -23,7 +23,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, Sleep};
 use tumen_core::crashes::Work;
-use tumen_core::names::claim::Blameless;
+use tumen_core::names::registry::claim::Blameless;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::{Activity, Supervision, shortened};
 
@@ -31,8 +31,8 @@ use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
-use crate::admission::gate::{Gate, Held};
-use crate::admission::threads::{Handler, Line};
+use crate::overload::gate::{Gate, Held};
+use crate::overload::threads::{Handler, Line};
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
 
 /// Why a handler or hook did not return.

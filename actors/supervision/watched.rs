@@ -17,8 +17,8 @@ use super::overseer::Overseer;
 use super::part::{Link, Part};
 use super::run::Run;
 use super::stop_signal::StopSignal;
-use crate::admission::backlog::Backlog;
-use crate::admission::gate::{Claim, Gate};
+use crate::overload::backlog::Backlog;
+use crate::overload::gate::{Claim, Gate};
 
 type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 

@@ -13,9 +13,9 @@ use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::Tasks;
-use crate::admission::queue_budget::{Entry, PAGE, QueueBudget, queued_size};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::caller::changes;
+use crate::overload::queue_budget::{Entry, PAGE, QueueBudget, queued_size};
 use crate::supervision::Watched;
 use crate::{call_chain, task, upkeep};
 

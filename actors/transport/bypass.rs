@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, BufReader};
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::deploys::release::Release;
 
 use super::DownReason;
 use super::handshake::Lane;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::{timeout, timeout_at};
-use tumen_core::cluster::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRefusal;
 use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::dial_schedule::{Dial, Target};
 use tumen_core::cluster::transport::reachability;

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
 use tokio::io::AsyncReadExt;
-use tumen_core::cluster::greeting::{Greeting, PeerRefusal};
+use tumen_core::cluster::membership::greeting::{Greeting, PeerRefusal};
 use tumen_core::cluster::transport::Connection;
 
 use super::socket::Socket;

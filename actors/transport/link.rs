@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tumen_core::SortedMap;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::greeting::Greeting;
+use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::progress::Progress;
 

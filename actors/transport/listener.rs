@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use tumen_core::cluster::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRefusal;
 use tumen_core::cluster::transport::Connection;
 
 use super::handshake::{

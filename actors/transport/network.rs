@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRefusal;
 use tumen_core::cluster::transport::dial_schedule::DialSchedule;
 use tumen_core::cluster::transport::replacements::Replacements;
 use tumen_core::cluster::transport::{Connection, silence_limit};

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tumen_core::cluster::greeting::{Greeting, PeerRefusal};
+use tumen_core::cluster::membership::greeting::{Greeting, PeerRefusal};
 use tumen_core::ids::{NodeBoot, NodeName};
 
 /// A session between two nodes, as one of them numbers it.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use rustix::time::ClockId;
-use tumen_core::cluster::loopback::Loopback;
+use tumen_core::cluster::membership::loopback::Loopback;
 
 use super::{MemoryLimits, TcpProgress};
 

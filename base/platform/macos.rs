@@ -2,7 +2,7 @@
 
 use rustix::time::ClockId;
 use sysctl::{Ctl, Sysctl};
-use tumen_core::cluster::loopback::Loopback;
+use tumen_core::cluster::membership::loopback::Loopback;
 
 use super::{MemoryLimits, TcpProgress};
 

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tumen::config::Value;
 use tumen::http::shapes::ClusterLease;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 
 use super::measuring::print_step;
 use crate::demo::change::ObservedCluster;

@@ -7,8 +7,8 @@ use std::time::Instant;
 use arc_swap::{ArcSwap, Cache};
 use serde::Serialize;
 use tumen_core::UnixMillis;
-use tumen_core::cluster::member::{Member, NodeInfo, Status, WEIGHT_DEFAULT};
-use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
+use tumen_core::cluster::membership::member::{Member, NodeInfo, Status, WEIGHT_DEFAULT};
+use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::ids::{
     Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, NodeBoot, NodeName, Revision, Term, Version,
 };

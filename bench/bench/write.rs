@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use tumen::config::Value;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 
 use self::bare_rpc::BareRpc;
 pub(crate) use self::steady::MemoryRun;

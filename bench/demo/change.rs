@@ -6,7 +6,7 @@ use serde::Serialize;
 use tumen::http::shapes::{Cluster, Partition, Partitions};
 use tumen_core::NodeName;
 use tumen_core::assignment::{Candidate, Certificate, Layout, Problem, certify};
-use tumen_core::cluster::member::Zone;
+use tumen_core::cluster::membership::member::Zone;
 
 use super::cluster_error::ClusterError;
 use super::http_client::HttpClient;

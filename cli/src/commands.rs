@@ -8,59 +8,29 @@
 //! Results go to stdout and everything else to stderr. The exit code is 0 on success, 1 if the command failed and 2 for
 //! wrong usage. `ready`, `health`, `doctor` and `ok-to-stop` report their findings through it.
 
-mod actors;
-mod archive;
 mod backup;
-mod certs;
-mod check;
-mod child_balance;
+mod children;
 pub(crate) mod client;
-mod cluster;
 mod completions;
 mod configuration;
 mod confirmation;
-mod data;
 mod demo;
-pub(crate) mod doctor;
-mod draining;
-mod effects;
-mod entity;
-mod entity_find;
-mod entity_watch;
-mod exchange;
-mod founding;
-mod health;
-mod indexes;
+mod deploys;
+mod entities;
+pub(crate) mod health;
 mod interrupt;
-mod limits;
-mod load_balance;
-mod margin;
-mod message_check;
+mod membership;
 mod messages;
-mod missing;
-mod names;
 mod node;
 mod operator;
 mod output;
-mod partition;
 mod paths;
-mod process;
-mod projections;
-mod purge;
-mod ready;
-mod recover;
-mod restore;
+mod placement;
+mod recovery;
+mod replication;
 mod runtime;
-mod set_aside;
-mod settings;
-mod shards;
-mod state;
-mod storage;
-mod top;
-mod transfers;
-mod tree;
-mod upgrade;
-mod watch;
+mod security;
+mod topics;
 
 use std::error::Error;
 use std::path::Path;
@@ -94,14 +64,14 @@ enum Command {
     #[command(hide = true)]
     BenchChild(bench::ChildArgs),
     /// Ask whether a node can take requests, as GET /ready does. Exit status 0: it can, 1: it can't, or doesn't answer.
-    Ready(ready::ReadyArgs),
+    Ready(health::ready::ReadyArgs),
     #[command(flatten)]
     Operator(Box<operator::OperatorCommand>),
     /// Check the data directory of a stopped node, or save what is readable in it.
     #[command(subcommand)]
-    Data(data::DataCommand),
+    Data(recovery::data::DataCommand),
     /// Create certificates for TLS.
-    Certs(certs::CertsArgs),
+    Certs(security::certs::CertsArgs),
     /// Print a completion script for a shell.
     Completions(completions::CompletionsArgs),
 }
@@ -123,8 +93,8 @@ pub fn main(allocations: fn() -> u64) -> ExitCode {
         Command::Bench(args) => bench::run_bench(&args, allocations, issue_certificate),
         Command::BenchChild(args) => bench::run_child(args),
         Command::Data(command) => exit_code(command.run().map(|()| ExitCode::SUCCESS)),
-        Command::Certs(args) => certs::run(args),
-        Command::Ready(args) => exit_code(ready::run(&args)),
+        Command::Certs(args) => security::certs::run(args),
+        Command::Ready(args) => exit_code(health::ready::run(&args)),
         Command::Operator(command) => exit_code(command.run()),
         Command::Completions(args) => exit_code(completions::run(&args, &Cli::command())),
     }

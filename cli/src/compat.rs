@@ -3,7 +3,7 @@
 use tumen::http::shapes::{Cluster, ClusterHealth, Health, NodeView};
 
 use crate::commands::client::{CliError, Client};
-use crate::commands::doctor::{not_ready_reason, violations};
+use crate::commands::health::doctor::{not_ready_reason, violations};
 
 /// Assembles the view from other routes. The node lists no connections, and reports a missing one only after some seconds.
 pub(crate) fn view_of_older(client: &Client) -> Result<NodeView, CliError> {

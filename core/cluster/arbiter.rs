@@ -20,9 +20,9 @@ pub use self::permit::Permit;
 pub use self::proof::Sharing;
 pub use self::record::{ADDRESSES_MAX, Loss, Record};
 pub use self::watch::{Action, Config, Obstacle, Own, Role, Watch};
-use crate::cluster::mark::Mark;
-use crate::cluster::member::NodeInfo;
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::membership::member::NodeInfo;
+use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::snapshot::Snapshot;
 
 /// What health reports about the arbiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -12,6 +12,9 @@
 //! carried out once.
 
 mod inherited;
+pub mod reserved_keys;
+pub mod settings;
+pub mod shedding;
 mod watcher;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -3,7 +3,7 @@
 //! A node announces its features, and older nodes ignore those that they don't know. Data that an older node could not
 //! read is written only once every member of the committed snapshot has the feature.
 
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::placement::snapshot::Snapshot;
 
 /// One ability that a cluster may rely on once all its members have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -32,7 +32,7 @@ pub enum Feature {
     RestorePause,
     /// The node knows message types by their movable and exact ids.
     MovableIds,
-    /// The node reads [format 3](super::format::Format::Tables). That is written once [`Snapshot::has_tables`] is true.
+    /// The node reads [format 3](super::deploys::format::Format::Tables). That is written once [`Snapshot::has_tables`] is true.
     Tables,
     /// The node relays between two others, and accepts relayed sessions.
     Relays,
@@ -89,7 +89,7 @@ pub enum Feature {
     Top,
     /// The node reads the entries of rooms.
     Presence,
-    /// The node reports the work of its actors, and obeys [pins](super::pins).
+    /// The node reports the work of its actors, and obeys [pins](super::placement::pins).
     Pins,
     /// The node parks [waits](crate::entities::watches::waits) for events and queries on lines.
     Waits,

@@ -11,13 +11,17 @@
 //! immediately, and so does everything that a node without a lease misses. A cluster doesn't become healthy while a problem
 //! blocks requests, however new that is. The health monitor only reports, and takes no action.
 
+pub(crate) mod actor_problems;
 mod balance;
 mod change;
 mod damage;
+pub mod margin;
+pub mod outcomes;
 mod partitions;
 mod reason;
 #[cfg(test)]
 mod tests;
+pub(crate) mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,9 +37,9 @@ use self::reason::ReasonKey;
 pub use self::reason::{About, CutLink, Lag, PausedFailback, Reason, Status, Troubled};
 use crate::SortedMap;
 pub use crate::cluster::arbiter::ArbiterConcern;
-use crate::cluster::local_view::LocalView;
-use crate::cluster::member::{Member, Status as Membership};
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::membership::local_view::LocalView;
+use crate::cluster::membership::member::{Member, Status as Membership};
+use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{ClusterId, Epoch, GroupId, NodeBoot, NodeName, PartitionId, Version};
 use crate::time::Moment;
 
@@ -77,7 +81,7 @@ pub struct Seen<'a> {
     /// True if it knows the leader.
     pub led: bool,
     /// True if it holds a lease, or has been without one for less time than an election takes; see
-    /// [`LeaseWatch`](crate::cluster::local_view::LeaseWatch).
+    /// [`LeaseWatch`](crate::cluster::membership::local_view::LeaseWatch).
     pub leased: bool,
     /// The boots that it has a session with, and its own.
     pub reached: &'a BTreeSet<NodeBoot>,
@@ -207,7 +211,7 @@ impl Monitor {
         }
     }
 
-    /// Sets whether primaries are [pinned](super::pins). The users' partitions are uneven on purpose then.
+    /// Sets whether primaries are [pinned](super::placement::pins). The users' partitions are uneven on purpose then.
     pub const fn set_pinned_primaries(&mut self, has_any: bool) {
         self.has_pinned_primaries = has_any;
     }

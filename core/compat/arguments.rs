@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::names::directory::VALUE_LEN_MAX;
+use crate::names::registry::directory::VALUE_LEN_MAX;
 
 /// Ends all arguments that have more than the first part.
 const MARK: &[u8] = b"\xfftumen-args";

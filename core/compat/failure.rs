@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::doubt;
-use crate::cluster::capacity::{KEYS_FULL, NODE_FULL};
+use crate::cluster::replication::capacity::{KEYS_FULL, NODE_FULL};
 use crate::partitions::failure::{Cause, Failure, Form, in_doubt, without_advice};
 use crate::partitions::identity::Fingerprint;
 use crate::partitions::refusal::{

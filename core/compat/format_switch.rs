@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::cluster::control::Founding;
-use crate::cluster::coordinator::AskError;
-use crate::cluster::coordinator::known_nodes::KnownNodes;
+use crate::cluster::consensus::control::Founding;
+use crate::cluster::consensus::lease::SnapshotId;
+use crate::cluster::deploys::format::{SwitchStage, older_members};
 use crate::cluster::feature::Feature;
-use crate::cluster::format::{SwitchStage, older_members};
-use crate::cluster::lease::SnapshotId;
-use crate::cluster::mark::Mark;
-use crate::cluster::member::{Member, NodeInfo};
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::membership::member::{Member, NodeInfo};
+use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::coordinator::AskError;
+use crate::cluster::placement::coordinator::known_nodes::KnownNodes;
+use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::Generation;
 use crate::time::Moment;
 

@@ -1,9 +1,9 @@
 //! Clusters that have not switched to [`Format::Tables`], and nodes that can't read it.
 
+use crate::cluster::deploys::format::{Format, UPGRADE_COMMAND};
 use crate::cluster::feature::Feature;
-use crate::cluster::format::{Format, UPGRADE_COMMAND};
-use crate::cluster::greeting::{Greeting, SettingMismatch};
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::membership::greeting::{Greeting, SettingMismatch};
+use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 
 /// Returns the text of an error for something that works only after the switch, such as "a collection".

@@ -1,8 +1,8 @@
 //! The facts that travel among [`Greeting::modes`], as kinds that no program has. A node ignores those that it doesn't know.
 
-use crate::cluster::greeting::Greeting;
-use crate::cluster::kinds::{Adopted, Numbering};
-use crate::cluster::store_rollback::KnownStores;
+use crate::cluster::deploys::kinds::{Adopted, Numbering};
+use crate::cluster::membership::greeting::Greeting;
+use crate::cluster::recovery::store_rollback::KnownStores;
 use crate::ids::{Boot, ClusterId, Kind, Life};
 use crate::storage::StoreMark;
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::lease::{Origin, Setting};
+use crate::cluster::consensus::lease::{Origin, Setting};
 
 /// The default of versions before 0.1.6.
 pub const FORMER_DEFAULT: Duration = Duration::from_millis(1500);

@@ -4,8 +4,8 @@
 
 use std::fmt;
 
-use crate::names::claim::{Blameless, Reason};
-use crate::names::running_children::{ChildStartError, NodeReport};
+use crate::names::children::running_children::{ChildStartError, NodeReport};
+use crate::names::registry::claim::{Blameless, Reason};
 use crate::supervision::Exit;
 
 /// Prefix of the key that marks an unfinished restore. It begins as that of the era does, which older versions leave out of

@@ -1,9 +1,9 @@
 //! The numbering beside versions before 0.1.2, which number the kinds of their own program and record nothing.
 
+use crate::cluster::deploys::kinds::{KnownKinds, Numbering, Program};
 use crate::cluster::feature::Feature;
-use crate::cluster::kinds::{KnownKinds, Numbering, Program};
-use crate::cluster::member::{Member, NodeInfo, workers_of};
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::membership::member::{Member, NodeInfo, workers_of};
+use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Kind, NodeName};
 use crate::table::entities::WORKER_KIND;
 

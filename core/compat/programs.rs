@@ -1,8 +1,8 @@
 //! Members of older versions whose programs lack entities.
 
+use crate::cluster::deploys::programs::PartitionKind;
 use crate::cluster::feature::Feature;
-use crate::cluster::member::NodeInfo;
-use crate::cluster::programs::PartitionKind;
+use crate::cluster::membership::member::NodeInfo;
 use crate::table::entities::WORKER_KIND;
 
 impl NodeInfo {

@@ -10,18 +10,18 @@
 
 use std::time::Duration;
 
-use crate::cluster::accepted_losses::{AcceptedLosses, Loss};
+use crate::cluster::consensus::lease::{Origin, Setting};
+use crate::cluster::deploys::format::SwitchStage;
+use crate::cluster::deploys::kinds::Numbering;
+use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::feature::Feature;
-use crate::cluster::format::SwitchStage;
-use crate::cluster::kinds::Numbering;
-use crate::cluster::labels::Labels;
-use crate::cluster::lease::{Origin, Setting};
-use crate::cluster::loopback::Loopback;
-use crate::cluster::mark::Mark;
-use crate::cluster::member::{Member, NodeInfo, Status};
-use crate::cluster::requirements::Requirement;
-use crate::cluster::silence::Presence;
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::membership::labels::Labels;
+use crate::cluster::membership::loopback::Loopback;
+use crate::cluster::membership::member::{Member, NodeInfo, Status};
+use crate::cluster::membership::silent_members::Presence;
+use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::cluster::recovery::accepted_losses::{AcceptedLosses, Loss};
 use crate::ids::{Epoch, GroupId, Kind, LogPosition, PartitionId};
 
 /// First character of each entry that is not a kind of worker or child.

@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::encoding;
 use crate::ids::{Kind, NodeBoot};
-use crate::names::directory::Change;
-use crate::names::placement::PlacementStrategy;
-use crate::names::shards::{Mapping, Record};
+use crate::names::children::placement::PlacementStrategy;
+use crate::names::children::shards::{Mapping, Record};
+use crate::names::registry::directory::Change;
 use crate::names::{Directory, Name, Reason, Specification};
 
 /// Older nodes show this kind to their operators.

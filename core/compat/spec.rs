@@ -14,9 +14,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::ids::{Kind, NAME_LEN_MAX, PlacementName};
-use crate::names::needs::{InvalidNeeds, Needs};
-use crate::names::placement::PlacementStrategy;
-use crate::names::specification::{RestartLimit, Specification};
+use crate::names::children::needs::{InvalidNeeds, Needs};
+use crate::names::children::placement::PlacementStrategy;
+use crate::names::children::specification::{RestartLimit, Specification};
 use crate::supervision::Restart;
 
 const NO_LIMIT: RestartLimit = RestartLimit { restarts_max: 5, window: Duration::from_secs(30) };

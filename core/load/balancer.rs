@@ -5,12 +5,12 @@ use std::time::Duration;
 use super::plan::{Host, Item, plan};
 use super::{Report, Subject, costs};
 use crate::SortedMap;
-use crate::cluster::pins::{self, Pins};
-use crate::cluster::snapshot::Snapshot;
+use crate::cluster::placement::pins::{self, Pins};
+use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::names::Name;
-use crate::names::commands::MemberFacts;
-use crate::names::planner::{ChildFacts, movable_groups};
+use crate::names::children::commands::MemberFacts;
+use crate::names::children::planner::{ChildFacts, movable_groups};
 
 /// Interval between surveys. A report covers one to two such intervals.
 pub const SURVEY_EVERY: Duration = Duration::from_secs(5);

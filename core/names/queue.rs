@@ -22,7 +22,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::names::claim::FencingToken;
+use crate::names::registry::claim::FencingToken;
 use crate::time::Moment;
 
 /// Maximum number of messages that wait on one node for the next actor under one name.

@@ -20,9 +20,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::SortedMap;
-use crate::cluster::directory_replicas;
-use crate::cluster::member::{Member, Status, Zone};
-use crate::cluster::snapshot::{Assignment, Snapshot};
+use crate::cluster::membership::member::{Member, Status, Zone};
+use crate::cluster::placement::directory_replicas;
+use crate::cluster::placement::snapshot::{Assignment, Snapshot};
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId, Revision, Version};
 use crate::partitions::fence::Fence;
 use crate::partitions::request_stats::Counts;

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use crate::SortedMap;
-use crate::cluster::snapshot::{Assignment, Snapshot};
+use crate::cluster::placement::snapshot::{Assignment, Snapshot};
 use crate::ids::{Epoch, NodeBoot, PartitionId, Version};
 
 /// An action for the caller. Stops come before starts.

@@ -36,17 +36,17 @@ pub use primary::{AppendError, Awaited, BacklogProgress, Effect, Phase, Primary,
 pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedReplica, WriteNumber};
 
 pub use super::identity::LogPosition;
-pub use crate::cluster::replica_set::{
+use crate::cluster::placement::snapshot::Mode;
+pub use crate::cluster::replication::replica_set::{
     Change, CopyReport, CopyState, LossNotAccepted, Record, ReplicaId, Report, SealProgress, State,
 };
-use crate::cluster::snapshot::Mode;
 
 /// Settings of a partition's replication.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Config {
     /// Guarantee of an acknowledgement.
     pub mode: Mode,
-    /// No change of the replica set lowers the write quorum below this [floor](crate::cluster::floor). Default 1.
+    /// No change of the replica set lowers the write quorum below this [floor](crate::cluster::replication::quorum_floor). Default 1.
     pub floor: u32,
     /// Maximum number of unanswered entries on their way to one replica. Default 4,096.
     pub window_entries: u64,

@@ -2,10 +2,10 @@
 //!
 //! Each table is built from one snapshot and replaced as a whole, so a reader never sees parts of two snapshots.
 
+use crate::cluster::deploys::release::Release;
+use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::feature::Feature;
-use crate::cluster::release::Release;
-use crate::cluster::requirements::Requirement;
-use crate::cluster::snapshot::{GroupPlan, Snapshot};
+use crate::cluster::placement::snapshot::{GroupPlan, Snapshot};
 use crate::ids::{Epoch, Generation, GroupId, NodeBoot, PartitionId, Version};
 use crate::partitioner::{KeyError, Partitioner};
 use crate::partitions::fence::Fence;

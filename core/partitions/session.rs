@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::capacity::{KEYS_MAX, REPLIES_LEN_MAX};
-use crate::cluster::restore;
+use crate::cluster::backup::restore;
+use crate::cluster::replication::capacity::{KEYS_MAX, REPLIES_LEN_MAX};
 use crate::ids::{ConfigVersion, Generation};
 use crate::mark;
 use crate::partitions::entry::{Entry, Expiry};

@@ -1,7 +1,7 @@
 //! Snapshots for unit tests.
 
-use crate::cluster::member::{Member, NodeInfo, Status};
-use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
+use crate::cluster::membership::member::{Member, NodeInfo, Status};
+use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use crate::ids::*;
 use crate::partitioner::Partitioner;
 use crate::time::UnixMillis;

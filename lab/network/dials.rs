@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRefusal;
 use tumen_core::cluster::transport::dial_schedule::{Dial, Target};
 
 use super::state::{Destination, End, Lane, Link, ScheduledEvent, Stage, State, epoch};

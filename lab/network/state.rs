@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::Moment;
-use tumen_core::cluster::greeting::Greeting;
+use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::transport::SendWindow;
 use tumen_core::cluster::transport::dial_schedule::{Dial, DialSchedule};
 use tumen_core::ids::{NodeBoot, NodeName};

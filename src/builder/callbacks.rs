@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use tumen_actors::supervision::{Overseer, Panic, catch_panic};
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
-use tumen_core::cluster::labels::NodeTraits;
-use tumen_core::names::placement::{Placement, PlacementRequest};
+use tumen_core::cluster::membership::labels::NodeTraits;
+use tumen_core::names::children::placement::{Placement, PlacementRequest};
 use tumen_core::supervision::{ActorName, Role};
 
 /// Wraps the functions of a node that has not started yet. Cheap to clone.

@@ -9,27 +9,27 @@ use std::time::Duration;
 use ractor::ActorCell;
 use tumen_actors::clock::Clock;
 use tumen_actors::cluster::consensus;
-use tumen_actors::names::child::ChildKinds;
-use tumen_actors::names::conflicts::Resolver;
+use tumen_actors::names::children::child::ChildKinds;
+use tumen_actors::names::registry::conflicts::Resolver;
 use tumen_actors::node::{ArbiterSettings, SeedDiscovery, Settings, TransportFactory};
 use tumen_actors::platform;
 use tumen_actors::transport::tls::Tls;
 use tumen_actors::transport::{self, Cookies};
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
-use tumen_core::cluster::coordinator;
-use tumen_core::cluster::loopback::Loopback;
-use tumen_core::cluster::snapshot::GroupSpec;
-use tumen_core::names::placement::Placement;
-use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::cluster::membership::loopback::Loopback;
+use tumen_core::cluster::placement::coordinator;
+use tumen_core::cluster::placement::snapshot::GroupSpec;
+use tumen_core::names::children::placement::Placement;
+use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::{GroupId, names};
 
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Value};
 use crate::error::{ChildError, Result};
-use crate::node::child_kind::ChildKind;
-use crate::node::declarations::Singleton;
-use crate::node::events::delivery::Callbacks;
-use crate::node::shards::DeclaredSet;
+use crate::node::children::child_kind::ChildKind;
+use crate::node::children::declarations::Singleton;
+use crate::node::children::shards::DeclaredSet;
+use crate::node::health::events::delivery::Callbacks;
 
 /// Number of times per lease that the leader confirms its quorum.
 const ACKS_PER_LEASE: u32 = 6;
@@ -184,7 +184,7 @@ pub(super) fn settings(
         rebalance_children_after: config.rebalance_children_after,
         simulated_disk: None,
         stop_within: config.stop_deadline,
-        capacity: tumen_actors::admission::capacity::Settings {
+        capacity: tumen_actors::overload::capacity::Settings {
             disk_limit: config.disk_limit.map(|size| size.0),
             memory_limit: config.memory_limit.map(|size| size.0),
             memory_budget: config.memory_budget.map(|size| size.0),

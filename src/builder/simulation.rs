@@ -4,7 +4,7 @@ use tumen_actors::clock::Clock;
 use tumen_actors::node::{Settings, TransportFactory};
 use tumen_actors::store::SimulatedDisk;
 use tumen_actors::transport::{self, Cookie};
-use tumen_core::cluster::loopback::Loopback;
+use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_lab::network::SimulatedNetwork;
 
 use super::settings::{Addresses, Ports, Surroundings};

@@ -9,13 +9,13 @@ use futures_util::future::BoxFuture;
 use tokio::net::{TcpListener, TcpSocket};
 use tumen_actors::calls::{Kinds, WorkerKind};
 use tumen_actors::entities::{self, EntityKinds, Hosting};
-use tumen_actors::names::child::ChildKinds;
+use tumen_actors::names::children::child::ChildKinds;
 use tumen_actors::node::Runtime;
 use tumen_actors::platform;
 use tumen_core::PlacementName;
 use tumen_core::assignment::Strategy;
-use tumen_core::cluster::loopback::is_served_by;
-use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::cluster::membership::loopback::is_served_by;
+use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::sorting::CollectOrdered;
 
 use super::callbacks::CallbackGuard;
@@ -26,11 +26,11 @@ use super::settings::{
 use crate::config::{Address, Config};
 use crate::error::{ChildError, Error, Result};
 use crate::http::{self, HttpOptions};
-use crate::node::http_discovery::{self, HttpDiscovery};
-use crate::node::message_names::MessageNames;
-use crate::node::{
-    Application, Ingredients, Node, Secrets, backup, declarations, redeclare, shards, singletons,
-};
+use crate::node::backup::worker_state;
+use crate::node::children::{declarations, redeclare, shards, singletons};
+use crate::node::membership::http_discovery::{self, HttpDiscovery};
+use crate::node::workers::message_names::MessageNames;
+use crate::node::{Application, Ingredients, Node, Secrets};
 
 /// Number of connections that may wait to be accepted.
 const BACKLOG: u32 = 1024;
@@ -143,7 +143,7 @@ async fn start_node(
         adapt(settings(&config, addresses, hooks, connect, secrets.cookies(), strategies, hosted_code));
     settings.hidden_feature = application.hidden_feature;
 
-    let replicated_kinds = backup::replicated_kinds(&kinds);
+    let replicated_kinds = worker_state::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await?;
     let overseer = runtime.lease_guard().overseer();
     overseer.name_messages(application.message_names.iter().flatten().copied());

@@ -1,6 +1,6 @@
 //! The hashes by which nodes of all versions compare what their builders declare.
 
-use tumen_core::names::placement::PlacementStrategy;
+use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::names::{Arguments, Specification};
 use tumen_core::wire::{StableHasher, stable_hash};
 

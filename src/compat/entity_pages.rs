@@ -8,7 +8,7 @@ use tumen_core::entities::{EntityRecord, WORKER_KIND};
 
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
-use crate::node::entity_copies::{EntityCopies, read_record};
+use crate::node::backup::entity_export::{EntityCopies, read_record};
 
 impl EntityCopies {
     /// Reads a page in the way that older primaries know. `None`: the cluster has switched its format.

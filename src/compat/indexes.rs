@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use crate::node::index_client::agreements::Agreements;
+use crate::node::entities::index_client::agreements::Agreements;
 
 impl Agreements {
     /// Returns the number by which such a node knows the index with this fingerprint. Without a sample, it may answer only if

@@ -13,7 +13,7 @@ use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::keys::KeyConflict;
 
 use crate::message::KeyedContent;
-use crate::node::message_names::{MessageSender, is_unknown_type};
+use crate::node::workers::message_names::{MessageSender, is_unknown_type};
 
 /// A call that the primary has refused, because its key is in use.
 pub(crate) struct RefusedCall<'a> {

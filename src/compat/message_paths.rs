@@ -16,7 +16,7 @@ use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{GroupId, SortedMap};
 
-use crate::node::message_names::{Address, Call, MessageSender, Payload, is_unknown_type};
+use crate::node::workers::message_names::{Address, Call, MessageSender, Payload, is_unknown_type};
 
 /// A byte with which no value begins.
 const NO_VALUE: u8 = 0xff;

@@ -4,7 +4,7 @@
 
 use tumen_actors::transport::Service;
 
-use crate::node::question::Question;
+use crate::node::membership::peer_query::Question;
 
 /// The service that answers questions.
 pub(crate) const SERVICE: Service = Service::Load;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::lease::{self, Origin};
-use tumen_core::cluster::settings::{Difference, DifferenceKind, InvalidSetting};
+use tumen_core::cluster::configuration::settings::{Difference, DifferenceKind, InvalidSetting};
+use tumen_core::cluster::consensus::lease::{self, Origin};
 
 use super::layer::find_setting;
 use super::{Config, Value};

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use tumen_actors::replication::Pace;
-use tumen_core::cluster::coordinator::{self, WindowConfig};
-use tumen_core::cluster::format::Format;
-use tumen_core::cluster::settings::StartedWith;
-use tumen_core::cluster::sides::SplitPolicy;
-use tumen_core::cluster::snapshot::GroupSpec;
-use tumen_core::cluster::{health, lease, membership};
+use tumen_core::cluster::configuration::settings::StartedWith;
+use tumen_core::cluster::consensus::lease;
+use tumen_core::cluster::deploys::format::Format;
+use tumen_core::cluster::health;
+use tumen_core::cluster::membership::gossip;
+use tumen_core::cluster::membership::sides::SplitPolicy;
+use tumen_core::cluster::placement::coordinator::{self, WindowConfig};
+use tumen_core::cluster::placement::snapshot::GroupSpec;
 use tumen_core::partitions::transfers::Limits;
 
 use super::Config;
@@ -90,9 +92,9 @@ impl Config {
     }
 
     /// Returns the settings of the failure detector.
-    pub fn membership(&self) -> membership::Config {
-        let defaults = membership::Config::default();
-        membership::Config {
+    pub fn membership(&self) -> gossip::Config {
+        let defaults = gossip::Config::default();
+        gossip::Config {
             probe_interval: self.probe_interval,
             probe_rtt: self.probe_rtt,
             suspicion: self.suspicion,

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tumen_actors::platform;
 use tumen_core::NodeName;
 use tumen_core::assignment::strategies;
-use tumen_core::cluster::lease;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::consensus::lease;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::sorting::SharedSort;
 
 use super::layer::find_setting;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use serde_json::Value as Json;
 use tumen_actors::transport::tls::TlsMode;
-use tumen_core::cluster::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
-use tumen_core::cluster::labels::Labels;
-use tumen_core::cluster::member::Zone;
-use tumen_core::cluster::sides::SplitPolicy;
-use tumen_core::cluster::snapshot::Mode;
-use tumen_core::names::conflict::ConflictPolicy;
+use tumen_core::cluster::membership::labels::Labels;
+use tumen_core::cluster::membership::member::Zone;
+use tumen_core::cluster::membership::sides::SplitPolicy;
+use tumen_core::cluster::placement::coordinator::{CrashDetection, CreatePolicy, RebalancePolicy};
+use tumen_core::cluster::placement::snapshot::Mode;
+use tumen_core::names::registry::conflict::ConflictPolicy;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::{ClusterName, NodeName};
 

@@ -11,7 +11,8 @@ use crate::entity::{Entity, EntityContext};
 use crate::error::Result;
 use crate::message::Message;
 use crate::names::ChildContext;
-use crate::node::{Down, topic_traces};
+use crate::node::Down;
+use crate::node::topics::topic_traces;
 use crate::tasks::{Handles, Myself};
 use crate::worker::Context;
 

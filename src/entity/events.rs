@@ -14,7 +14,7 @@ use crate::error::{Error, Result};
 use crate::json::{JsonError, untyped};
 use crate::message::{Message, decode, named_body};
 use crate::methods::advice::Declared;
-use crate::node::entity_events::Watched;
+use crate::node::entities::entity_events::Watched;
 use crate::node::{ReplyBody, read_named_reply};
 
 /// An entity that tells readers about its changes. [`EntityContext::emit`] adds an event, and [`EntityRef::watch`] reads them.

@@ -9,21 +9,21 @@ use tumen_actors::calls::call_durations::CallDurations;
 use tumen_core::NodeName;
 use tumen_core::partitions::routing::RouteError;
 
-use super::entity_events::watchers_max;
-use super::error_response::ErrorResponse;
-use super::events::LISTENERS_MAX;
+use super::entities::entity_events::watchers_max;
+use super::health::events::LISTENERS_MAX;
+use super::requests::error_response::ErrorResponse;
 use crate::error::Error;
 use crate::node::Node;
 
 /// Maximum length, in bytes, of a request body with JSON.
-pub(super) const JSON_LEN_MAX: usize = 64 << 10;
+pub(crate) const JSON_LEN_MAX: usize = 64 << 10;
 
 /// Maximum total size, in KiB, of request bodies that are being read or processed: 64 MiB.
 const BODIES_KIB_MAX: usize = 64 << 10;
 
 /// State that all handlers share.
 #[derive(Clone)]
-pub(super) struct AppState {
+pub(crate) struct AppState {
     pub(super) node: Node,
     pub(super) stopping: CancellationToken,
     pub(super) listeners: Arc<Semaphore>,
@@ -52,14 +52,14 @@ impl AppState {
 /// The loads of the members as JSON, with the time at which they were requested.
 type Loads = (Instant, Arc<str>);
 
-pub(super) fn node_name(name: &str) -> Result<NodeName, ErrorResponse> {
+pub(crate) fn node_name(name: &str) -> Result<NodeName, ErrorResponse> {
     NodeName::new(name).map_err(|_| no_member(name))
 }
 
-pub(super) fn no_member(name: &str) -> ErrorResponse {
+pub(crate) fn no_member(name: &str) -> ErrorResponse {
     Error::NotFound(format!("no member is named {name:?}")).into()
 }
 
-pub(super) fn no_snapshot() -> ErrorResponse {
+pub(crate) fn no_snapshot() -> ErrorResponse {
     Error::Route(RouteError::NoPlan).into()
 }

@@ -13,7 +13,7 @@
 //!  POST /backup/kinds/{kind}/{partition}/clear
 //! ```
 //!
-//! Records are written during a [restore](super::restore), whose id is the parameter `restore`.
+//! Records are written during a [restore](self::restore), whose id is the parameter `restore`.
 //!
 //! With `gaps=true` a response names lost rows in lines {"missing":..}, and continues. Without it they are an error.
 //!
@@ -22,6 +22,8 @@
 
 mod cuts;
 mod keys;
+pub(crate) mod restore;
+pub(crate) mod state;
 // Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
 pub mod lost_rows;
@@ -51,9 +53,9 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 use tumen_actors::codec::STATE_LEN_MAX;
 use tumen_core::backup::KeyOrder;
+use tumen_core::cluster::backup::restore::{Clear, Note, Stage};
+use tumen_core::cluster::deploys::programs::Programs;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::programs::Programs;
-use tumen_core::cluster::restore::{Clear, Note, Stage};
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::{GroupId, Kind, PartitionId};
 
@@ -62,11 +64,11 @@ use self::restoring::Existing;
 use self::selection::{Selection, parse_partitions};
 use self::workers::Target;
 use super::app::{AppState, no_snapshot};
-use super::error_response::ErrorResponse;
-use super::json_body::{self, Parser};
-use super::messages::segment;
-use super::query;
-use super::restore;
+use super::requests::error_response::ErrorResponse;
+use super::requests::json_body::{self, Parser};
+use super::requests::query;
+use super::workers::calls::segment;
+
 use super::shapes::{
     self, BackupCut, Cleared, CompleteBackup, EndOfRecords, ErrorBody, Gaps, KeptByKind, LastBackup, Restored,
 };

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use super::app::AppState;
 use super::operations::{MESSAGE_PARAMETERS, OPERATIONS, Operation, WATCH_PARAMETERS};
-use super::parameters::LAST_EVENT_ID;
+use super::requests::parameters::LAST_EVENT_ID;
 use crate::index::IndexInfo;
 use crate::json::{JsonInterface, JsonRoute, Receiver, RouteDocs};
 

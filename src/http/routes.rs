@@ -14,17 +14,27 @@ use tumen_core::GroupId;
 use tumen_core::partitions::replication::State as PartitionState;
 
 use super::app::{AppState, no_member, no_snapshot, node_name};
-use super::error_response::ErrorResponse;
-use super::guard::{Guard, cors, guard};
-use super::handlers::{delete, get, post, put};
-use super::query;
-use super::responses::{self, count, tagged_by_content, tagged_by_view};
-use super::{
-    actors, backup, caveats, children, cluster_config, console, draining, entities, entity_events, events,
-    exchange, founding, health, indexes, kv, letters, limits, losses, measuring, messages, meta, metrics,
-    openapi, process, purge, recovery, registry, restore, seeds, set_aside, settings, shapes, shards, state,
-    storage, stored_entities, transfers, upgrade,
-};
+use super::backup::{self, restore, state};
+use super::children::{management, shards, supervision};
+use super::configuration::{cluster_config, limits, process, settings};
+use super::deploys::upgrade;
+use super::entities::{entity_events, indexes, listing, purge, stored_entities};
+use super::health::{cluster_health, console, events, metrics};
+use super::membership::{bootstrap, seeds};
+use super::messages::backlog;
+use super::placement::draining;
+use super::recovery::{losses, lost_majority, set_aside};
+use super::registry::{meta, names};
+use super::replication::{storage, transfers};
+use super::requests::error_response::ErrorResponse;
+use super::requests::handlers::{delete, get, post, put};
+use super::requests::query;
+use super::requests::responses::{self, count, tagged_by_content, tagged_by_view};
+use super::security::guard::{Guard, cors, guard};
+use super::server::{caveats, measuring};
+use super::topics::routes;
+use super::workers::{calls, kv};
+use super::{openapi, shapes};
 use crate::json::Receiver;
 use crate::message::check_key;
 use crate::node::{Partition, PartitionStats};
@@ -39,7 +49,7 @@ pub(super) fn routes(app: AppState, access_guard: Guard) -> Router {
     }
 }
 
-/// Creates the router with tumen's routes. The [shortcut](super::shortcut) must follow each change of their layers.
+/// Creates the router with tumen's routes. The [shortcut](super::server::shortcut) must follow each change of their layers.
 pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
     let node = &app.node;
     let options = Arc::clone(&access_guard.options);
@@ -47,23 +57,23 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
     let mut routes = indexes::routes(node);
     // An application without such messages may have this path for a route of its own.
     if node.json().routes.iter().any(|route| route.receiver == Receiver::Child) {
-        routes = routes.route("/children/{kind}/{key}/{message}", post(messages::call));
+        routes = routes.route("/children/{kind}/{key}/{message}", post(calls::call));
     }
 
     // The guard serves the files. Their routes only keep these paths from the application.
     routes = console::files::reserved_paths()
         .fold(routes, |routes, path| routes.route_service(path, any(unknown_route)))
         .route("/health", get(alive))
-        .route("/health/cluster", get(health::cluster))
-        .route("/health/nodes", get(health::nodes))
-        .route("/health/partitions", get(health::partitions))
+        .route("/health/cluster", get(cluster_health::cluster))
+        .route("/health/nodes", get(cluster_health::nodes))
+        .route("/health/partitions", get(cluster_health::partitions))
         .route("/ready", get(ready))
         .route("/cluster", get(cluster))
-        .route("/cluster/actors", get(actors::list))
-        .route("/cluster/actors/restart", post(actors::restart))
-        .route("/cluster/margin", get(super::margin::show))
-        .route("/cluster/ok-to-stop", get(super::margin::ok_to_stop))
-        .route("/cluster/recovery", get(recovery::survey).merge(post(recovery::recover)))
+        .route("/cluster/actors", get(supervision::list))
+        .route("/cluster/actors/restart", post(supervision::restart))
+        .route("/cluster/margin", get(super::health::margin::show))
+        .route("/cluster/ok-to-stop", get(super::health::margin::ok_to_stop))
+        .route("/cluster/recovery", get(lost_majority::survey).merge(post(lost_majority::recover)))
         .route("/cluster/seeds", get(seeds::list))
         .route("/cluster/purge", get(purge::status).merge(post(purge::begin)))
         .route("/cluster/set-aside", get(set_aside::list))
@@ -80,42 +90,42 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/cluster/shards/{name}/purge", post(shards::purge))
         .route("/cluster/shards/{name}/pause", post(shards::pause))
         .route("/cluster/shards/{name}/resume", post(shards::resume))
-        .route("/cluster/child-states", get(children::states))
-        .route("/cluster/child-states/delete", post(children::delete_kept))
-        .route("/cluster/child-states/dropped", delete(children::dismiss_dropped))
+        .route("/cluster/child-states", get(management::states))
+        .route("/cluster/child-states/delete", post(management::delete_kept))
+        .route("/cluster/child-states/dropped", delete(management::dismiss_dropped))
         .route("/cluster/storage", get(storage::list))
-        .route("/cluster/top", get(actors::top))
+        .route("/cluster/top", get(supervision::top))
         .route("/cluster/limits", get(limits::list))
         .route("/cluster/limits/{name}", put(limits::resize).merge(delete(limits::reset)))
         .route("/cluster/shedding", put(limits::set_shedding))
-        .route("/cluster/tree", get(actors::tree))
-        .route("/cluster/views", get(health::views))
+        .route("/cluster/tree", get(supervision::tree))
+        .route("/cluster/views", get(cluster_health::views))
         .route("/cluster/settings", get(settings::list))
         .route("/cluster/settings/{name}", put(settings::put))
         .route("/cluster/indexes", get(indexes::list))
         .route("/cluster/indexes/verify", post(indexes::verify))
         .route("/cluster/lease", get(settings::lease))
         .route("/cluster/arbiter", get(settings::arbiter))
-        .route("/cluster/arbiter/former-copies", get(founding::former_copies))
-        .route("/cluster/arbiter/former-copies/{place}", delete(founding::delete_former_copy))
-        .route("/cluster/messages", get(letters::backlog))
-        .route("/cluster/messages/check", get(letters::check))
-        .route("/cluster/messages/failing", get(letters::failing))
-        .route("/cluster/messages/dead", get(letters::dead))
-        .route("/cluster/messages/delayed", get(letters::delayed))
-        .route("/cluster/messages/{id}", delete(letters::discard))
-        .route("/cluster/messages/{id}/retry", post(letters::retry))
-        .route("/cluster/messages/{id}/skip", post(letters::skip))
-        .route("/cluster/projections", get(letters::projections))
-        .route("/cluster/effects", get(letters::effects))
+        .route("/cluster/arbiter/former-copies", get(bootstrap::former_copies))
+        .route("/cluster/arbiter/former-copies/{place}", delete(bootstrap::delete_former_copy))
+        .route("/cluster/messages", get(backlog::backlog))
+        .route("/cluster/messages/check", get(backlog::check))
+        .route("/cluster/messages/failing", get(backlog::failing))
+        .route("/cluster/messages/dead", get(backlog::dead))
+        .route("/cluster/messages/delayed", get(backlog::delayed))
+        .route("/cluster/messages/{id}", delete(backlog::discard))
+        .route("/cluster/messages/{id}/retry", post(backlog::retry))
+        .route("/cluster/messages/{id}/skip", post(backlog::skip))
+        .route("/cluster/projections", get(backlog::projections))
+        .route("/cluster/effects", get(backlog::effects))
         .route(
             "/cluster/effects/hold",
-            get(letters::held).merge(put(letters::hold)).merge(delete(letters::release)),
+            get(backlog::held).merge(put(backlog::hold)).merge(delete(backlog::release)),
         )
         .route("/cluster/format", get(upgrade::format))
         .route("/cluster/upgrade", post(upgrade::upgrade))
-        .route("/cluster/found", post(founding::found_cluster))
-        .route("/cluster/rejoin", post(founding::rejoin_cluster))
+        .route("/cluster/found", post(bootstrap::found_cluster))
+        .route("/cluster/rejoin", post(bootstrap::rejoin_cluster))
         .route("/config", get(cluster_config::get_all))
         .route("/config/", get(cluster_config::list))
         .route(
@@ -174,33 +184,36 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/restore/children", post(restore::begin_children))
         .route("/events", get(events::events))
         .route("/console/stream", get(console::stream))
-        .route("/topics", get(exchange::topics))
-        .route("/topics/{name}", post(exchange::publish))
-        .route("/groups", get(exchange::groups))
-        .route("/groups/{name}", get(exchange::group_members))
-        .route("/registry", get(registry::list))
-        .route("/registry/{name}", get(registry::show))
+        .route("/topics", get(routes::topics))
+        .route("/topics/{name}", post(routes::publish))
+        .route("/groups", get(routes::groups))
+        .route("/groups/{name}", get(routes::group_members))
+        .route("/registry", get(names::list))
+        .route("/registry/{name}", get(names::show))
         .route("/meta", get(meta::list))
         .route("/meta/{key}", get(meta::show).merge(put(meta::put)).merge(delete(meta::delete)))
-        .route("/children", get(children::list).merge(post(children::start)))
-        .route("/children/{name}", get(children::show).merge(delete(children::terminate)))
-        .route("/balance/load", get(super::balance::load))
-        .route("/balance/preview", get(super::balance::preview))
-        .route("/balance/pins", post(super::balance::pin).merge(delete(super::balance::unpin_all)))
-        .route("/balance/children", get(children::balance).merge(post(children::rebalance)))
-        .route("/children/{name}/move", post(children::relocate))
-        .route("/children/{name}/echo", post(children::echo))
-        .route("/singletons", get(children::list_singletons).merge(post(children::start_singleton)))
-        .route("/singletons/{name}", get(children::show).merge(delete(children::terminate)))
-        .route("/singletons/{name}/move", post(children::relocate))
-        .route("/singletons/{name}/echo", post(children::echo))
-        .route("/entities", get(entities::kinds))
-        .route("/entities/{kind}", get(entities::keys))
-        .route("/entities/{kind}/{key}", get(entities::show))
-        .route("/entities/{kind}/{key}/{message}", get(entity_events::watch).merge(post(messages::call)))
-        .route("/entities/{kind}/{key}/{message}/if-exists", post(messages::call_if_exists))
-        .route("/workers/{kind}/{key}/{message}", post(messages::call))
-        .route("/state/entities/{kind}", get(entities::export))
+        .route("/children", get(management::list).merge(post(management::start)))
+        .route("/children/{name}", get(management::show).merge(delete(management::terminate)))
+        .route("/balance/load", get(super::placement::balance::load))
+        .route("/balance/preview", get(super::placement::balance::preview))
+        .route(
+            "/balance/pins",
+            post(super::placement::balance::pin).merge(delete(super::placement::balance::unpin_all)),
+        )
+        .route("/balance/children", get(management::balance).merge(post(management::rebalance)))
+        .route("/children/{name}/move", post(management::relocate))
+        .route("/children/{name}/echo", post(management::echo))
+        .route("/singletons", get(management::list_singletons).merge(post(management::start_singleton)))
+        .route("/singletons/{name}", get(management::show).merge(delete(management::terminate)))
+        .route("/singletons/{name}/move", post(management::relocate))
+        .route("/singletons/{name}/echo", post(management::echo))
+        .route("/entities", get(listing::kinds))
+        .route("/entities/{kind}", get(listing::keys))
+        .route("/entities/{kind}/{key}", get(listing::show))
+        .route("/entities/{kind}/{key}/{message}", get(entity_events::watch).merge(post(calls::call)))
+        .route("/entities/{kind}/{key}/{message}/if-exists", post(calls::call_if_exists))
+        .route("/workers/{kind}/{key}/{message}", post(calls::call))
+        .route("/state/entities/{kind}", get(listing::export))
         .route(
             "/state/entities/{kind}/{key}",
             get(stored_entities::show).merge(delete(stored_entities::delete)),

@@ -1,7 +1,7 @@
 //! A snapshot for tests: four members and four partitions, one of which has no primary.
 
-use tumen_core::cluster::member::{Member, NodeInfo, Status, WEIGHT_DEFAULT};
-use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
+use tumen_core::cluster::membership::member::{Member, NodeInfo, Status, WEIGHT_DEFAULT};
+use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::partitioner::Partitioner;
 use tumen_core::{
     Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, NodeBoot, NodeName, Revision, Term, UnixMillis,

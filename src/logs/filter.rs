@@ -8,28 +8,11 @@ use tumen_core::sorting::SharedSort;
 
 use super::LogError;
 
-/// Former and present paths of modules. A directive for a former path, or for a prefix of it, applies to the present one too.
-const MOVED: &[(&str, &str)] = &[
-    ("tumen::names::monitors", "tumen::contexts::monitors"),
-    ("tumen::node::builder", "tumen::builder"),
-    ("tumen::node::draining", "tumen::node::api::draining"),
-    ("tumen::node::handle", "tumen::node::api::settings"),
-    ("tumen::node::leader_requests", "tumen::node::cluster_client"),
-    ("tumen::node::lost_partitions", "tumen::node::api::losses"),
-    ("tumen::node::shards::keeper", "tumen::node::shard_keeper"),
-    ("tumen::node::signals", "tumen::node::api::signals"),
-    ("tumen::node::start", "tumen::builder::start"),
-    ("tumen::node::start", "tumen::node::assembly"),
-    ("tumen::supervision", "tumen::node::supervision"),
-    ("tumen_actors::partitions", "tumen_actors::calls"),
-    ("tumen_actors::partitions::lease_guard", "tumen_actors::cluster::lease_guard"),
-    ("tumen_actors::partitions::serving_log", "tumen_actors::cluster::serving_log"),
-    ("tumen_actors::partitions::replication", "tumen_actors::replication"),
-    (
-        "tumen_actors::partitions::replication::leadership::local_replica",
-        "tumen_actors::replication::replica",
-    ),
-];
+/// The previous and the present path of each module that writes logs and has moved. A directive for a previous path, or for a
+/// prefix of it, applies to the present path too.
+fn moved_modules() -> impl Iterator<Item = (&'static str, &'static str)> {
+    include_str!("moved_modules.txt").lines().filter_map(|line| line.split_once(' '))
+}
 
 /// Directives in the syntax of `RUST_LOG`, at most one per target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -90,7 +73,7 @@ impl Directives {
         let mut sorted: Vec<&Directive> = self.0.iter().collect();
         sorted.shared_sort_by_key(|directive| directive.target.len());
         for Directive { target, text } in sorted {
-            for (former, present) in MOVED {
+            for (former, present) in moved_modules() {
                 let Some(rest) =
                     target.strip_prefix(former).or_else(|| former.starts_with(target).then_some(""))
                 else {
@@ -155,6 +138,8 @@ mod tests {
         assert_eq!(applied("info,tumen=debug"), "info,tumen=debug");
         let store = applied("tumen_actors::partitions::replication::store=trace");
         assert!(store.contains(",tumen_actors::replication::store=trace"), "{store}");
+        let arbiter = applied("tumen_actors::node::arbitration=debug");
+        assert!(arbiter.contains(",tumen_actors::node::arbiter::arbitration=debug"), "{arbiter}");
         let both = applied("tumen_actors::partitions=trace,tumen_actors::replication=off");
         assert!(both.contains("tumen_actors::calls=trace") && !both.contains("replication=trace"), "{both}");
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-pub(crate) use tumen_core::cluster::restore::{read_id, write_id};
+pub(crate) use tumen_core::cluster::backup::restore::{read_id, write_id};
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::identity::LogPosition;
 

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tumen_actors::names::Recipient;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::usage::KeyBytes;
-use tumen_core::names::shards::Target;
+use tumen_core::names::children::shards::Target;
 use tumen_core::names::{Name, NameLenError};
 
 use super::child::{Child, Receive};

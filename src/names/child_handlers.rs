@@ -17,11 +17,11 @@ use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::calls::kept_reply::KeptReply;
-use tumen_actors::names::child::{ChildHost, ChildStartInfo, FactoryError};
+use tumen_actors::names::children::child::{ChildHost, ChildStartInfo, FactoryError};
 use tumen_actors::supervision::Failure;
 use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
-use tumen_core::names::shards;
+use tumen_core::names::children::shards;
 use tumen_core::partitions::request::{MessageId, Reply};
 
 use super::arguments;
@@ -33,7 +33,7 @@ use crate::json::{JsonRoute, Receiver};
 use crate::message::Message;
 use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of, rejected};
 use crate::methods::describe_route;
-use crate::node::child_kind::ChildKind;
+use crate::node::children::child_kind::ChildKind;
 use crate::node::{Application, NodeCell};
 
 /// The messages that a child handles. The builder passes it to a closure: `.child::<Billing>(|c| c.receives::<Charge>())`.

@@ -4,7 +4,7 @@ use tumen_actors::names::NameEntry;
 use tumen_core::names::Name;
 
 use crate::error::Result;
-use crate::node::knowledge::Explained;
+use crate::node::membership::unavailability::Explained;
 use crate::node::{ChildCounts, ChildInfo, KnownChild, Node};
 
 impl Node {

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tumen_actors::names::child::ChildStartInfo;
+use tumen_actors::names::children::child::ChildStartInfo;
 use tumen_actors::supervision::Failure;
 use tumen_actors::tasks::Spawner;
 use tumen_core::NodeName;
@@ -20,7 +20,7 @@ use super::child::Receive;
 use super::schedules::Schedules;
 use crate::error::Result;
 use crate::message::{AnyHandler, Message, decode_message};
-use crate::node::load_survey::ReportedLoad;
+use crate::node::placement::load_survey::ReportedLoad;
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
 use crate::shards::Shard;

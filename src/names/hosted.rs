@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use tumen_actors::call_chain;
 use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::names::NameFailure;
-use tumen_actors::names::conflicts::NameLost;
-use tumen_actors::names::mailbox::hosted::{Converted, HostedMailbox};
+use tumen_actors::names::delivery::mailbox::hosted::{Converted, HostedMailbox};
+use tumen_actors::names::registry::conflicts::NameLost;
 use tumen_actors::transport::Deadline;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason};
@@ -31,7 +31,7 @@ use tumen_core::{NodeBoot, SortedMap};
 
 use crate::error::Result;
 use crate::message::{Message, decode_message, encode, reply_to};
-use crate::node::knowledge::Explained;
+use crate::node::membership::unavailability::Explained;
 use crate::node::{EncodedMessage, Node, wait_for_room};
 
 /// An actor of this node that answers messages of type `M` from all nodes until it ends. Clones are cheap. The actor keeps

@@ -11,9 +11,9 @@ use tumen_actors::names::NameFailure;
 use tumen_actors::supervision::Loss;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding;
-use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
-use tumen_core::names::request::Request;
-use tumen_core::names::saved::Saved;
+use tumen_core::names::children::saved::Saved;
+use tumen_core::names::registry::directory::{Refused, VALUE_LEN_MAX};
+use tumen_core::names::registry::request::Request;
 use tumen_core::names::{ActorAddress, FencingToken, Name};
 
 use super::ChildContext;

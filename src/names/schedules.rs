@@ -21,7 +21,7 @@ use tumen_actors::task;
 use tumen_core::Kind;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
-use tumen_core::names::schedules::{Times, key_of};
+use tumen_core::names::children::schedules::{Times, key_of};
 use tumen_core::partitions::request::Reply;
 
 use self::driver::{Board, Driver, Offer, Outcome, SCHEDULES_MAX, stored_names, stored_times};

@@ -1,6 +1,6 @@
 //! References to the shards of a [set](crate::shards).
 
-use tumen_core::names::shards::Target;
+use tumen_core::names::children::shards::Target;
 use tumen_core::wire::stable_hash;
 
 use super::{Child, ChildClient};

@@ -6,12 +6,12 @@ use bytes::Bytes;
 use tumen_core::Kind;
 use tumen_core::ids::NameError;
 use tumen_core::names::Specification;
-use tumen_core::names::directory::{Refused, VALUE_LEN_MAX};
-use tumen_core::names::needs::Needs;
-use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::shards::Mapping;
-use tumen_core::names::specification::RestartLimit;
-use tumen_core::names::tree::Rules;
+use tumen_core::names::children::needs::Needs;
+use tumen_core::names::children::placement::PlacementStrategy;
+use tumen_core::names::children::shards::Mapping;
+use tumen_core::names::children::specification::RestartLimit;
+use tumen_core::names::children::tree::Rules;
+use tumen_core::names::registry::directory::{Refused, VALUE_LEN_MAX};
 use tumen_core::supervision::Restart;
 
 use super::arguments;

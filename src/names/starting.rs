@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tumen_actors::names::NameFailure;
 use tumen_core::backoff::Backoff;
-use tumen_core::names::directory::Refused;
+use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::{ChildStatus, Name, Owner, Specification};
 
 use super::arguments::{keep_stored_args, rewrite};

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tumen_actors::codec;
-use tumen_actors::names::child::{ChildHost, ChildStartInfo, FactoryError};
+use tumen_actors::names::children::child::{ChildHost, ChildStartInfo, FactoryError};
 use tumen_actors::supervision::Failure;
 use tumen_core::NodeBoot;
 use tumen_core::encoding::Encoding;

@@ -1,8 +1,8 @@
 //! Children that own children, and children in groups.
 
 use futures_util::future::BoxFuture;
-use tumen_actors::names::trees::{TreeFailure, WantedChild};
-use tumen_core::cluster::coordinator::AskError;
+use tumen_actors::names::children::trees::{TreeFailure, WantedChild};
+use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::names::Name;
 
 use super::arguments::{keep_stored_args, rewrite};

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tumen_core::cluster::drains::Progress;
-use tumen_core::cluster::settings::Difference;
+use tumen_core::cluster::configuration::settings::Difference;
+use tumen_core::cluster::placement::drains::Progress;
 use tumen_core::partitions::transfers::messages::Shown;
 
 use crate::state::Imported;

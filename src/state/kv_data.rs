@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tumen_actors::task;
-use tumen_core::cluster::programs::PartitionKind;
+use tumen_core::cluster::deploys::programs::PartitionKind;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::{Epoch, Kind, PartitionId};
 

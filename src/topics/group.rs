@@ -12,11 +12,11 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tumen_actors::call_chain;
-use tumen_actors::exchange::GroupInfo;
 use tumen_actors::task;
+use tumen_actors::topics::GroupInfo;
 use tumen_actors::transport::Deadline;
-use tumen_core::exchange::ChangeKind;
 use tumen_core::names::{ActorAddress, Name};
+use tumen_core::topics::ChangeKind;
 
 use crate::error::{Error, Result};
 use crate::message::Message;

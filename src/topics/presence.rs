@@ -14,10 +14,10 @@ use futures_util::{StreamExt, stream};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_actors::codec;
-use tumen_actors::exchange::{FeedEvent, ROOM_ENTRIES_MAX, RoomEntry};
+use tumen_actors::topics::{FeedEvent, ROOM_ENTRIES_MAX, RoomEntry};
 use tumen_core::encoding::Encoding;
-use tumen_core::exchange::{ChangeKind, GroupKey, Members};
 use tumen_core::names::{ActorAddress, Name};
+use tumen_core::topics::{ChangeKind, GroupKey, Members};
 
 use crate::error::{Error, Result};
 use crate::node::{Node, Subscription};

@@ -9,7 +9,7 @@ use std::ops::Bound::Excluded;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_actors::table::{Scanned, Table};
-use tumen_core::cluster::restore::Clear;
+use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::entry::Change;
 use tumen_core::partitions::request::{CallError, Reply};

@@ -20,7 +20,7 @@ use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::tasks::{Spawner, Tasks};
 use tumen_core::Kind;
-use tumen_core::cluster::restore::Clear;
+use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::RUNTIME_KIND;

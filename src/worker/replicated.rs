@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_actors::calls::ChangeBuffer;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::entry::Changes;
 use tumen_core::table::Row;

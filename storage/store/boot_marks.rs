@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use tumen_base::codec;
-use tumen_core::cluster::store_rollback::is_rolled_back;
+use tumen_core::cluster::recovery::store_rollback::is_rolled_back;
 use tumen_core::ids::Boot;
 use tumen_core::storage::StoreMark;
 

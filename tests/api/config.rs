@@ -7,7 +7,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 use tumen::config::{Address, Config, Http, Layer, Partial, SETTINGS, Source, Warning};
 use tumen_actors::cluster::consensus;
-use tumen_core::cluster::{coordinator, lease, membership};
+use tumen_core::cluster::consensus::lease;
+use tumen_core::cluster::membership::gossip;
+use tumen_core::cluster::placement::coordinator;
 
 fn flags(text: &str) -> Layer {
     let mut layer = Layer::new(Source::Flag);
@@ -480,7 +482,7 @@ fn the_defaults_equal_those_of_the_decision_logic() {
     let config = resolved([named()]);
     assert_eq!(config.lease(), lease::Config::default());
     assert_eq!(format!("{:?}", config.coordinator()), format!("{:?}", coordinator::Config::default()));
-    assert_eq!(format!("{:?}", config.membership()), format!("{:?}", membership::Config::default()));
+    assert_eq!(format!("{:?}", config.membership()), format!("{:?}", gossip::Config::default()));
     assert_eq!(config.group_spec().partitioner.to_string(), "hash");
 }
 

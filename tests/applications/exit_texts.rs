@@ -6,7 +6,7 @@ use tokio::time::sleep;
 use tumen::names::ChildSpec;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen_core::names::claim::Blameless;
+use tumen_core::names::registry::claim::Blameless;
 
 struct Parrot;
 

@@ -6,8 +6,8 @@ use tokio::time::sleep;
 use tumen::names::{ChildSpec, ChildState, Name, Restart};
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen_core::names::ending::Register;
-use tumen_core::names::schedules;
+use tumen_core::names::children::ending::Register;
+use tumen_core::names::children::schedules;
 
 use crate::clients::reason;
 use crate::http_client::http;

@@ -283,5 +283,5 @@ test("a failover has its arrow although a frame has shown the primary as lost", 
 
 test("every health reason has advice", () => {
   const codes = source("core/cluster/health/reason.rs").match(/fn code\(.*?\n {4}}/s)[0].match(/(?<=")\w+(?=")/g);
-  assert.deepEqual(codes.filter((code) => !source("src/http/console/health.js").includes(` ${code}: "`)), []);
+  assert.deepEqual(codes.filter((code) => !source("src/http/health/console/health.js").includes(` ${code}: "`)), []);
 });

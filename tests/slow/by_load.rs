@@ -311,7 +311,7 @@ async fn the_preview_lists_a_child_once_and_knows_a_broken_node() {
 
 fn shards(cluster: &TestCluster) -> Vec<(String, usize)> {
     let set = tumen_core::names::Name::new("orders").unwrap();
-    let names = (0..9).map(|index| tumen_core::names::shards::name_of(&set, index).to_string());
+    let names = (0..9).map(|index| tumen_core::names::children::shards::name_of(&set, index).to_string());
     names.map(|name| (name.clone(), host(cluster, &name))).collect()
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use tumen::prelude::*;
 use tumen::testing::{TestCluster, TestClusterBuilder};
 use tumen_actors::platform;
-use tumen_core::cluster::coordinator::RebalancePolicy;
+use tumen_core::cluster::placement::coordinator::RebalancePolicy;
 
 use crate::SECOND;
 use crate::clients::{leader_first, reason};

@@ -232,7 +232,7 @@ async fn wait_until(cluster: &TestCluster, what: &str, holds: impl Fn() -> bool)
     }
 }
 
-fn stored_on(cluster: &TestCluster, number: usize) -> tumen_actors::admission::capacity::Stored {
+fn stored_on(cluster: &TestCluster, number: usize) -> tumen_actors::overload::capacity::Stored {
     cluster.node(number).runtime().replication().usage().stored.clone()
 }
 

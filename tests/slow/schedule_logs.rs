@@ -9,7 +9,7 @@ use tracing::subscriber::DefaultGuard;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
 use tumen_core::names::Name;
-use tumen_core::names::schedules::key_of;
+use tumen_core::names::children::schedules::key_of;
 
 use crate::http_client::HttpClient;
 use crate::{SECOND, assert_fails};

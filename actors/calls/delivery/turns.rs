@@ -14,18 +14,18 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use tumen_core::admission::{LastResort, SLOW_FROM};
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::entities::split_id;
+use tumen_core::overload::{LastResort, SLOW_FROM};
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub(crate) use self::running::{Handlers, Permission};
 use super::Delivery;
-use crate::admission::backlog::{Backlog, LONG_FROM};
-use crate::admission::gate::{Claim, Gate};
-use crate::admission::limits::{LimitedMethod, Watch};
 use crate::caller::Caller;
 use crate::calls::inbox::release_receiver;
+use crate::overload::backlog::{Backlog, LONG_FROM};
+use crate::overload::gate::{Claim, Gate};
+use crate::overload::limits::{LimitedMethod, Watch};
 use crate::supervision::Watched;
 use crate::usage::Limit;
 

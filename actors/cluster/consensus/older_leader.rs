@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tumen_core::cluster::lease::Setting;
+use tumen_core::cluster::consensus::lease::Setting;
 use tumen_core::ids::NodeName;
 
 use super::raft_store::state_after_log;

@@ -14,8 +14,8 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tumen_core::cluster::lease::Contacts;
-use tumen_core::cluster::slow_disks::Allowance;
+use tumen_core::cluster::consensus::lease::Contacts;
+use tumen_core::cluster::consensus::slow_disks::Allowance;
 use tumen_core::ids::{Life, Term};
 
 use super::round_trips::GROWTH_MAX;

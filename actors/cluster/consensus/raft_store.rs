@@ -26,8 +26,8 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, broadcast};
-use tumen_core::cluster::control::{Command, ControlState, Founding, Outcome};
-use tumen_core::cluster::snapshot::Snapshot as ClusterSnapshot;
+use tumen_core::cluster::consensus::control::{Command, ControlState, Founding, Outcome};
+use tumen_core::cluster::placement::snapshot::Snapshot as ClusterSnapshot;
 use tumen_core::ids::{Life, NodeName, Term};
 
 use super::status::AppliedState;

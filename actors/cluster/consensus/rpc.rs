@@ -278,12 +278,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     use openraft::{CommittedLeaderId, EntryPayload};
-    use tumen_core::cluster::control::Command;
-    use tumen_core::cluster::frames::CoordinatorFrame;
-    use tumen_core::cluster::lease::Release;
-    use tumen_core::cluster::member::{Member, NodeInfo, Status, Zone};
-    use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
-    use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
+    use tumen_core::cluster::consensus::control::Command;
+    use tumen_core::cluster::consensus::frames::CoordinatorFrame;
+    use tumen_core::cluster::consensus::lease::Release;
+    use tumen_core::cluster::membership::member::{Member, NodeInfo, Status, Zone};
+    use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
+    use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
     use tumen_core::ids::{
         Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, NodeBoot, PartitionId, Revision, Term,
         Version,

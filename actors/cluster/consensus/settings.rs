@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::SnapshotPolicy;
-use tumen_core::cluster::election::Timing;
+use tumen_core::cluster::consensus::election::Timing;
 
 /// The settings of consensus. All voters should have the same.
 #[derive(Clone, Debug, PartialEq, Eq)]

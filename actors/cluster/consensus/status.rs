@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tumen_core::cluster::control::ControlState;
-use tumen_core::cluster::voters::Voters;
+use tumen_core::cluster::consensus::control::ControlState;
+use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::ids::{Life, NodeName, Term};
 use tumen_core::time::Moment;
 

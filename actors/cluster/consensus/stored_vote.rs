@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::cluster::slow_disks::SLOWEST;
+use tumen_core::cluster::consensus::slow_disks::SLOWEST;
 
 use super::types::Vote;
 use crate::upkeep;

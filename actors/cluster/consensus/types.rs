@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
-use tumen_core::cluster::control::{Command, Outcome};
-use tumen_core::cluster::voters::Voters;
+use tumen_core::cluster::consensus::control::{Command, Outcome};
+use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::ids::{Life, NodeName};
 use tumen_core::sorting::CollectOrdered;
 

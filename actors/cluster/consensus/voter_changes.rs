@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::ChangeMembers;
-use tumen_core::cluster::voters::Voters;
+use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::ids::{Life, NodeName};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::Moment;

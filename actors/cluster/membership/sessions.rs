@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
-use tumen_core::cluster::greeting::Greeting;
+use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::ids::NodeName;
 
 use crate::transport::{Event, Subscriber, Transport};

@@ -18,7 +18,6 @@ use tumen_core::entities::messages::Letter;
 use tumen_core::entities::projections::{Cursor, Delivered};
 
 use super::queue::Turn;
-use crate::admission::limits::Permit;
 use crate::call_chain;
 use crate::cluster::LeaseGuard;
 use crate::crashes::Noting;
@@ -29,6 +28,7 @@ use crate::entities::partition::suspects::work_of;
 use crate::entities::projections::reader::Reader;
 use crate::entities::scope::outgoing::SharedMessages;
 use crate::entities::{AttemptInfo, EffectError};
+use crate::overload::limits::Permit;
 use crate::supervision::{Interrupted, StopSignal, Watched};
 use crate::trace::{self, Outcome, Step};
 

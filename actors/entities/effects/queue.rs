@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use tumen_core::admission::{Request, Size, Sort, Tenant, Work};
 use tumen_core::entities::effects::{Effect, EffectPolicy, Ledger, Rank};
 use tumen_core::entities::messages::Letter;
 use tumen_core::entities::split_id;
+use tumen_core::overload::{Request, Size, Sort, Tenant, Work};
 
-use crate::admission::limits::{DeclaredLimit, Limits, Permit};
 use crate::entities::{EffectKind, EntityKind, EntityKinds};
+use crate::overload::limits::{DeclaredLimit, Limits, Permit};
 
 pub(super) struct Queue {
     /// `None`: this program has no such effect.

@@ -22,13 +22,13 @@ use super::object::Object;
 use super::tasks::EntityTasks;
 use super::time_slices::TimeSlices;
 use super::timers::TimerCheckpoint;
-use crate::admission::backlog::Backlog;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::TurnEntity;
 use crate::entities::hosting::Hosting;
 use crate::entities::kind::EntityKind;
 use crate::entities::messages::store::InboxLetter;
 use crate::entities::partition::place::ActivationPlace;
+use crate::overload::backlog::Backlog;
 
 /// Memory of an active entity besides its state, in bytes.
 const ACTIVATION_LEN: u64 = 400;

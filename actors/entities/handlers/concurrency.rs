@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use tumen_core::SortedMap;
 
-use crate::admission::threads::Threads;
+use crate::overload::threads::Threads;
 
 /// Number of calls to one kind that can run in a partition. Calls to further entities return `Overloaded`.
 const CALLS_MAX: usize = 2048;

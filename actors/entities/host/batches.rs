@@ -19,7 +19,6 @@ use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::partitions::request::CallError;
 
 use super::EntityHost;
-use crate::admission::gate::{Claim, Gate};
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::Turn;
 use crate::crashes::Noting;
@@ -33,6 +32,7 @@ use crate::entities::partition::place::ActivationPlace;
 use crate::entities::replies::malformed;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::Outgoing;
+use crate::overload::gate::{Claim, Gate};
 
 impl EntityHost {
     /// Adds a call for a free entity to the batch, or answers it.

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 use tumen_core::entities::requests::Envelope;
 
 use super::EntityHost;
-use crate::admission::backlog::LONG_FROM;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::{Turn, TurnEntity};
+use crate::overload::backlog::LONG_FROM;
 
 impl EntityHost {
     /// Starts the measurements if a batch of `len` messages has taken long. A single call that delays none reads no clock.

@@ -12,11 +12,11 @@ use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use super::EntityHost;
-use crate::admission::threads::Line;
 use crate::calls::delivery::turns::{Turn, TurnEntity};
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::handlers::concurrency::WAITING_MAX;
 use crate::entities::replies::malformed;
+use crate::overload::threads::Line;
 use crate::usage::Limit;
 
 /// The queries that wait at their gates.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tumen_core::cluster::restore::Clear;
+use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::entities::backup::Export;
 use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::indexes::requests::{CHECK, FIND};

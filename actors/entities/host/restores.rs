@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use tumen_core::SortedMap;
-use tumen_core::cluster::format::needs_upgrade;
-use tumen_core::cluster::restore::{Clear, Stage};
+use tumen_core::cluster::backup::restore::{Clear, Stage};
+use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects::PREFIX;

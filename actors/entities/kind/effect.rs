@@ -8,11 +8,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tumen_core::admission::Size;
 use tumen_core::entities::effects::{AttemptId, EffectPolicy, Rank};
 use tumen_core::entities::messages::Letter;
+use tumen_core::overload::Size;
 
-use crate::admission::limits::ConcurrencyLimit;
+use crate::overload::limits::ConcurrencyLimit;
 use crate::supervision::StopSignal;
 use crate::table::Table;
 use tumen_core::entities::EntityRecord;

@@ -1,6 +1,6 @@
 //! The errors of an entity's state.
 
-use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::encoding;
 
 /// Why this program can't read a stored state. It stays stored.

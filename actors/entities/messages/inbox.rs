@@ -3,7 +3,7 @@
 //! Among many partitions most batches have one letter. So those that wait in the mailbox together share one log entry.
 
 use tumen_core::PartitionId;
-use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::messages::requests::{Batch, Posted, Receipt};
 use tumen_core::entities::messages::{Letter, Moves, Received, Tally, Tray};
 use tumen_core::entities::split_id;

@@ -12,9 +12,9 @@ use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{Activity, ActorName, Supervision};
 
-use crate::admission::gate::Gate;
 use crate::crashes::Noting;
 use crate::entities::kind::EntityKind;
+use crate::overload::gate::Gate;
 use crate::supervision::{Count, Interrupted, Watched};
 
 /// The entity whose code runs.

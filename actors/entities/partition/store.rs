@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tumen_core::Kind;
-use tumen_core::cluster::restore::Clear;
+use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::handlers::condition;

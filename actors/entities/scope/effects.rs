@@ -1,7 +1,7 @@
 //! The effects that a running handler starts and cancels. They enter the inbox of its own partition.
 
 use bytes::Bytes;
-use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::effects::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{Letter, Tray};

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tumen_core::UnixMillis;
-use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::effects::Ledger;
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::requests::Posted;

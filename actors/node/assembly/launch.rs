@@ -5,21 +5,26 @@
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tumen_core::cluster::founding::members_file::KnownMember;
+use tumen_core::cluster::membership::bootstrap::members_file::KnownMember;
 
 use super::reports;
-use crate::admission::capacity::Meter;
 use crate::calls::KindsByGroup;
+use crate::node::arbiter::arbitration;
+use crate::node::backup::restores;
+use crate::node::configuration::cluster_config;
+use crate::node::configuration::settings::Settings;
+use crate::node::consensus::{raft_events, votes_scrub};
+use crate::node::deploys::older_nodes;
+use crate::node::health::partition_reports::PartitionReports;
+use crate::node::health::{crashes, periodic_checks};
 use crate::node::lifecycle::StartError;
-use crate::node::partition_reports::PartitionReports;
+use crate::node::membership::{bootstrap, members_store, sessions, side_changes};
 use crate::node::parts::NodeParts;
-use crate::node::settings::Settings;
+use crate::node::placement::{environment, snapshot_distribution};
+use crate::node::replication::uncounted_replicas;
 use crate::node::supervision::{self, ActorSettings};
-use crate::node::{
-    arbitration, cluster_config, crashes, environment, founding, members_store, older_nodes, periodic_checks,
-    raft_events, restores, sessions, side_changes, snapshot_distribution, uncounted_replicas, votes_scrub,
-};
 use crate::opaque::Opaque;
+use crate::overload::capacity::Meter;
 
 /// Starts the node's actors, then its tasks, and then its search for a cluster. `former` are the members that it knew last.
 pub(super) async fn launch(
@@ -170,11 +175,11 @@ fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: b
 /// Dials the former members. The node also asks its arbiter if it has one, or else founds a cluster if it may.
 fn look_for_cluster(parts: &Arc<Opaque<NodeParts>>, former: Vec<KnownMember>) {
     let addresses = former.into_iter().map(|member| member.address).collect();
-    parts.lifecycle.spawn_until_stopping(founding::dial_members(Arc::clone(parts), addresses));
+    parts.lifecycle.spawn_until_stopping(bootstrap::dial_members(Arc::clone(parts), addresses));
 
     if let Some(arbitration) = &parts.arbitration {
         arbitration::start(parts, arbitration);
     } else if parts.admission.founder.is_some() {
-        parts.lifecycle.spawn_until_stopping(founding::found_cluster(Arc::clone(parts)));
+        parts.lifecycle.spawn_until_stopping(bootstrap::found_cluster(Arc::clone(parts)));
     }
 }

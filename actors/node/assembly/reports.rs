@@ -5,14 +5,14 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 use crate::calls::KindsByGroup;
-use crate::node::actor_troubles::ActorTroubles;
-use crate::node::call_reports::CallReports;
-use crate::node::capacity::CapacityReports;
-use crate::node::disk_stalls::DiskStalls;
-use crate::node::link_reports::LinkReports;
-use crate::node::partition_reports::PartitionReports;
+use crate::node::health::actor_reports::ActorTroubles;
+use crate::node::health::call_reports::CallReports;
+use crate::node::health::link_reports::LinkReports;
+use crate::node::health::partition_reports::PartitionReports;
 use crate::node::parts::NodeParts;
-use crate::node::placement_reports::PlacementReports;
+use crate::node::placement::placement_reports::PlacementReports;
+use crate::node::replication::capacity::CapacityReports;
+use crate::node::replication::disk_stalls::DiskStalls;
 use crate::usage::ThreadMeter;
 
 pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionReports {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::founding::members_file::KnownMember;
-use tumen_core::cluster::founding::{self, FoundingDecision};
-use tumen_core::cluster::mark::Mark;
-use tumen_core::exchange;
+use tumen_core::cluster::membership::bootstrap::members_file::KnownMember;
+use tumen_core::cluster::membership::bootstrap::{self, FoundingDecision};
+use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::replication;
 use tumen_core::storage::MemoryBudget;
+use tumen_core::topics;
 
 use crate::calls::{ClusterKinds, InvariantMonitor, Kinds, KindsByGroup};
 use crate::clock::Clock;
@@ -20,24 +20,25 @@ use crate::cluster::membership::Members;
 use crate::cluster::pubsub::Hub;
 use crate::cluster::snapshots::Snapshots;
 use crate::cluster::{LeaseGuard, ServingLog};
-use crate::exchange::Exchange;
-use crate::names::{AppliedCallback, Dependencies, NameTable, Names, directory_worker};
-use crate::node::admission::{ClusterAdmission, Founder};
-use crate::node::arbiter_state::Arbitration;
-use crate::node::cluster_config::ClusterConfig;
-use crate::node::cluster_identity::ClusterIdentity;
-use crate::node::cluster_view::{AppliedSnapshot, ClusterView, SnapshotConsumer};
-use crate::node::leader_requests::{LeaderRequests, LocalAnswers};
+use crate::names::registry::directory_worker;
+use crate::names::{AppliedCallback, Dependencies, NameTable, Names};
+use crate::node::arbiter::record::Arbitration;
+use crate::node::configuration::cluster_config::ClusterConfig;
+use crate::node::configuration::settings::Settings;
+use crate::node::consensus::leader_requests::{LeaderRequests, LocalAnswers};
+use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::lifecycle::Lifecycle;
-use crate::node::members_store::MembersStore;
+use crate::node::membership::cluster_identity::ClusterIdentity;
+use crate::node::membership::cluster_view::{AppliedSnapshot, ClusterView, SnapshotConsumer};
+use crate::node::membership::join_blockers::{ClusterAdmission, Founder};
+use crate::node::membership::members_store::MembersStore;
+use crate::node::membership::sides::Sides;
 use crate::node::parts::{LocalRuntime, NodeParts, Ports};
-use crate::node::raft_node::CurrentRaftNode;
-use crate::node::settings::Settings;
-use crate::node::sides::Sides;
-use crate::node::store_rollback::{RollbackDetector, StoreMemory};
+use crate::node::recovery::store_rollback::{RollbackDetector, StoreMemory};
 use crate::opaque::Opaque;
 use crate::partitions::{ReplicaReads, Router, WorkerTable};
 use crate::replication::{LoadedReplicas, Replication};
+use crate::topics::Exchange;
 use crate::transport::Transport;
 use crate::watch;
 
@@ -132,7 +133,7 @@ pub(super) fn founder(settings: &Settings, was_interrupted: bool, former: &[Know
     if !settings.may_found {
         return None;
     }
-    let config = founding::Config {
+    let config = bootstrap::Config {
         expected_nodes: settings.bootstrap_expect,
         is_findable: settings.is_findable,
         waits_for_members: !settings.consistency.is_available(),
@@ -237,7 +238,7 @@ fn local_runtime(
     let CommonParts { id, clock, lease_guard, snapshots, .. } = common;
     let Network { identity, transport, .. } = network;
 
-    let exchange = Exchange::new(exchange::Config::default(), id.clone(), transport.clone(), clock.running());
+    let exchange = Exchange::new(topics::Config::default(), id.clone(), transport.clone(), clock.running());
     let ports = Ports::default();
     let invariant_monitor = InvariantMonitor::start(id.clone());
     let worker_table = WorkerTable::new(common.serving_log.clone(), invariant_monitor.clone());

@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tumen_core::cluster::recovery::Lineage;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::time::UnixMillis;
 
 use super::Runtime;
-use crate::node::arbiter_copy::Keeper;
-use crate::node::outage::{PAUSED, is_paused};
+use crate::node::arbiter::cluster_copy::Keeper;
+use crate::node::arbiter::outage::{PAUSED, is_paused};
 
 /// Time for the store to show whether it takes parts. The doctor must not wait for an arbiter that is away.
 const PROBE_WITHIN: Duration = Duration::from_secs(2);

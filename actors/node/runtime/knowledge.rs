@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 
 use super::Runtime;
-use crate::node::outage;
+use crate::node::arbiter::outage;
 
 /// Why a node can't know whether the cluster has something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use tumen_core::cluster::configuration::{KEYS_MAX, SIZE_MAX};
 use tumen_core::entities::messages::{DEAD_LEN_MAX, DELAYED_LEN_MAX, Tray};
-use tumen_core::names::running_children::INSTANCES_MAX;
+use tumen_core::names::children::running_children::INSTANCES_MAX;
 use tumen_core::partitions::session::SessionLimits;
 use tumen_core::table::Part;
 

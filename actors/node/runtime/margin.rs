@@ -1,14 +1,14 @@
-//! Collects what this node knows for the [margin](tumen_core::cluster::margin).
+//! Collects what this node knows for the [margin](tumen_core::cluster::health::margin).
 
 use std::collections::BTreeSet;
 
+use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::health::Reason;
-use tumen_core::cluster::margin::{Exit, Facts};
-use tumen_core::cluster::voters::Voters;
+use tumen_core::cluster::health::margin::{Exit, Facts};
 use tumen_core::sorting::CollectOrdered;
 
 use super::Runtime;
-use crate::node::periodic_checks::with_in_sync_updates;
+use crate::node::health::periodic_checks::with_in_sync_updates;
 
 impl Runtime {
     /// Returns the present facts. `None`: this node is no member, or is cut off, so its snapshot may be outdated.

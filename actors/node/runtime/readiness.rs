@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use tumen_core::cluster::member::Status;
-use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::voters;
+use tumen_core::cluster::consensus::voters;
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 
 use super::Runtime;
-use crate::node::{placement_reports, recovering};
+use crate::node::placement::placement_reports;
+use crate::node::recovery::recovering;
 
 /// Why a node does not serve yet. The node keeps trying by itself.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -168,7 +169,7 @@ impl Runtime {
     }
 
     /// The members' reports about workers that don't start.
-    pub fn failed_starts(&self) -> tumen_core::cluster::failed_starts::Reports {
+    pub fn failed_starts(&self) -> tumen_core::cluster::placement::failed_starts::Reports {
         let snapshot = self.parts.view.snapshots.newest();
         snapshot.map(|it| placement_reports::failed_starts(&self.parts.hub, &it)).unwrap_or_default()
     }

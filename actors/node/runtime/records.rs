@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tumen_core::cluster::backup::restore::{Note, Restore};
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
-use tumen_core::cluster::power_cuts;
-use tumen_core::cluster::restore::{Note, Restore};
+use tumen_core::cluster::recovery::power_cuts;
 use tumen_core::ids::{ConfigVersion, PartitionId};
 
 use super::Runtime;
-use crate::node::cluster_config::ConfigFailure;
+use crate::node::configuration::cluster_config::ConfigFailure;
 
 impl Runtime {
     /// Removes the records of power cuts that this node knows, and returns their partitions.

@@ -1,12 +1,12 @@
-//! On the leader, finds the [requirements](tumen_core::cluster::requirements) of the cluster's data.
+//! On the leader, finds the [requirements](tumen_core::cluster::deploys::requirements) of the cluster's data.
 
 use std::time::Duration;
 
-use tumen_core::cluster::mark::Mark;
-use tumen_core::cluster::requirements::Requirement;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::deploys::requirements::Requirement;
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::names::children::shards::{self, Record};
 use tumen_core::names::directories;
-use tumen_core::names::shards::{self, Record};
 
 use super::Runtime;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_base::cache_hint::will_use;
 use tumen_core::call_chain::worker_label;
-use tumen_core::cluster::restore;
+use tumen_core::cluster::backup::restore;
 use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::indexes::requests::FIND;
 use tumen_core::entities::messages::requests::DELIVER;

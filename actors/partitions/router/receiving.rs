@@ -5,7 +5,7 @@ use std::sync::Arc;
 use foldhash::HashMapExt;
 use tumen_core::Moment;
 use tumen_core::backup;
-use tumen_core::cluster::restore;
+use tumen_core::cluster::backup::restore;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::refusal::{NEEDS_IDENTITY, NO_WORKER, Refusal};

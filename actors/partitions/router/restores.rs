@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_core::backup::{self, KeyOrder};
-use tumen_core::cluster::restore;
+use tumen_core::cluster::backup::restore;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::{Epoch, GroupId, Kind};

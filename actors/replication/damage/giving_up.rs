@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::indexes::STAMP;
 use tumen_core::entities::messages::MARKS;
 use tumen_core::ids::{NodeName, PartitionId};

@@ -1,11 +1,11 @@
-//! Passes the [floor of the write quorum](tumen_core::cluster::floor) to the primaries on this node.
+//! Passes the [floor of the write quorum](tumen_core::cluster::replication::quorum_floor) to the primaries on this node.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tumen_core::SortedMap;
-use tumen_core::cluster::floor::Floor;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::replication::quorum_floor::Floor;
 use tumen_core::ids::GroupId;
 
 use crate::replication::local_node::LocalNode;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::SortedMap;
-use tumen_core::cluster::control::InSyncUpdate;
+use tumen_core::cluster::consensus::control::InSyncUpdate;
 use tumen_core::ids::PartitionId;
 
 /// Maximum delay of steps for which no write waits. Most of them follow the crash of a node, and the partitions that it

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use tumen_core::cluster::kinds::Numbering;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{GroupId, Kind};
 use tumen_core::partitions::entry::{KindId, KindIndex};

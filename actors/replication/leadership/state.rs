@@ -18,7 +18,7 @@ mod table_kinds;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::Numbering;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::partitions::entry::{Change, Entry, KindIndex};
 use tumen_core::partitions::identity::LogPosition;

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::accepted_losses::AcceptedLosses;
-use tumen_core::cluster::recovery::HeldReplica;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
+use tumen_core::cluster::recovery::lost_majority::HeldReplica;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::replication::{CopyState, Report, State};
 

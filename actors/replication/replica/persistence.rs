@@ -1,6 +1,6 @@
 //! Writes one replica to disk, and continues what waited for that.
 
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, WriteNumber};

@@ -4,7 +4,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::time::Moment;
 
 use super::{DiskState, Inner, LocalReplica, ReplicaActions, TableUsage};
-use crate::admission::capacity::Stored;
+use crate::overload::capacity::Stored;
 use crate::table::Table;
 
 impl LocalReplica {

@@ -20,9 +20,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::control::ControlState;
-use tumen_core::cluster::kinds::Numbering;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::consensus::control::ControlState;
+use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::messages::{MARKS, Marks, Number, Tray};
 use tumen_core::ids::{GroupId, Kind, PartitionId};
 use tumen_core::names::Directory;

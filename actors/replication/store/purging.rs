@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
 

@@ -14,7 +14,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeName};
 use tumen_core::sorting::SharedSort;
 

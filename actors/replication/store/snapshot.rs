@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::ClusterId;
 
 use super::records::SNAPSHOT_KEY;

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::storage::{StoreMark, Writes};
 
 use super::{Disk, records, snapshot, with_records};
-use crate::admission::capacity::Stored;
+use crate::overload::capacity::Stored;
 use crate::replication::local_node::LocalNode;
 use crate::replication::replica::LocalReplica;
 use crate::replication::replica_table::ReplicaTable;

@@ -171,7 +171,7 @@ impl<'a> TableUpkeep<'a> {
             self.disk.checkpoint_wake.notify_one();
             if self.capacity.is_disk_short() {
                 // The next merge needs a measurement that has seen this one.
-                upkeep::sleep(2 * tumen_core::cluster::capacity::CHECK_EVERY).await;
+                upkeep::sleep(2 * tumen_core::cluster::replication::capacity::CHECK_EVERY).await;
             }
         }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tumen_core::Moment;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::ids::{Boot, Epoch, Generation, Life, NodeBoot, NodeName};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;

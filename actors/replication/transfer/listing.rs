@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::release::Release;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, Shown};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use tokio::time::Instant;
-use tumen_core::cluster::release::Release;
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, StateSnapshotHeader};
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply, RowsHeader};

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::names::NameFailure;
 use tumen_actors::node::Runtime;
-use tumen_core::names::directory::{DirectoryEvent, Refused};
+use tumen_core::names::registry::directory::{DirectoryEvent, Refused};
 use tumen_core::names::{ActorAddress, Name, Reason};
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};

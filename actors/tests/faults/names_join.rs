@@ -13,7 +13,7 @@ use tokio::sync::broadcast::Receiver;
 use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::names::NameFailure;
 use tumen_actors::node::{Event, Runtime};
-use tumen_core::names::directory::{DirectoryEvent, Refused};
+use tumen_core::names::registry::directory::{DirectoryEvent, Refused};
 use tumen_core::names::{ActorAddress, Name, Reason};
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::Restart;

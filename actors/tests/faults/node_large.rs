@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::nodes::{kinds, settings, three_vote, until};
 use tumen_actors::calls::Kinds;
 use tumen_actors::node::{LeaderRequestError, Runtime, Settings};
-use tumen_core::cluster::coordinator::{AskError, CreatePolicy};
-use tumen_core::cluster::requests::ClusterRequest;
+use tumen_core::cluster::consensus::requests::ClusterRequest;
+use tumen_core::cluster::placement::coordinator::{AskError, CreatePolicy};
 use tumen_core::ids::{GroupId, Version};
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 

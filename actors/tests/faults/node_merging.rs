@@ -11,7 +11,7 @@ use bytes::Bytes;
 use tumen_actors::calls::merging::{self, MergeCounts};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::{CallOptions, StateTransferReport};
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::ids::{Kind, NodeName, PartitionId};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};

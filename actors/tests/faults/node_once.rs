@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 use tumen_actors::transport::{Deadline, Service};
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::identity::{NumberedRequest, RequestIdentity, SessionId};
 use tumen_core::partitions::request::{CallError, Header, MessageId, Reply};

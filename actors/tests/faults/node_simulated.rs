@@ -6,8 +6,8 @@ use crate::nodes::{call, call_all, cluster, kinds, message, settings, start, thr
 use bytes::Bytes;
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_core::cluster::coordinator::Departure;
-use tumen_core::cluster::requests::ClusterRequest;
+use tumen_core::cluster::consensus::requests::ClusterRequest;
+use tumen_core::cluster::placement::coordinator::Departure;
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};

@@ -8,7 +8,7 @@ use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::TryRecvError;
 use tumen_actors::node::{Event, Runtime};
 use tumen_core::cluster::health::{Assessment, Change, Reason, Standing, Status};
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::ids::GroupId;
 use tumen_lab::network::{NetworkConditions, SimulatedNetwork};
 

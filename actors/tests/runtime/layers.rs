@@ -1,5 +1,5 @@
-//! In `core`, `actors` and `src`, each top-level module uses only those below it. The modules directly under `node` form no
-//! circle, and the items of `node.rs` count as one of them. The features under `entities` have an order too, and no circle
+//! In `core`, `actors` and `src`, each top-level module uses only those below it. The modules under `node` and its features
+//! form no circle, and the items of `node.rs` count as one of them. The features under `entities` have an order too, and no circle
 //! among their files has more than four. A call of a method names no module, so it doesn't count.
 //!
 //! A path counts for the module that it names, and for the one that defines its item, so a re-export hides nothing. Comments
@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 
 // The modules of each crate, from the lowest to the highest.
 
-const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff admission partitioner trace_context \
-                          storage assignment table cluster partitions entities supervision crashes names backup load call_chain call_header exchange";
+const CORE_ORDER: &str = "self_checks sorting sorted_map text wire fields encoding time ids random backoff overload partitioner trace_context \
+                          storage assignment table cluster partitions entities supervision crashes names backup load call_chain call_header topics";
 
-const ACTORS_ORDER: &str = "task striped actor_port upkeep log_limit subscription restore_pause node_supervisor crashes trace caller admission call_chain \
-                            usage supervision transport cluster alarm tasks streams calls replication partitions entities names exchange node";
+const ACTORS_ORDER: &str = "task striped actor_port upkeep log_limit subscription restore_pause node_supervisor crashes trace caller overload call_chain \
+                            usage supervision transport cluster alarm tasks streams calls replication partitions entities names topics node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
                          methods timers logs reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
@@ -29,6 +29,21 @@ const CORE_ENTITIES_ORDER: &str = "requests handlers messages indexes watches pr
 const ACTORS_ENTITIES_ORDER: &str = "replies hosting scope kind partition indexes messages watches projections effects handlers \
                                      schedules backup host worker";
 
+/// The names of the features, which are the same in each crate. `docs/internals/architecture.md` has a row for each.
+const FEATURES: &str = "membership consensus placement replication workers children registry delivery entities messages topics \
+                        overload configuration backup recovery deploys arbiter health security";
+
+/// The folders that are arranged by feature, each with its other modules: those that serve all features.
+const FEATURE_FOLDERS: [(&str, &str); 7] = [
+    ("core/cluster", "feature transport"),
+    ("core/names", "queue"),
+    ("actors/node", "assembly lifecycle parts runtime stopping supervision"),
+    ("actors/names", "failure"),
+    ("src/node", "api application assembly hand_written handle resources server sockets"),
+    ("src/http", "app openapi operations requests routes server shapes testing"),
+    ("cli/src/commands", "client completions confirmation demo interrupt node operator output paths runtime"),
+];
+
 /// Number of files in the largest circle under `entities`.
 const CIRCLE_MAX: usize = 4;
 
@@ -36,26 +51,42 @@ const CIRCLE_MAX: usize = 4;
 const EDGES: [(&str, &str); 4] = [
     (
         "core",
-        "cluster/coordinator.rs cluster/coordinator/members.rs cluster/format.rs cluster/kinds.rs \
-         cluster/lease/setting.rs cluster/member.rs entities/effects.rs entities/messages/letter.rs names.rs \
-         names/kept.rs names/shards.rs names/shards/orders.rs partitions/public_error.rs partitions/session/keys.rs",
+        "cluster/consensus/lease/setting.rs cluster/deploys/format.rs cluster/deploys/kinds.rs \
+         cluster/membership/member.rs cluster/placement/coordinator.rs \
+         cluster/placement/coordinator/members.rs entities/effects.rs entities/messages/letter.rs names.rs \
+         names/arbiter/kept.rs names/children/shards.rs names/children/shards/orders.rs \
+         partitions/public_error.rs partitions/session/keys.rs",
     ),
     ("storage", "journal.rs journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "calls/delivery.rs entities/indexes/upkeep.rs entities/messages/retries.rs names/messenger.rs partitions/router/attempt.rs \
-         partitions/router/casts/batch.rs replication/leadership/kinds.rs replication/store/loading.rs \
-         replication/store/offline/logs.rs replication/store/setting_aside.rs replication/store/trimming.rs \
-         replication/store/writer.rs",
+        "calls/delivery.rs entities/indexes/upkeep.rs entities/messages/retries.rs \
+         names/delivery/messenger.rs partitions/router/attempt.rs partitions/router/casts/batch.rs \
+         replication/leadership/kinds.rs replication/store/loading.rs replication/store/offline/logs.rs \
+         replication/store/setting_aside.rs replication/store/trimming.rs replication/store/writer.rs",
     ),
     (
         "src",
-        "entity/effects.rs error.rs error/handler.rs \
-         names.rs names/schedules/times.rs node/cluster_client.rs node/declarations.rs node/index_client.rs \
-         node/inquiries.rs node/message_names.rs node/message_names/keyed_calls.rs node/name_client.rs \
-         node/topic_traces.rs worker/kv.rs",
+        "entity/effects.rs error.rs error/handler.rs names.rs names/schedules/times.rs node/assembly.rs \
+         node/children/declarations.rs node/children/name_client.rs node/entities/index_client.rs \
+         node/handle.rs node/membership/cluster_client.rs node/membership/peer_query_handler.rs \
+         node/topics/topic_traces.rs node/workers/message_names.rs \
+         node/workers/message_names/keyed_calls.rs worker/kv.rs",
     ),
 ];
+
+#[test]
+fn each_module_of_a_feature_folder_belongs_to_a_feature() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    for (folder, shared) in FEATURE_FOLDERS {
+        for entry in fs::read_dir(root.join(folder)).unwrap() {
+            let path = entry.unwrap().path();
+            let module = path.file_stem().unwrap().to_str().unwrap();
+            let is_shared = shared.split_whitespace().any(|name| name == module);
+            assert!(is_shared || is_feature(module), "move {folder}/{module} into the folder of its feature");
+        }
+    }
+}
 
 #[test]
 fn only_the_edge_imports_compat() {
@@ -194,6 +225,10 @@ fn each_way_to_close_a_circle_is_found() {
     assert_eq!(circle_with("use super::Item;"), 3);
     assert_eq!(circle_with("mod inner { fn f(_: crate::Item) {} }"), 3);
     assert_eq!(circle_with("use super::Foreign; fn f(_: super::low::Low) {}"), 0);
+}
+
+fn is_feature(module: &str) -> bool {
+    FEATURES.split_whitespace().any(|name| name == module)
 }
 
 fn assert_layers(folder: &str, order: &str) {
@@ -414,8 +449,10 @@ impl Source {
         uses
     }
 
-    /// The name of the module that has `item`, at most `depth` levels below its top-level module.
+    /// The name of the module that has `item`, at most `depth` levels below its top-level module or its feature under `node`.
     fn module_of(&self, item: &[String], depth: usize) -> String {
+        let is_in_feature = item[0] == "node" && item.get(1).is_some_and(|name| is_feature(name));
+        let depth = if is_in_feature { depth + 1 } else { depth };
         let levels = (1..item.len()).take_while(|last| self.modules.contains(&item[..=*last])).take(depth);
         match levels.last() {
             Some(last) => item[1..=last].join("/"),

@@ -11,12 +11,12 @@ use bytes::Bytes;
 use tumen_actors::names::{NameEntry, NameFailure, NameHolder};
 use tumen_actors::node::Runtime;
 use tumen_actors::partitions::router::CallOptions;
-use tumen_core::cluster::coordinator::Departure;
-use tumen_core::cluster::requests::ClusterRequest;
-use tumen_core::names::directory::{DirectoryEvent, Refused};
-use tumen_core::names::placement::{Placement, PlacementRequest, PlacementStrategy};
-use tumen_core::names::placement_registry::PlacementRegistry;
-use tumen_core::names::specification::RestartLimit;
+use tumen_core::cluster::consensus::requests::ClusterRequest;
+use tumen_core::cluster::placement::coordinator::Departure;
+use tumen_core::names::children::placement::{Placement, PlacementRequest, PlacementStrategy};
+use tumen_core::names::children::placement_registry::PlacementRegistry;
+use tumen_core::names::children::specification::RestartLimit;
+use tumen_core::names::registry::directory::{DirectoryEvent, Refused};
 use tumen_core::names::{FencingToken, Name, Reason, Specification, directory_of};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Restart;
@@ -273,7 +273,7 @@ async fn a_node_that_stops_hands_its_children_over() {
 async fn a_child_of_an_unknown_kind_is_refused_until_a_node_with_that_kind_joins() {
     let world = SimulatedNetwork::new(210, NetworkConditions::default());
     let mut settings = crate::nodes::counting_child::named(&world, 1, &[], 1);
-    settings.child_kinds = tumen_actors::names::child::ChildKinds::default();
+    settings.child_kinds = tumen_actors::names::children::child::ChildKinds::default();
     let first = Runtime::start(settings, crate::nodes::kinds()).await.unwrap();
     until("it is ready", || first.ready().is_ok()).await;
     let none = start(&first, "one", "", Restart::Permanent).await.unwrap_err();
@@ -401,7 +401,7 @@ async fn without_a_node_that_takes_children_a_start_is_refused_and_nothing_is_tr
             if at == 1 { 3 } else { 1 },
         );
         if at != 3 {
-            settings.child_kinds = tumen_actors::names::child::ChildKinds::default();
+            settings.child_kinds = tumen_actors::names::children::child::ChildKinds::default();
         }
         nodes.push(Runtime::start(settings, crate::nodes::kinds()).await.unwrap());
     }

@@ -13,7 +13,7 @@ use tumen_actors::calls::delivery::Delivery;
 use tumen_actors::names::{NameEntry, NameFailure};
 use tumen_actors::node::Runtime;
 use tumen_core::ids::NodeBoot;
-use tumen_core::names::directory::{DirectoryEvent, Refused, VALUE_LEN_MAX};
+use tumen_core::names::registry::directory::{DirectoryEvent, Refused, VALUE_LEN_MAX};
 use tumen_core::names::{ActorAddress, Name, Reason, directory_of};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::supervision::Restart;

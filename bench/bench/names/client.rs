@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tumen::names::echo::{Echo, Say};
 use tumen::node::Node;
 use tumen_actors::task;
-use tumen_core::cluster::snapshot::GroupPlan;
+use tumen_core::cluster::placement::snapshot::GroupPlan;
 use tumen_core::names::{ActorAddress, Name, directory_of};
 
 use crate::bench::children::shards;

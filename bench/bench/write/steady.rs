@@ -45,7 +45,7 @@ pub(crate) struct MemorySample {
 /// Measures each cluster with `writes` writes.
 pub(super) fn measure(
     writes: u64,
-    mode: Option<tumen_core::cluster::snapshot::Mode>,
+    mode: Option<tumen_core::cluster::placement::snapshot::Mode>,
 ) -> Result<Vec<MemoryRun>, WriteError> {
     let three = settings(mode).into_iter().filter(|setting| setting.copies == super::NODES);
     three.map(|setting| measure_cluster(writes, setting)).collect()

@@ -12,15 +12,21 @@ use tumen::http::shapes::{
     Rebalanced,
 };
 
+use super::backup::{create, restore, state};
+use super::children::{actors, names, shards, tree};
 use super::client::{CliError, Client, CommonArgs, ParsedResponse, encoded};
-use super::doctor::{count, lost_partitions, name_list, not_ready_reason, violations};
+use super::configuration::{check, cluster_config, limits, process, settings};
+use super::deploys::upgrade::{data_format, format_text};
+use super::entities::{effects, entity, indexes, projections, purge};
+use super::health::doctor::{count, lost_partitions, name_list, not_ready_reason, violations};
+use super::health::{cluster_health, doctor, margin, top, watch};
+use super::membership::{bootstrap, cluster};
+use super::messages::backlog;
 use super::output::{ignore_broken_pipe, print_error, print_line, show, table};
-use super::upgrade::{data_format, format_text};
-use super::{
-    actors, backup, check, child_balance, cluster, configuration, doctor, draining, effects, entity,
-    exchange, founding, health, indexes, limits, load_balance, margin, messages, names, partition, process,
-    projections, purge, restore, set_aside, settings, shards, state, storage, top, transfers, tree, watch,
-};
+use super::placement::{child_balance, draining, load_balance, partition};
+use super::recovery::set_aside;
+use super::replication::{storage, transfers};
+use super::topics::publishing;
 
 /// The operator commands.
 #[derive(Debug, Subcommand)]
@@ -31,7 +37,7 @@ pub(super) enum OperatorCommand {
     ///
     /// The exit code is 0 if the cluster is healthy, 1 if it is degraded (everything is served, but something is missing), 2
     /// if it is critical (something is not served), and 3 if the request failed.
-    Health(health::HealthArgs),
+    Health(cluster_health::HealthArgs),
     /// List the nodes with their numbers of primaries and replicas.
     Nodes(PlainArgs),
     /// List the partitions with their replicas.
@@ -147,7 +153,7 @@ pub(super) enum OperatorCommand {
     /// configuration file.
     Config {
         #[command(subcommand)]
-        command: configuration::ConfigCommand,
+        command: cluster_config::ConfigCommand,
     },
     /// List, find, read, call, watch or delete entities, including those that the application can't read.
     Entity {
@@ -157,7 +163,7 @@ pub(super) enum OperatorCommand {
     /// List, retry or drop the messages that entities send, including failing messages and dead letters.
     Messages {
         #[command(subcommand)]
-        command: messages::MessagesCommand,
+        command: backlog::MessagesCommand,
     },
     /// List the unfinished effects of entities, or hold and release all effects.
     Effects {
@@ -167,9 +173,9 @@ pub(super) enum OperatorCommand {
     /// List the topics with the nodes that have subscribers.
     Topics(PlainArgs),
     /// Publish a message to a topic.
-    Publish(exchange::PublishArgs),
+    Publish(publishing::PublishArgs),
     /// List groups of actors, or the members of one group.
-    Groups(exchange::GroupsArgs),
+    Groups(publishing::GroupsArgs),
     /// Back up all data of the running cluster into a directory.
     ///
     /// A backup contains the state of all workers, the configuration, metadata, children and singletons. It also lists the
@@ -177,7 +183,7 @@ pub(super) enum OperatorCommand {
     /// moment. Writes wait for that moment, and then continue.
     ///
     /// If rows or partitions cannot be read, the command saves the rest, lists what is missing, and exits with code 1.
-    Backup(backup::BackupArgs),
+    Backup(create::BackupArgs),
     /// Restore a backup into this cluster, which may have a different number of partitions.
     ///
     /// The command first verifies all checksums. It writes nothing if workers of a restored kind already have data, or if a
@@ -242,7 +248,7 @@ impl OperatorCommand {
             // The usual exit code for a failure would be an answer: the cluster is degraded, or needs the nodes.
             Err(why) if matches!(self, Self::Health(_) | Self::OkToStop(_)) => {
                 print_error(&why);
-                Ok(health::UNKNOWN.into())
+                Ok(cluster_health::UNKNOWN.into())
             }
             done => done,
         }
@@ -290,7 +296,7 @@ impl OperatorCommand {
             Self::Children(args) => names::run_children(&client, common.json, "/children", args),
             Self::Singletons(args) => names::run_children(&client, common.json, "/singletons", args),
             Self::Config { command } => {
-                return ignore_broken_pipe(configuration::run(&client, common.json, command));
+                return ignore_broken_pipe(cluster_config::run(&client, common.json, command));
             }
             Self::Entity { command } => {
                 return ignore_broken_pipe(command.run(&client).map(|()| ExitCode::SUCCESS));
@@ -299,9 +305,9 @@ impl OperatorCommand {
                 return ignore_broken_pipe(command.run(&client).map(|()| ExitCode::SUCCESS));
             }
             Self::Messages { command } => return ignore_broken_pipe(command.run(&client)),
-            Self::Topics(_) => exchange::topics(&client, common.json),
-            Self::Publish(args) => exchange::publish(&client, args),
-            Self::Groups(args) => exchange::groups(&client, args),
+            Self::Topics(_) => publishing::topics(&client, common.json),
+            Self::Publish(args) => publishing::publish(&client, args),
+            Self::Groups(args) => publishing::groups(&client, args),
             Self::Top(args) => args.run(&client),
             Self::Limits(args) => args.run(&client),
             Self::Tree(args) => args.run(&client),
@@ -310,7 +316,7 @@ impl OperatorCommand {
             Self::SetAside(command) => command.run(&client),
             Self::Purge(args) => return purge::run(&client, args),
             Self::State(command) => command.run(&client),
-            Self::Backup(args) => backup::run(&client, args),
+            Self::Backup(args) => create::run(&client, args),
             Self::Restore(args) => restore::run(&client, args),
             Self::Cluster { command } => cluster::run(&client, common.json, command),
             Self::LogLevel(args) => process::log_level(&client, args),
@@ -319,7 +325,7 @@ impl OperatorCommand {
                 let names = names.then_some(&**prefix);
                 return ignore_broken_pipe(watch::run(&client, common.json, *count, names));
             }
-            Self::Health(args) => return ignore_broken_pipe(health::run(&client, args)),
+            Self::Health(args) => return ignore_broken_pipe(cluster_health::run(&client, args)),
             Self::Doctor(_) => return ignore_broken_pipe(doctor::run(&client, common.json)),
         };
 
@@ -329,7 +335,7 @@ impl OperatorCommand {
     /// Runs a command that needs no node.
     fn run_without_node(&self) -> Result<ExitCode, CliError> {
         match self {
-            Self::Config { command: configuration::ConfigCommand::Check(args) } => check::run(args),
+            Self::Config { command: cluster_config::ConfigCommand::Check(args) } => check::run(args),
             _ => Ok(ExitCode::SUCCESS),
         }
     }
@@ -430,9 +436,9 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let unready = not_ready_reason(client)?;
     let violations = violations(client)?.violations;
     let lost = lost_partitions(client)?;
-    let two_clusters = founding::two_clusters(client)?;
+    let two_clusters = bootstrap::two_clusters(client)?;
     let restore = restore::unfinished(client)?;
-    let backup_age_ms = backup::age_ms(client);
+    let backup_age_ms = create::age_ms(client);
     let catching_up = transfers::catching_up(client)?;
     let format = data_format(client)?;
     let lease = settings::lease(client)?;
@@ -441,7 +447,7 @@ fn status(client: &Client, json: bool) -> Result<(), CliError> {
     let resized_limits = limits::resized(client)?;
     let held = effects::held(client).ok().flatten();
     let arbiter = doctor::arbiter::reasons(client)?;
-    let failback_paused = health::reasons(client, "failback_paused")?;
+    let failback_paused = cluster_health::reasons(client, "failback_paused")?;
     let storage = storage::of_cluster(client)?;
     let indexes = indexes::of_cluster(client)?;
     let projections = projections::of_cluster(client)?;

@@ -1,4 +1,4 @@
-//! What the arbiter's record says about its [copy](crate::names::cluster_copy) of the cluster.
+//! What the arbiter's record says about its [copy](crate::names::arbiter::cluster_copy) of the cluster.
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! The time until which nobody can take over from a generation.
 
-use crate::cluster::recovery::Lineage;
+use crate::cluster::recovery::lost_majority::Lineage;
 use crate::time::Moment;
 
 /// One node's knowledge of its generation's last renewal.

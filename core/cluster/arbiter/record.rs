@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::keeping::Keeping;
-use crate::cluster::recovery::Lineage;
+use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::UnixMillis;
 

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Configuration, Entry, KEYS_MAX, Key, SIZE_MAX, cost};
-use crate::cluster::reserved_keys::is_reserved;
+use crate::cluster::configuration::reserved_keys::is_reserved;
 use crate::ids::ConfigVersion;
 
 /// One piece of such a configuration.

@@ -1,7 +1,7 @@
 //! Watches the changes under some keys. It reports each change once and in order, and reports gaps as such.
 
 use super::{Configuration, Entry, Json, Key};
-use crate::cluster::reserved_keys::is_reserved;
+use crate::cluster::configuration::reserved_keys::is_reserved;
 use crate::ids::ConfigVersion;
 use crate::sorting::SharedSort;
 

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use crate::assignment::{Candidate, Problem, certify};
-use crate::cluster::coordinator::layout_of;
-use crate::cluster::directory_replicas;
-use crate::cluster::member::{Member, Status};
-use crate::cluster::programs::Programs;
-use crate::cluster::snapshot::{GroupPlan, Snapshot};
+use crate::cluster::deploys::programs::Programs;
+use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::placement::coordinator::layout_of;
+use crate::cluster::placement::directory_replicas;
+use crate::cluster::placement::snapshot::{GroupPlan, Snapshot};
 use crate::ids::{GroupId, NodeName};
 
 /// The strategy that guarantees balance. Groups with other strategies are measured, but never cause a reason.

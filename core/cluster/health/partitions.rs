@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 use super::Seen;
 use super::reason::{Lag, Reason, Status, Troubled};
 use crate::SortedMap;
-use crate::cluster::floor;
-use crate::cluster::local_view::LocalView;
-use crate::cluster::member::Status as Membership;
-use crate::cluster::replica_set::{CopyReport, CopyState, Report, State};
-use crate::cluster::snapshot::{Assignment, GroupPlan, Mode, Snapshot};
+use crate::cluster::membership::local_view::LocalView;
+use crate::cluster::membership::member::Status as Membership;
+use crate::cluster::placement::snapshot::{Assignment, GroupPlan, Mode, Snapshot};
+use crate::cluster::replication::quorum_floor;
+use crate::cluster::replication::replica_set::{CopyReport, CopyState, Report, State};
 use crate::ids::{Epoch, GroupId, PartitionId};
 
 /// A primary's report about its partition.
@@ -232,7 +232,7 @@ pub(super) fn partition_problems(
 
 /// Finds the users' partitions that write to one replica, although their mode promises more.
 pub(super) fn single_replicas(snapshot: &Snapshot, partitions: &[PartitionHealth]) -> Option<Reason> {
-    if !snapshot.users().spec.replicated || floor::strictest_mode(snapshot) == Mode::Async {
+    if !snapshot.users().spec.replicated || quorum_floor::strictest_mode(snapshot) == Mode::Async {
         return None;
     }
     let is_single = |one: &PartitionHealth| {

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Config, damage};
 use crate::cluster::arbiter::ArbiterConcern;
-use crate::cluster::capacity::{ByteSize, KEYS_FULL, KEYS_MAX, REPLIES_LEN_MAX, Resource};
-use crate::cluster::disk_stalls::Stall;
-use crate::cluster::restore;
-use crate::cluster::trouble::Trouble;
+use crate::cluster::backup::restore;
+use crate::cluster::health::actor_problems::Trouble;
+use crate::cluster::replication::capacity::{ByteSize, KEYS_FULL, KEYS_MAX, REPLIES_LEN_MAX, Resource};
+use crate::cluster::replication::disk_stalls::Stall;
 use crate::ids::{NodeName, PartitionId};
 
 /// Maximum number of cut links in one text.

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::assignment::{Balanced, Candidate, Problem, Strategy as _};
-use crate::cluster::member::{NodeInfo, WEIGHT_DEFAULT};
-use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
+use crate::cluster::membership::member::{NodeInfo, WEIGHT_DEFAULT};
+use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
 use crate::ids::{Boot, ClusterName, Generation, Life, Revision, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::replica_set::{Record, ReplicaId};

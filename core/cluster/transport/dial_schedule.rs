@@ -22,7 +22,7 @@ use crate::time::Moment;
 use crate::wire::StableHasher;
 
 /// Longest wait between two dials of an address where no node answers. A founder that is started again listens for a second,
-/// and must receive several dials from its members meanwhile (see [`founding`](crate::cluster::founding)).
+/// and must receive several dials from its members meanwhile (see [`founding`](crate::cluster::membership::bootstrap)).
 pub const DIAL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// Number of known addresses for which the wait grows by another [`DIAL_INTERVAL_MAX`]. So a node that returns to a
 /// large cluster is dialled at most 80 times a second.

@@ -8,7 +8,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::cluster::greeting::PeerRefusal;
+use crate::cluster::membership::greeting::PeerRefusal;
 use crate::time::Moment;
 
 /// Time for which an address must lead to no node before that is reported. Nodes that are started together find each other
@@ -137,7 +137,7 @@ pub fn describe_refusal(refusal: &PeerRefusal, by_us: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::greeting::SettingMismatch;
+    use crate::cluster::membership::greeting::SettingMismatch;
     use crate::ids::ClusterName;
 
     fn at(millis: u64) -> Moment {

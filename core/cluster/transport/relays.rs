@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use super::{SILENT_AFTER, SilenceDetector, silence_limit};
 use crate::SortedMap;
 use crate::backoff::Backoff;
-use crate::cluster::greeting::Greeting;
-use crate::cluster::member::NodeInfo;
-use crate::cluster::release::Release;
+use crate::cluster::deploys::release::Release;
+use crate::cluster::membership::greeting::Greeting;
+use crate::cluster::membership::member::NodeInfo;
 use crate::ids::{NodeBoot, NodeName};
 use crate::time::Moment;
 

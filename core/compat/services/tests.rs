@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::release::Release;
+use crate::cluster::deploys::release::Release;
 use crate::partitions::test_snapshots::{boot, test_snapshot};
 
 /// A snapshot whose members have these entries.

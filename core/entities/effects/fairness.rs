@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use super::EffectPolicy;
 use crate::SortedMap;
-use crate::admission::Tenant;
 use crate::entities::messages::{FULL_COUNT, FULL_LEN, Number, is_within_share};
+use crate::overload::Tenant;
 
 /// Number of waiting effects that the entities share.
 const COUNT_MAX: usize = 8 * FULL_COUNT;

@@ -14,11 +14,11 @@ use bytes::Bytes;
 use super::fairness::{Demand, Turns};
 use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, Tenants, id_of};
 use crate::UnixMillis;
-use crate::admission::Tenant;
 use crate::entities::messages::requests::Backlog;
 use crate::entities::messages::{Letter, Number};
 use crate::entities::projections::{Cursor, Lag, is_projection};
 use crate::entities::split_id;
+use crate::overload::Tenant;
 
 /// All effects and cancellations in a partition's inbox.
 #[derive(Debug, Default)]

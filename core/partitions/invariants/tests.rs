@@ -1,6 +1,6 @@
 use super::*;
-use crate::cluster::member::NodeInfo;
-use crate::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
+use crate::cluster::membership::member::NodeInfo;
+use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
 use crate::ids::{Boot, ClusterId, ClusterName, GroupId, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::request_stats::Ending;

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use super::*;
-use crate::cluster::member::Status;
+use crate::cluster::membership::member::Status;
 use crate::ids::GroupId;
 use crate::partitions::test_snapshots::{boot, test_snapshot};
 

@@ -1,5 +1,5 @@
 use super::*;
-use crate::cluster::member::Status;
+use crate::cluster::membership::member::Status;
 use crate::partitions::test_snapshots::{boot, test_snapshot};
 
 /// The last three user partitions have no primary: the first replica's node is lost or away, or there are no replicas.

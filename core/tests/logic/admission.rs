@@ -7,8 +7,8 @@ mod queue;
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::admission::{self, Admission, CastPace, Slices, Work};
 use tumen_core::ids::MessageId;
+use tumen_core::overload::{self, Admission, CastPace, Slices, Work};
 use tumen_core::wire::stable_hash;
 
 use self::queue::{Call, End, Rule, serve};
@@ -22,8 +22,8 @@ const fn at(millis: u64) -> Moment {
     Moment::from_millis(millis)
 }
 
-const fn call(method: MessageId, arrival: u64, within: u64) -> admission::Call {
-    admission::Call {
+const fn call(method: MessageId, arrival: u64, within: u64) -> overload::Call {
+    overload::Call {
         method,
         arrived_at: at(arrival),
         deadline: at(arrival + within),
@@ -49,7 +49,7 @@ fn overloaded(millis: &[u64]) -> Admission {
 }
 
 /// Returns how many of 100 such calls are admitted.
-fn burst(admission: &mut Admission, call: admission::Call) -> usize {
+fn burst(admission: &mut Admission, call: overload::Call) -> usize {
     (0..100).filter(|_| admission.handle_arrived(call, || true)).count()
 }
 
@@ -59,7 +59,7 @@ fn a_burst_in_an_overload_is_admitted_as_far_as_it_fits() {
     assert_eq!(burst(&mut admission, call(SLOW, 5000, 5000)), 41);
     assert_eq!(burst(&mut admission, call(QUICK, 5000, 1000)), 100, "another method");
     assert_eq!(burst(&mut admission, call(SLOW, 5000, 15_000)), 100, "a patient caller");
-    assert_eq!(burst(&mut admission, admission::Call { work: Work::Begun, ..call(SLOW, 5000, 5000) }), 49);
+    assert_eq!(burst(&mut admission, overload::Call { work: Work::Begun, ..call(SLOW, 5000, 5000) }), 49);
     assert!(admission.handle_arrived(call(SLOW, 5000, 5000), || false), "without shedding");
 }
 

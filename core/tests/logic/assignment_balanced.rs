@@ -10,7 +10,7 @@ use tumen_core::NodeName;
 use tumen_core::assignment::{
     Balanced, Candidate, Layout, Problem, Strategy as _, certify, check, strategies,
 };
-use tumen_core::cluster::member::Zone;
+use tumen_core::cluster::membership::member::Zone;
 
 fn config() -> ProptestConfig {
     let cases =

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use tumen_core::assignment::scenarios::{self, Event, SMALL, Size};
 use tumen_core::assignment::{Candidate, Problem, certify, check, strategies};
-use tumen_core::cluster::member::Zone;
+use tumen_core::cluster::membership::member::Zone;
 use tumen_core::wire::stable_hash;
 
 proptest! {

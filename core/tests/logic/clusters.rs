@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use tumen_core::assignment::{Balanced, Candidate, Problem, Strategy};
-use tumen_core::cluster::member::{Member, NodeInfo, Status, Zone};
-use tumen_core::cluster::replica_set::ReplicaId;
-use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
+use tumen_core::cluster::membership::member::{Member, NodeInfo, Status, Zone};
+use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
+use tumen_core::cluster::replication::replica_set::ReplicaId;
 use tumen_core::ids::{
     Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, Life, NodeBoot, NodeName, Term, Version,
 };

@@ -11,10 +11,10 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tumen_core::cluster::coordinator::{
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::placement::coordinator::{
     AskError, Config, CreatePolicy, Departure, LossOutcome, RebalancePolicy, UnreadableReplicas,
 };
-use tumen_core::cluster::member::Status;
 use tumen_core::ids::{Epoch, NodeBoot, NodeName, PartitionId, Version};
 use world::{World, name};
 

@@ -1,6 +1,6 @@
 //! Which patterns of failed calls count for health.
 
-use tumen_core::cluster::outcomes::{Outcomes, Receiver, Tally};
+use tumen_core::cluster::health::outcomes::{Outcomes, Receiver, Tally};
 
 /// Returns the rounds, of 60, after which failures are reported. `tally` gets the round and one of three receivers.
 fn reported(tally: impl Fn(u32, u32) -> Tally) -> Vec<u32> {

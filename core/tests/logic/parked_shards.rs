@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_core::Kind;
-use tumen_core::names::directory::Change;
-use tumen_core::names::shards::{Record, Step, name_of, next_steps};
-use tumen_core::names::{Directory, Name, Specification, tree};
+use tumen_core::names::children::shards::{Record, Step, name_of, next_steps};
+use tumen_core::names::children::tree;
+use tumen_core::names::registry::directory::Change;
+use tumen_core::names::{Directory, Name, Specification};
 use tumen_core::supervision::Restart;
 
 /// Returns a directory whose only shard waits, and owns children.
@@ -31,7 +32,7 @@ fn a_shard_that_owns_children_keeps_its_name() {
         count: 0,
         awaits_upgrade: true,
         paused_from: None,
-        mapping: tumen_core::names::shards::Mapping::Ranges,
+        mapping: tumen_core::names::children::shards::Mapping::Ranges,
     };
 
     let steps = next_steps(&with_owner(&shard, &set.spec), &set);

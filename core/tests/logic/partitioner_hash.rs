@@ -6,8 +6,8 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use tumen_core::UnixMillis;
-use tumen_core::cluster::member::{Member, NodeInfo, Status};
-use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
+use tumen_core::cluster::membership::member::{Member, NodeInfo, Status};
+use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::ids::*;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RoutingTable};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tumen_core::Moment;
 use tumen_core::ids::{Boot, Kind, NodeBoot, NodeName};
-use tumen_core::names::commands::MemberFacts;
-use tumen_core::names::pace::Pace;
-use tumen_core::names::planner::lasting::{Ages, confirmed_by};
-use tumen_core::names::planner::{ChildFacts, Goal, Move, plan};
+use tumen_core::names::children::commands::MemberFacts;
+use tumen_core::names::children::pace::Pace;
+use tumen_core::names::children::planner::lasting::{Ages, confirmed_by};
+use tumen_core::names::children::planner::{ChildFacts, Goal, Move, plan};
 use tumen_core::names::{ActorAddress, ChildStatus, FencingToken, Name, Specification};
 use tumen_core::supervision::Restart;
 

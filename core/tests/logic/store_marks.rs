@@ -1,8 +1,8 @@
 //! The marks of stores that a node keeps and greets with, while many other nodes come and go.
 
-use tumen_core::cluster::greeting::Greeting;
-use tumen_core::cluster::lease;
-use tumen_core::cluster::store_rollback::KnownStores;
+use tumen_core::cluster::consensus::lease;
+use tumen_core::cluster::membership::greeting::Greeting;
+use tumen_core::cluster::recovery::store_rollback::KnownStores;
 use tumen_core::ids::{Boot, Life, NodeBoot};
 use tumen_core::storage::StoreMark;
 

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tumen_core::compat::spec::Spec;
-use tumen_core::names::needs::{InvalidNeeds, Needs};
-use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::specification::{RestartLimit, Specification, is_same_child};
+use tumen_core::names::children::needs::{InvalidNeeds, Needs};
+use tumen_core::names::children::placement::PlacementStrategy;
+use tumen_core::names::children::specification::{RestartLimit, Specification, is_same_child};
 use tumen_core::supervision::Restart;
 use tumen_core::{Kind, encoding};
 

@@ -1,8 +1,8 @@
 //! Which votes the leader moves to other zones, and who leads after a leader that loses its vote.
 
-use tumen_core::cluster::departures::Departures;
-use tumen_core::cluster::member::Status;
-use tumen_core::cluster::voters::{self, MemberState, Spreading, Voters};
+use tumen_core::cluster::consensus::voters::{self, MemberState, Spreading, Voters};
+use tumen_core::cluster::membership::departures::Departures;
+use tumen_core::cluster::membership::member::Status;
 use tumen_core::ids::{Boot, Life, NodeBoot, Term};
 use tumen_core::random::mix;
 use tumen_core::time::Moment;

@@ -8,8 +8,8 @@ use std::hash::BuildHasher;
 use std::time::Duration;
 
 use tumen_core::cluster::arbiter::{Action, Config, Keeping, Own, Permit, Record, Role, Watch};
-use tumen_core::cluster::lease;
-use tumen_core::cluster::recovery::Lineage;
+use tumen_core::cluster::consensus::lease;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{ClusterId, Generation, Term};
 use tumen_core::{Moment, UnixMillis, check};
 

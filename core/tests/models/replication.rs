@@ -18,7 +18,7 @@ mod world;
 use std::time::{Duration, Instant};
 
 use stateright::{Checker, HasDiscoveries, Model};
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::AckPolicy;
 
 use mutant::Mutant;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use tumen_core::PartitionId;
 use tumen_core::backup::KeyOrder;
-use tumen_core::cluster::snapshot::GroupSpec;
+use tumen_core::cluster::placement::snapshot::GroupSpec;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::key_rows::CopiedKey;
@@ -17,7 +17,7 @@ use super::restoring::parse_records;
 use super::selection::Selection;
 use super::text::TextBytes;
 use crate::error::{Error, Result};
-use crate::http::error_response::ErrorResponse;
+use crate::http::requests::error_response::ErrorResponse;
 use crate::node::Node;
 
 /// One idempotency key.

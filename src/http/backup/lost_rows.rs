@@ -10,15 +10,15 @@ use tumen_actors::replication::offline::LostRows;
 use tumen_actors::table::OlderRows;
 use tumen_actors::table::lost_rows::Difference;
 use tumen_actors::{codec, private_files};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::table::{Row, put_sized};
 
 use super::records::{PartRecord, text};
 use super::salvage::load_values;
 use crate::message::backup::encode_backup;
-use crate::node::entity_copies::entity_parts;
-use crate::node::set_aside::restoring::FilePiece;
+use crate::node::backup::entity_export::entity_parts;
+use crate::node::recovery::set_aside::restoring::FilePiece;
 use crate::worker::Worker;
 use crate::worker::kv::{Change, Kv};
 

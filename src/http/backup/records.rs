@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::tree::{Link, Record, Rules};
-use tumen_core::names::{ChildStatus, Claim, Name, Owner, Specification, shards};
+use tumen_core::names::children::placement::PlacementStrategy;
+use tumen_core::names::children::shards;
+use tumen_core::names::children::tree::{Link, Record, Rules};
+use tumen_core::names::{ChildStatus, Claim, Name, Owner, Specification};
 use tumen_core::supervision::Restart;
 use tumen_core::{GroupId, Kind, PartitionId};
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tumen_actors::calls::MachineError;
 use tumen_actors::replication::offline::{StoredNode, StoredPartition};
 use tumen_actors::table::{OlderRows, Table};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::sorting::SharedSort;
 use tumen_core::{Kind, PartitionId};
@@ -18,7 +18,7 @@ use super::records::{ChildRecord, Page, ValueRecord, text};
 use crate::error::{Error, Result};
 use crate::http::shapes::MissingData;
 use crate::message::backup::Parts;
-use crate::node::entity_copies::entity_parts;
+use crate::node::backup::entity_export::entity_parts;
 use crate::worker::backup::value_part;
 use crate::worker::kv::Kv;
 use crate::worker::{Backup, Replicated, Worker};
@@ -119,7 +119,7 @@ impl Salvage<'_> {
         });
         self.write_subject("config", config)?;
         let meta = node.directories.iter().flat_map(|directory| directory.all_meta());
-        let meta = meta.filter(|(key, _)| !tumen_core::names::records::is_internal(key.as_bytes()));
+        let meta = meta.filter(|(key, _)| !tumen_core::names::children::records::is_internal(key.as_bytes()));
         self.write_subject(
             "meta",
             meta.map(|(key, meta)| ValueRecord { key: text(key.as_bytes()), value: text(&meta.value) }),

@@ -8,8 +8,8 @@ use tumen_core::names::{Name, directory_of};
 use tumen_core::partitions::routing::RouteError;
 
 use crate::error::Result;
-use crate::http::error_response::ErrorResponse;
-use crate::http::query;
+use crate::http::requests::error_response::ErrorResponse;
+use crate::http::requests::query;
 use crate::node::{Node, Partition};
 
 /// The value of the parameter `partitions`.

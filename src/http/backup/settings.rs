@@ -7,7 +7,7 @@ use crate::node::Node;
 /// Returns the settings of this node's cluster, by name.
 pub(super) fn of(node: &Node) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
-    for (name, value) in crate::http::settings::values(node) {
+    for (name, value) in crate::http::configuration::settings::values(node) {
         settings.insert(name.to_owned(), value);
     }
     settings.insert("idempotency_retention".to_owned(), format!("{:?}", node.config().idempotency_retention));

@@ -17,7 +17,7 @@ use super::records::PartRecord;
 use super::restoring::parse_records;
 use super::selection::Selection;
 use crate::error::{Error, Result};
-use crate::http::error_response::ErrorResponse;
+use crate::http::requests::error_response::ErrorResponse;
 use crate::message::backup::{Part, Parts, ReadParts, decode_backup, encode_backup, read_id};
 use crate::node::Node;
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-pub use tumen_core::cluster::restore::Stage as RestoreStage;
+pub use tumen_core::cluster::backup::restore::Stage as RestoreStage;
 
 /// Response to `GET /backup`: the data that can be backed up.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use tumen_core::names::placement::PlacementStrategy;
+use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::supervision::Restart;
 
 /// A registered name and its holder. Response to `GET /registry/{name}`, and element of [`Registry`].

@@ -1,7 +1,7 @@
 //! JSON types for the recovery of a cluster from one surviving node: `GET /cluster/recovery` and `POST /cluster/recovery`.
 
 use serde::{Deserialize, Serialize};
-use tumen_core::cluster::recovery::Kept;
+use tumen_core::cluster::recovery::lost_majority::Kept;
 
 /// Response to `GET /cluster/recovery`: the data that would be kept and given up if the cluster were recovered from the
 /// answering node alone.

@@ -386,7 +386,7 @@ fn a_newer_node_may_tell_more() {
 
 #[test]
 fn names_and_children_are_listed_with_where_they_run() {
-    use tumen_core::names::placement::PlacementStrategy;
+    use tumen_core::names::children::placement::PlacementStrategy;
     use tumen_core::supervision::Restart;
 
     let named = Registered {

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tumen_core::names::Name;
-use tumen_core::names::schedules::Times;
+use tumen_core::names::children::schedules::Times;
 use tumen_core::wire::stable_hash;
 
 use crate::compat;

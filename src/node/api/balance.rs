@@ -1,9 +1,9 @@
 //! The load of the nodes, the preview of a rebalance, and moves to a named node.
 
-use tumen_core::cluster::coordinator::AskError;
-use tumen_core::cluster::member::Status;
-use tumen_core::cluster::pins::{self, Pins};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::placement::coordinator::AskError;
+use tumen_core::cluster::placement::pins::{self, Pins};
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, NodeBoot};
 use tumen_core::load::{Balancer, LoadMove, Proposal, Subject};
 use tumen_core::names::Name;
@@ -12,8 +12,8 @@ use tumen_core::{NodeName, PartitionId};
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::load_balancer::{hosts, propose};
-use crate::node::rollout::unfit_hosts;
+use crate::node::deploys::rollout::unfit_hosts;
+use crate::node::placement::load_balancer::{hosts, propose};
 use crate::reports::balance::{HotKey, LoadBalance, ProposedMove};
 
 /// Number of moves that a preview lists.

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use tumen_actors::node::{Recovered, Survey};
 use tumen_core::assignment::Certificate;
-use tumen_core::cluster::coordinator::Preview;
+use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::health::Assessment;
-use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
+use tumen_core::cluster::placement::coordinator::Preview;
 use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
 use crate::config::{Address, Value};
 use crate::error::{Error, Result};
-use crate::node::cluster_client::unexpected_answer;
 use crate::node::handle::Node;
-use crate::node::knowledge::{check_all_names, check_configuration};
+use crate::node::membership::cluster_client::unexpected_answer;
+use crate::node::membership::unavailability::{check_all_names, check_configuration};
 
 /// Maximum time for the leader to commit a request.
 const COMMIT_WITHIN: Duration = Duration::from_secs(10);

@@ -9,10 +9,10 @@ use tumen_core::cluster::configuration::{ExpectedVersion, Invalid, Json};
 use tumen_core::names::{FencingToken, Name};
 
 use crate::error::{Error, Result};
-use crate::node::cluster_wide::{ConfigEvent, ConfigValue, decode_entry};
+use crate::node::configuration::cluster_wide::{ConfigEvent, ConfigValue, decode_entry};
 use crate::node::handle::Node;
-use crate::node::knowledge::{self, Explained};
-use crate::node::subscription::Subscription;
+use crate::node::membership::unavailability::{self, Explained};
+use crate::node::topics::subscription::Subscription;
 
 /// The cluster-wide configuration: keys with values that every node reads from its own memory. [`Node::cluster_config`] returns it.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +71,7 @@ impl Node {
         let key = Name::new(key)?;
         let meta = self.names().meta(&key);
         if meta.is_none() {
-            knowledge::check_name(self.runtime(), &key)?;
+            unavailability::check_name(self.runtime(), &key)?;
         }
         let decoded = meta.map(|meta| serde_json::from_slice(&meta.value)).transpose();
         decoded.map_err(|why| Error::refused(format!("the metadata under {key} has a different type: {why}")))
@@ -151,7 +151,7 @@ impl ClusterConfig<'_> {
         let runtime = self.node.runtime();
         match runtime.configuration().with_entry(key, |entry| entry.map(decode_entry)) {
             Some(decoded) => decoded.map(Some),
-            None => knowledge::check_configuration(runtime).map(|()| None),
+            None => unavailability::check_configuration(runtime).map(|()| None),
         }
     }
 

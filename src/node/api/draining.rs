@@ -5,17 +5,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_actors::task;
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::coordinator::AskError;
-use tumen_core::cluster::drains::{self, NodeOrderError, Progress};
-use tumen_core::cluster::member::Status;
-use tumen_core::cluster::snapshot::Snapshot;
-use tumen_core::cluster::weights;
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::placement::coordinator::AskError;
+use tumen_core::cluster::placement::drains::{self, NodeOrderError, Progress};
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::placement::weights;
 use tumen_core::{NodeName, Version};
 
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::draining::{DRAIN_WITHIN, POLL_EVERY, drain_text};
+use crate::node::placement::draining::{DRAIN_WITHIN, POLL_EVERY, drain_text};
 
 /// Time to wait for the node's other replicas to move. They keep moving after that.
 const REPLICAS_WITHIN: Duration = Duration::from_secs(10);

@@ -4,9 +4,9 @@
 use futures_util::StreamExt;
 
 use super::subscriptions::{News, sealed};
-use crate::node::cluster_event::ClusterEvent;
 use crate::node::handle::Node;
-use crate::node::subscription::Subscription;
+use crate::node::health::cluster_event::ClusterEvent;
+use crate::node::topics::subscription::Subscription;
 use crate::reports::events::Event;
 
 /// An event of a node, for [`Builder::on_event`](crate::Builder::on_event) and [`Node::subscribe`].

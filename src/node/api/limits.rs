@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use tumen_actors::node::ConfigFailure;
+use tumen_core::cluster::configuration::shedding::Shedding;
 use tumen_core::cluster::configuration::{Invalid, Json, Key};
-use tumen_core::cluster::shedding::Shedding;
 
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::limits::{Limit, LimitSettings};
-use crate::node::limit_settings::{self, Resized};
+use crate::node::configuration::limit_settings::{self, Resized};
 
 /// Maximum time until a majority has a setting, and until this node has it too.
 const STORE_WITHIN: Duration = Duration::from_secs(5);

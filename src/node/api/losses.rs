@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
-use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::consensus::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::requests::{AcceptLossOutcome, ClusterReply, ClusterRequest};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::coordinator::AskError;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::damage::RowsNotGivenUp;
 use tumen_core::partitions::replication::{LogPosition, Report, SealProgress, State};
 use tumen_core::sorting::CollectOrdered;
@@ -16,8 +16,8 @@ use tumen_core::{GroupId, PartitionId};
 
 use super::admin::Admin;
 use crate::error::{Error, Result};
-use crate::node::cluster_client::unexpected_answer;
-use crate::node::partition::Partition;
+use crate::node::membership::cluster_client::unexpected_answer;
+use crate::node::workers::partition::Partition;
 use crate::reports::losses::{FoundReplica, LossPreview, LossState};
 
 /// Maximum time for the leader to accept a loss. The primary has to answer and release the partition, and the voters have to

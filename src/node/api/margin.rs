@@ -1,8 +1,8 @@
 //! What the cluster can lose, and whether it can lose certain nodes.
 
 use tumen_core::NodeName;
-use tumen_core::cluster::coordinator::AskError;
-use tumen_core::cluster::margin::{Margin, StopCheck};
+use tumen_core::cluster::health::margin::{Margin, StopCheck};
+use tumen_core::cluster::placement::coordinator::AskError;
 
 use super::admin::Admin;
 use crate::error::{Error, Result};

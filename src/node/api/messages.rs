@@ -5,12 +5,12 @@ use tumen_core::entities::messages::requests::{Backlog, Order};
 use super::admin::Admin;
 use crate::error::{Error, Result};
 use crate::node::handle::Node;
-use crate::node::letters::{
+use crate::node::messages::{
     MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage, needs_release,
 };
 use tumen_core::ConfigVersion;
+use tumen_core::cluster::backup::restore::Note;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::restore::Note;
 
 impl Admin<'_> {
     /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.

@@ -7,17 +7,17 @@ use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
-use tumen_actors::names::name_monitor::HolderEnd;
+use tumen_actors::names::registry::name_monitor::HolderEnd;
 use tumen_core::NodeBoot;
-use tumen_core::names::directory::DirectoryEvent;
+use tumen_core::names::registry::directory::DirectoryEvent;
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason};
 
 use super::subscriptions::{News, sealed};
 use crate::error::Result;
 use crate::message::Message;
+use crate::node::children::name_client::Registration;
 use crate::node::handle::Node;
-use crate::node::name_client::Registration;
-use crate::node::subscription::Subscription;
+use crate::node::topics::subscription::Subscription;
 
 /// An event of a registered name. A subscription contains the events from its start on. [`Node::registered`] returns the
 /// names that exist already.

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use tumen_actors::names::NameEntry;
 use tumen_core::names::Name;
-use tumen_core::names::ending::Register;
-use tumen_core::names::saved::{self, Saved};
+use tumen_core::names::children::ending::Register;
+use tumen_core::names::children::saved::{self, Saved};
 use tumen_core::{Kind, SortedMap};
 
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::child_states::{self, ChildState};
+use crate::node::children::child_states::{self, ChildState};
+use crate::node::children::name_client::{Registration, registration};
 use crate::node::handle::Node;
-use crate::node::knowledge::Explained;
-use crate::node::name_client::{Registration, registration};
+use crate::node::membership::unavailability::Explained;
 
 /// Number of children in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Admin<'_> {
     /// sets would be uneven, and its move is refused if that is impossible.
     pub async fn move_child(self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
-        if tumen_core::names::shards::parse(&name).is_some()
+        if tumen_core::names::children::shards::parse(&name).is_some()
             && self.node.name_client().child_info(&name).is_some()
         {
             return match self.node.names().mover().swap_shard(&name).await {

@@ -1,7 +1,7 @@
 //! Lookups of partitions and their nodes. They use the newest snapshot that this node knows, limited to the part that is
 //! certain. None of them waits or sends a request.
 
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::invariants::Report as InvariantReport;
 use tumen_core::partitions::request_stats::RequestStats;
 use tumen_core::{NodeName, PartitionId, Version};
@@ -10,7 +10,7 @@ use super::admin::Admin;
 use crate::error::{Error, Result};
 use crate::message::check_key;
 use crate::node::handle::Node;
-use crate::node::partition::{Location, Partition, PartitionStats, Replicas};
+use crate::node::workers::partition::{Location, Partition, PartitionStats, Replicas};
 
 impl Node {
     /// Returns the partition of a key.

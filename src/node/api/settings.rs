@@ -1,26 +1,26 @@
 //! Changes of the settings at run time: those that the whole cluster shares, the
-//! [floor of the write quorum](tumen_core::cluster::floor), the lease, the format of the data, and this node's secrets.
+//! [floor of the write quorum](tumen_core::cluster::replication::quorum_floor), the lease, the format of the data, and this node's secrets.
 
 use std::time::Duration;
 
 use tumen_actors::task;
-use tumen_core::cluster::coordinator::AskError;
+use tumen_core::cluster::configuration::settings::{ClusterSetting, Difference};
+use tumen_core::cluster::consensus::lease::{self, Origin};
+use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
+use tumen_core::cluster::deploys::format::{Format, older_members};
+use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::floor::{self, Floor};
-use tumen_core::cluster::format::{Format, older_members};
-use tumen_core::cluster::lease::{self, Origin};
-use tumen_core::cluster::release::Release;
-use tumen_core::cluster::requests::{ClusterReply, ClusterRequest};
-use tumen_core::cluster::settings::{ClusterSetting, Difference};
+use tumen_core::cluster::placement::coordinator::AskError;
+use tumen_core::cluster::replication::quorum_floor::{self, Floor};
 use tumen_core::{GroupId, NodeName, Version};
 
 use super::admin::Admin;
 use crate::audit;
 use crate::config::{Reading, lease_setting};
 use crate::error::{Error, Result};
-use crate::node::cluster_client::{ClusterClient, unexpected_answer};
-use crate::node::cluster_settings::{SET_WITHIN, SettingChanged};
-use crate::node::secrets::SecretsReloaded;
+use crate::node::configuration::cluster_settings::{SET_WITHIN, SettingChanged};
+use crate::node::membership::cluster_client::{ClusterClient, unexpected_answer};
+use crate::node::security::secrets::SecretsReloaded;
 
 /// Maximum time until a majority has the setting.
 const STORE_WITHIN: Duration = Duration::from_secs(5);
@@ -125,10 +125,11 @@ impl Admin<'_> {
     /// too old for this setting, or the voters have no majority. Repeating the call is safe.
     pub async fn set_min_replicas(self, replicas: Option<u32>) -> Result<SettingChanged> {
         let done = self.store_floor(replicas).await;
-        let value = replicas.map_or_else(|| floor::DEFAULT.to_owned(), |replicas| replicas.to_string());
+        let value =
+            replicas.map_or_else(|| quorum_floor::DEFAULT.to_owned(), |replicas| replicas.to_string());
         audit::record_program_call(
             self.node.name(),
-            &format!("set cluster setting {} {value}", floor::SETTING),
+            &format!("set cluster setting {} {value}", quorum_floor::SETTING),
             &done,
         );
         done
@@ -137,7 +138,7 @@ impl Admin<'_> {
     async fn store_floor(self, replicas: Option<u32>) -> Result<SettingChanged> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
         if let Some(replicas) = replicas {
-            floor::validate(&snapshot, replicas).map_err(AskError::from)?;
+            quorum_floor::validate(&snapshot, replicas).map_err(AskError::from)?;
         }
         // An older primary keeps no floor. Lowering it must work during an upgrade too.
         let older = snapshot.members_without(Feature::Repairs);
@@ -145,7 +146,10 @@ impl Admin<'_> {
             return Err(AskError::OlderNodes(older).into());
         }
         let changed = self.floor().setting() != replicas;
-        self.node.runtime().configure_reserved(floor::key(), floor::value(replicas), STORE_WITHIN).await?;
+        self.node
+            .runtime()
+            .configure_reserved(quorum_floor::key(), quorum_floor::value(replicas), STORE_WITHIN)
+            .await?;
         Ok(SettingChanged { version: snapshot.version, changed })
     }
 

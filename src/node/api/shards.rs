@@ -5,13 +5,13 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 use tumen_actors::names::is_called_by_set;
 use tumen_core::names::Name;
-use tumen_core::names::shards::{COUNT_MAX, Order, name_of};
+use tumen_core::names::children::shards::{COUNT_MAX, Order, name_of};
 
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::shards::Sets;
-use crate::node::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
+use crate::node::children::shards::Sets;
+use crate::node::children::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
 use crate::shards::ShardSet;
 
 /// # Shards

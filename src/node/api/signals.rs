@@ -14,7 +14,7 @@ use tumen_core::NodeName;
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::node::handle::Node;
-use crate::node::secrets::SecretsReloaded;
+use crate::node::security::secrets::SecretsReloaded;
 
 /// Receivers for the signals that a node handles. Once this value exists, none of these signals ends the process by itself.
 pub struct Signals {

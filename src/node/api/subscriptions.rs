@@ -5,11 +5,11 @@ use tumen_actors::cluster::pubsub;
 use tumen_actors::node::ConfigWriteStep;
 use tumen_actors::task;
 
-use crate::node::cluster_event::ClusterEvent;
-use crate::node::cluster_wide::{ConfigEvent, ConfigWriteEvent};
-use crate::node::events::delivery::numbered_event;
+use crate::node::configuration::cluster_wide::{ConfigEvent, ConfigWriteEvent};
 use crate::node::handle::Node;
-use crate::node::subscription::{AssignmentsUpdated, Subscription};
+use crate::node::health::cluster_event::ClusterEvent;
+use crate::node::health::events::delivery::numbered_event;
+use crate::node::topics::subscription::{AssignmentsUpdated, Subscription};
 
 /// Number of reports that can wait for a slow subscriber.
 const REPORTS_LEN: usize = 1024;
@@ -19,7 +19,7 @@ pub trait News: Sized + Send + sealed::Source {}
 
 pub(super) mod sealed {
     use crate::node::handle::Node;
-    use crate::node::subscription::Subscription;
+    use crate::node::topics::subscription::Subscription;
 
     pub trait Source: Sized {
         fn subscribe(node: &Node) -> Subscription<Self>;

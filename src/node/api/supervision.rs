@@ -10,10 +10,10 @@ use tumen_core::NodeName;
 use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
-use crate::node::knowledge;
-use crate::node::supervision::restart::ActorId;
-use crate::node::supervision::tree::{ClusterTree, NodeTree};
-use crate::node::supervision::troubled::TroubledActor;
+use crate::node::children::supervision::restart::ActorId;
+use crate::node::children::supervision::tree::{ClusterTree, NodeTree};
+use crate::node::children::supervision::troubled::TroubledActor;
+use crate::node::membership::unavailability;
 use crate::reports::top::{ClusterTop, TopQuery};
 
 /// # Running actors
@@ -88,7 +88,7 @@ impl Admin<'_> {
         if let Some(wanted) = wanted
             && names.iter().all(|name| name.as_str() != wanted)
         {
-            knowledge::check_members(self.node.runtime())?;
+            unavailability::check_members(self.node.runtime())?;
             return Err(Error::NotFound(format!("no member is named {wanted:?}")));
         }
         Ok(names)

@@ -16,16 +16,16 @@ use ractor::ActorRef;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tumen_actors::exchange::PublishAcks;
 use tumen_actors::task;
+use tumen_actors::topics::PublishAcks;
 use tumen_core::cluster::topics::{self, Overflow};
-use tumen_core::exchange::{PublishReport, TopicInfo};
+use tumen_core::topics::{PublishReport, TopicInfo};
 
 use super::admin::Admin;
 use crate::error::Result;
 use crate::node::handle::Node;
-use crate::node::topic::{TopicEvent, TopicSubscription, encode_value, parse_name, topic_error};
-use crate::node::topic_traces;
+use crate::node::topics::topic::{TopicEvent, TopicSubscription, encode_value, parse_name, topic_error};
+use crate::node::topics::topic_traces;
 
 /// Default number of messages that can wait for a slow subscriber.
 const QUEUE_LEN: usize = 1024;

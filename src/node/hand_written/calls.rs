@@ -10,9 +10,9 @@ use tumen_core::{Epoch, PartitionId};
 
 use crate::error::Result;
 use crate::message::{Message, check_key};
-use crate::node::calls::{EncodedMessage, WithPosition};
 use crate::node::handle::Node;
-use crate::node::message_names::with_message_name;
+use crate::node::workers::calls::{EncodedMessage, WithPosition};
+use crate::node::workers::message_names::with_message_name;
 
 /// A reply of a replica, with its log position and its age.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,10 +9,10 @@ use tumen_core::{GroupId, PartitionId};
 
 use crate::error::{Error, Result};
 use crate::message::{AnyMessage, Message};
-use crate::node::calls::EncodedMessage;
 use crate::node::handle::Node;
-use crate::node::knowledge::Explained;
-use crate::node::room::wait_for_room;
+use crate::node::membership::unavailability::Explained;
+use crate::node::workers::calls::EncodedMessage;
+use crate::node::workers::cast_backpressure::wait_for_room;
 
 impl Node {
     /// Sends a message to the worker that serves `key`, and does not wait for it. A worker handles this node's casts in order,

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tumen_core::cluster::accepted_losses::Branch;
+use tumen_core::cluster::recovery::accepted_losses::Branch;
 use tumen_core::table::{CollectionId, KeyRange, KeyRanges, Part};
 
 use crate::table::cell::{self, Cell, Cells, Slice};

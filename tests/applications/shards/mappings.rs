@@ -6,7 +6,8 @@ use tumen::testing::TestCluster;
 use tumen::{Builder, ChildSpec};
 use tumen_actors::node::Event;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::names::{Name, shards};
+use tumen_core::names::Name;
+use tumen_core::names::children::shards;
 
 use super::{Consumer, KEYS, add_to_all, key, orders, seen};
 use crate::clients::reason;

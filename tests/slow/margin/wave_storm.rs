@@ -185,7 +185,9 @@ impl Wave {
         // With only one subscriber, tracing lets the first thread that reaches a line decide whether anybody wants it.
         let _other = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
         let mut file = tempfile::tempfile().unwrap();
-        let log = tracing_subscriber::fmt().with_env_filter("tumen::node::stop_report=warn").with_ansi(false);
+        let log = tracing_subscriber::fmt()
+            .with_env_filter("tumen::node::deploys::stop_report=warn")
+            .with_ansi(false);
         let _log = tracing::subscriber::set_default(log.with_writer(file.try_clone().unwrap()).finish());
 
         let cluster = self.start().await;

@@ -4,9 +4,10 @@ use tokio::time::sleep;
 use tumen::PartitionId;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
-use tumen_core::cluster::coordinator::RebalancePolicy;
-use tumen_core::names::request::Request;
-use tumen_core::names::{Name, directories, directory_of, era};
+use tumen_core::cluster::placement::coordinator::RebalancePolicy;
+use tumen_core::names::registry::era;
+use tumen_core::names::registry::request::Request;
+use tumen_core::names::{Name, directories, directory_of};
 
 use super::{Tickets, Version, assert_once, draw, job, request_json};
 use crate::SECOND;

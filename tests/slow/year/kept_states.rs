@@ -9,7 +9,7 @@ use tumen::prelude::*;
 use tumen::supervision::Supervision;
 use tumen::testing::TestCluster;
 use tumen_core::names::directory_of;
-use tumen_core::names::meta::META_MAX;
+use tumen_core::names::registry::meta::META_MAX;
 
 use super::used;
 use crate::SECOND;

@@ -13,11 +13,11 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Activity;
 
 use super::Turn;
-use crate::admission::gate::Gate;
 use crate::caller::changes::HandlerChanges;
 use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
 use crate::calls::kept_reply::KeptReply;
+use crate::overload::gate::Gate;
 use crate::supervision::Interrupted;
 use crate::usage::Limit;
 use crate::{call_chain, caller};

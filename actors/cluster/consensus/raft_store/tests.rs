@@ -3,7 +3,7 @@
 use openraft::testing::{StoreBuilder, Suite};
 use openraft::{CommittedLeaderId, Membership};
 use tempfile::TempDir;
-use tumen_core::cluster::control::Command;
+use tumen_core::cluster::consensus::control::Command;
 use tumen_core::ids::NodeName;
 
 use super::*;
@@ -150,8 +150,8 @@ async fn the_entries_in_one_message_are_limited_and_at_least_one() {
 
 /// A command of 100 KB.
 fn long_command() -> Command {
-    use tumen_core::cluster::control::Founding;
-    use tumen_core::cluster::snapshot::GroupSpec;
+    use tumen_core::cluster::consensus::control::Founding;
+    use tumen_core::cluster::placement::snapshot::GroupSpec;
     let spec = GroupSpec {
         partitions: 1,
         replication: 1,

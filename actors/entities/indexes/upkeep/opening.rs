@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tumen_core::cluster::format::needs_upgrade;
+use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::indexes::{Progress, STAMP, Stamp, UNSAMPLED};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::refusal::refused;

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::admission::{CastPace, SLOW_FROM};
 use tumen_core::call_chain::CallChain;
+use tumen_core::overload::{CastPace, SLOW_FROM};
 use tumen_core::partitions::request::MessageId;
 
 use super::Cast;

@@ -1,7 +1,7 @@
 //! The copy of a state that a backup reads.
 
 use bytes::Bytes;
-use tumen_core::cluster::restore::read_id;
+use tumen_core::cluster::backup::restore::read_id;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};

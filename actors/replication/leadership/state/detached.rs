@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::Numbering;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::ids::Kind;
 use tumen_core::names::Directory;

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::Numbering;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::entry::{Change, KindId};

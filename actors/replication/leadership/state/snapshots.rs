@@ -1,7 +1,7 @@
 //! Writes and reads a replica's state snapshots.
 
 use bytes::Bytes;
-use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::Numbering;
 use tumen_core::entities;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::partitions::entry::KindId;

@@ -1,6 +1,6 @@
 //! The kinds whose state is a part of the replica's table.
 
-use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::Numbering;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::entry::{Entry, KindId};
 use tumen_core::table::{Part, Payload};

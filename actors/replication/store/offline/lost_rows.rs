@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tumen_core::cluster::accepted_losses::AcceptedLosses;
-use tumen_core::cluster::kinds::Numbering;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::partitions::replication::Body;

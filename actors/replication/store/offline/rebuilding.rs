@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;
 
-use tumen_core::cluster::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::Numbering;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::replication::Body;
 use tumen_core::partitions::routing::RoutingTable;

@@ -6,8 +6,8 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use tumen_core::cluster::accepted_losses::AcceptedLosses;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::ids::{Epoch, PartitionId};
 
 use crate::store::set_aside;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::world::{World, eventually, founding, next_snapshot, not_leader};
 use tumen_actors::cluster::consensus::{CommitError, VoterNotReady};
 use tumen_actors::store::Store;
-use tumen_core::cluster::control::{Command, Outcome};
+use tumen_core::cluster::consensus::control::{Command, Outcome};
 use tumen_core::ids::{NodeName, Version};
 
 const MS: Duration = Duration::from_millis(1);
@@ -245,7 +245,7 @@ async fn a_dead_voter_is_replaced_in_one_change() {
     let leader = world.handle("n1");
     let missing = [(world.handle("n4").store_id(), name("n5"))].into();
     let mut bad = world.voters_of(&["n1", "n2"]);
-    bad.extend::<tumen_core::cluster::voters::Voters>(missing);
+    bad.extend::<tumen_core::cluster::consensus::voters::Voters>(missing);
     let refused = leader.set_voters(&bad, world.clock.now() + 500 * MS).await;
     assert!(matches!(refused, Err(CommitError::NotReady { why: VoterNotReady::Silent, .. })), "{refused:?}");
     assert_eq!(

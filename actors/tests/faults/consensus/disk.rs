@@ -8,7 +8,7 @@ use super::world::{World, founding, next_snapshot};
 use bytes::Bytes;
 use tumen_actors::clock::Clock;
 use tumen_actors::store::{Batch, Space};
-use tumen_core::cluster::control::Outcome;
+use tumen_core::cluster::consensus::control::Outcome;
 use tumen_core::ids::{NodeName, Version};
 
 const ALL: [&str; 3] = ["n1", "n2", "n3"];

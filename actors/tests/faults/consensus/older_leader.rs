@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::control::Outcome;
-use tumen_core::cluster::lease::{AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting};
-use tumen_core::cluster::member::{Member, NodeInfo, Status};
+use tumen_core::cluster::consensus::control::Outcome;
+use tumen_core::cluster::consensus::lease::{AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting};
+use tumen_core::cluster::membership::member::{Member, NodeInfo, Status};
 use tumen_core::ids::{Boot, NodeBoot, NodeName, Version};
 
 use super::world::{World, eventually, next_snapshot_with};

@@ -15,11 +15,11 @@ use tumen_actors::cluster::consensus::{
     CommitError, Consensus, ConsensusMsg, Handle, PortError, RaftPort, Settings,
 };
 use tumen_actors::store::{Store, StoreError};
-use tumen_core::cluster::control::{Command, Founding, Outcome};
-use tumen_core::cluster::member::Member;
-use tumen_core::cluster::proposed_snapshot::ProposedSnapshot;
-use tumen_core::cluster::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
-use tumen_core::cluster::voters::Voters;
+use tumen_core::cluster::consensus::control::{Command, Founding, Outcome};
+use tumen_core::cluster::consensus::voters::Voters;
+use tumen_core::cluster::membership::member::Member;
+use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
+use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::ids::{
     ClusterId, ClusterName, Epoch, Generation, GroupId, NodeName, Revision, Term, Version,
 };

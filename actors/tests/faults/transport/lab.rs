@@ -11,8 +11,8 @@ use tokio::sync::watch;
 use tumen_actors::transport::{
     BulkStream, CHUNK_LEN_MAX, Channel, Event, IncomingRequest, SendError, Service, Session, Transport,
 };
-use tumen_core::cluster::greeting::Greeting;
-use tumen_core::cluster::member::NodeInfo;
+use tumen_core::cluster::membership::greeting::Greeting;
+use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::ids::{Boot, ClusterName, NodeBoot, NodeName};
 use tumen_core::wire::PROTOCOL;
 
@@ -37,8 +37,8 @@ pub fn greeting(cluster: &str, node: &str, boot: u64, address: &str, protocol: u
             protocol,
         },
         groups: Vec::new(),
-        lease: tumen_core::cluster::lease::Config::default(),
-        consistency: tumen_core::cluster::sides::SplitPolicy::Majority,
+        lease: tumen_core::cluster::consensus::lease::Config::default(),
+        consistency: tumen_core::cluster::membership::sides::SplitPolicy::Majority,
         requirements: None,
     }
 }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ractor::{Actor, ActorRef};
-use tumen_core::cluster::greeting::Greeting;
-use tumen_core::cluster::member::NodeInfo;
-use tumen_core::cluster::membership::{Config, View};
+use tumen_core::cluster::membership::gossip::{Config, View};
+use tumen_core::cluster::membership::greeting::Greeting;
+use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::ids::{Boot, ClusterName, NodeBoot, NodeName};
 use tumen_core::wire::PROTOCOL;
 
@@ -67,8 +67,8 @@ impl Lab {
             member_of: None,
             info: info.clone(),
             groups: vec![],
-            lease: tumen_core::cluster::lease::Config::default(),
-            consistency: tumen_core::cluster::sides::SplitPolicy::Majority,
+            lease: tumen_core::cluster::consensus::lease::Config::default(),
+            consistency: tumen_core::cluster::membership::sides::SplitPolicy::Majority,
             requirements: None,
         };
         let greet = Arc::new(move || greeting.clone());

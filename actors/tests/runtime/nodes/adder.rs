@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tumen_actors::calls::state_machine::{ChangeBuffer, StateMachine};
 use tumen_actors::calls::{Kinds, MachineError, RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::codec;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tumen_actors::names::child::{ChildHost, ChildKinds, ChildStartInfo, FactoryError};
+use tumen_actors::names::children::child::{ChildHost, ChildKinds, ChildStartInfo, FactoryError};
 use tumen_actors::supervision::Failure;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::ids::{GroupId, Kind};
 use tumen_core::names::{self, Specification};
 use tumen_core::partitions::request::{MessageId, Reply};

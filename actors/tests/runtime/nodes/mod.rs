@@ -17,21 +17,21 @@ use tumen_actors::calls::{Kinds, RunningWorker, WorkerFactory, WorkerInfo, Worke
 use tumen_actors::clock::Clock;
 use tumen_actors::cluster::consensus;
 use tumen_actors::names::NameFailure;
-use tumen_actors::names::child::ChildKinds;
-use tumen_actors::names::conflicts::Resolver;
+use tumen_actors::names::children::child::ChildKinds;
+use tumen_actors::names::registry::conflicts::Resolver;
 use tumen_actors::node::{Runtime, Settings};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::replication::Pace;
 use tumen_actors::supervision::Failure;
 use tumen_actors::transport::{self, Cookie};
-use tumen_core::cluster::coordinator;
 use tumen_core::cluster::health;
-use tumen_core::cluster::loopback::Loopback;
-use tumen_core::cluster::membership;
-use tumen_core::cluster::sides::SplitPolicy;
-use tumen_core::cluster::snapshot::{GroupSpec, Mode};
+use tumen_core::cluster::membership::gossip;
+use tumen_core::cluster::membership::loopback::Loopback;
+use tumen_core::cluster::membership::sides::SplitPolicy;
+use tumen_core::cluster::placement::coordinator;
+use tumen_core::cluster::placement::snapshot::{GroupSpec, Mode};
 use tumen_core::ids::{ClusterName, GroupId, Kind, NodeName};
-use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
@@ -119,7 +119,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
             silence_grace: Duration::ZERO,
             ..coordinator::Config::default()
         },
-        membership: membership::Config::default(),
+        membership: gossip::Config::default(),
         consensus: consensus::Settings::default(),
         data_dir: None,
         simulated_disk: None,
@@ -132,7 +132,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         runtime_dir: None,
         rejoin_grace: Duration::from_secs(60),
         stop_within: Duration::from_secs(5),
-        capacity: tumen_actors::admission::capacity::Settings::default(),
+        capacity: tumen_actors::overload::capacity::Settings::default(),
         key_retention: Duration::from_secs(3600),
         pace: Pace::default(),
         strategies: Arc::new(Vec::new),

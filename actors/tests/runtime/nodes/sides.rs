@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tumen_actors::clock::Clock;
 use tumen_actors::node::Runtime;
-use tumen_core::cluster::sides::SplitPolicy;
+use tumen_core::cluster::membership::sides::SplitPolicy;
 use tumen_core::ids::NodeName;
 use tumen_lab::network::SimulatedNetwork;
 
@@ -48,7 +48,7 @@ pub fn have_merged(nodes: &[Runtime]) -> bool {
     let same =
         snapshots.iter().map(|snapshot| (snapshot.cluster, snapshot.version)).collect::<BTreeSet<_>>().len()
             == 1;
-    let serving = |snapshot: &tumen_core::cluster::snapshot::Snapshot| {
+    let serving = |snapshot: &tumen_core::cluster::placement::snapshot::Snapshot| {
         snapshot.members.iter().filter(|member| member.status.may_serve()).count()
     };
     snapshots.len() == nodes.len()
@@ -70,7 +70,8 @@ pub async fn wait_until_merged(nodes: &[Runtime]) {
 pub fn show(node: &Runtime) {
     let snapshot = node.snapshots().newest();
     let members = snapshot.as_ref().map(|snapshot| {
-        let member = |it: &tumen_core::cluster::member::Member| format!("{} {:?}", it.name(), it.status);
+        let member =
+            |it: &tumen_core::cluster::membership::member::Member| format!("{} {:?}", it.name(), it.status);
         (snapshot.cluster, snapshot.version, snapshot.members.iter().map(member).collect::<Vec<_>>())
     });
     let leader = (node.leader(), node.term());

@@ -45,8 +45,8 @@ mod tests {
     use super::*;
     use crate::check;
     use crate::cluster::arbiter::{Config, Keeping, Record};
-    use crate::cluster::lease;
-    use crate::cluster::recovery::Lineage;
+    use crate::cluster::consensus::lease;
+    use crate::cluster::recovery::lost_majority::Lineage;
     use crate::ids::{ClusterId, Generation, Term};
     use crate::time::{Moment, UnixMillis};
 

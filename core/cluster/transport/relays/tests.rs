@@ -1,9 +1,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::*;
+use crate::cluster::consensus::lease;
 use crate::cluster::feature::Feature;
-use crate::cluster::lease;
-use crate::cluster::sides::SplitPolicy;
+use crate::cluster::membership::sides::SplitPolicy;
 use crate::ids::{Boot, ClusterName};
 
 fn name(text: &str) -> NodeName {

@@ -6,7 +6,7 @@
 //! ```
 
 use super::{Effect, Phase, Primary};
-use crate::cluster::replica_set::{LossNotAccepted, SealProgress};
+use crate::cluster::replication::replica_set::{LossNotAccepted, SealProgress};
 use crate::ids::{Life, NodeName};
 use crate::mark;
 use crate::partitions::replication::log::Payload;

@@ -7,7 +7,7 @@
 //!
 //! The replica of a node that leaves as planned is *retired*: the wanted number of replicas falls by one, so that the
 //! last node of a cluster can still write. A node that restarts stays a member as long as the others can form a write
-//! quorum without it. No change takes the write quorum below its [floor](crate::cluster::floor).
+//! quorum without it. No change takes the write quorum below its [floor](crate::cluster::replication::quorum_floor).
 
 use super::{Effect, PendingChange, Phase, Primary};
 use crate::ids::NodeName;

@@ -1,7 +1,7 @@
 //! Normal operation of a primary: appends, batches, acknowledgements, the commit index, and the release.
 
 use super::{Effect, Phase, Primary, StateSnapshotRejected};
-use crate::cluster::snapshot::Mode;
+use crate::cluster::placement::snapshot::Mode;
 use crate::ids::NodeName;
 use crate::mark;
 use crate::partitions::fence::Fence;

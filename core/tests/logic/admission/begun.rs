@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use tumen_core::admission::{Begun, Progress};
+use tumen_core::overload::{Begun, Progress};
 use tumen_core::wire::stable_hash;
 
 use super::at;

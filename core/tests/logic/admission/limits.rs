@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::admission::{LastResort, Limit, Request, Size, Sort, Tenant, Work};
+use tumen_core::overload::{LastResort, Limit, Request, Size, Sort, Tenant, Work};
 
 use super::at;
 

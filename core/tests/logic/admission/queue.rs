@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tumen_core::admission::{self, Admission};
 use tumen_core::ids::MessageId;
+use tumen_core::overload::{self, Admission};
 
 use super::{at, call};
 
@@ -46,7 +46,7 @@ struct Actor<'a> {
 }
 
 impl Call {
-    const fn reported(self) -> admission::Call {
+    const fn reported(self) -> overload::Call {
         call(self.method, self.at, self.within)
     }
 }

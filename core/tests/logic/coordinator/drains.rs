@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tumen_core::cluster::coordinator::{Config, Departure, RebalancePolicy};
-use tumen_core::cluster::drains::{Progress, Stage};
-use tumen_core::cluster::member::Status;
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::placement::coordinator::{Config, Departure, RebalancePolicy};
+use tumen_core::cluster::placement::drains::{Progress, Stage};
 use tumen_core::ids::{NodeName, PartitionId};
 
 use super::world::{World, name};

@@ -1,7 +1,7 @@
 //! Tests of the switch of formats among nodes of different versions.
 
-use tumen_core::cluster::coordinator::{AskError, Config};
-use tumen_core::cluster::format::{Format, SwitchStage};
+use tumen_core::cluster::deploys::format::{Format, SwitchStage};
+use tumen_core::cluster::placement::coordinator::{AskError, Config};
 
 use super::ms;
 use super::world::{World, name};

@@ -1,7 +1,7 @@
 //! Members that are only silent, and the partitions that move after a failover.
 
-use tumen_core::cluster::coordinator::{Config, certify_change};
-use tumen_core::cluster::member::Status;
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::placement::coordinator::{Config, certify_change};
 use tumen_core::ids::{GroupId, NodeBoot};
 
 use super::{World, ms, name};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tumen_core::cluster::coordinator::Departure;
-use tumen_core::cluster::member::Status;
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::placement::coordinator::Departure;
 use tumen_core::ids::PartitionId;
 
 use super::world::{World, name};

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::coordinator::{AskError, Config, Departure, RebalancePolicy};
-use tumen_core::cluster::settings::ClusterSetting::{self, Mode as SetMode, Replication, Strategy};
-use tumen_core::cluster::snapshot::{Mode, Snapshot};
+use tumen_core::cluster::configuration::settings::ClusterSetting::{
+    self, Mode as SetMode, Replication, Strategy,
+};
+use tumen_core::cluster::placement::coordinator::{AskError, Config, Departure, RebalancePolicy};
+use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::ids::{Epoch, Version};
 
 use super::world::{World, name};

@@ -8,16 +8,16 @@ use std::time::Duration;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tumen_core::cluster::configuration::Key;
-use tumen_core::cluster::control::{Command, ControlState, Founding, InSyncUpdate};
-use tumen_core::cluster::coordinator::{
+use tumen_core::cluster::consensus::control::{Command, ControlState, Founding, InSyncUpdate};
+use tumen_core::cluster::consensus::lease::{self, Holder, Release, Reply, Request};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::membership::loopback::Loopback;
+use tumen_core::cluster::membership::member::{NodeInfo, Zone};
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::placement::coordinator::{
     Config, Coordinator, Effect, LaggingReplicas, Now, UnreadableReplicas,
 };
-use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::lease::{self, Holder, Release, Reply, Request};
-use tumen_core::cluster::loopback::Loopback;
-use tumen_core::cluster::mark::Mark;
-use tumen_core::cluster::member::{NodeInfo, Zone};
-use tumen_core::cluster::snapshot::{GroupSpec, Mode, Snapshot};
+use tumen_core::cluster::placement::snapshot::{GroupSpec, Mode, Snapshot};
 use tumen_core::ids::*;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::reconcile::{self, Reconciler};
@@ -40,8 +40,8 @@ enum Event {
     Wake,
     Tick,
     Probed(NodeBoot, bool),
-    SnapshotOutcome(Option<tumen_core::cluster::control::Outcome>),
-    ConfigureOutcome(Key, Option<tumen_core::cluster::control::Outcome>),
+    SnapshotOutcome(Option<tumen_core::cluster::consensus::control::Outcome>),
+    ConfigureOutcome(Key, Option<tumen_core::cluster::consensus::control::Outcome>),
     InSyncOutcome,
     Control(ControlState),
     InSyncUpdatesRequested(Vec<InSyncUpdate>),
@@ -346,7 +346,7 @@ impl World {
             }
         } else {
             assert!(
-                matches!(outcome, tumen_core::cluster::control::Outcome::Conflict { .. }),
+                matches!(outcome, tumen_core::cluster::consensus::control::Outcome::Conflict { .. }),
                 "a leader proposed what is refused: {outcome:?}"
             );
         }

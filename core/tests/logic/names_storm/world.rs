@@ -14,11 +14,11 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tumen_core::Moment;
 use tumen_core::ids::{Boot, Epoch, GroupId, Kind, NodeBoot, NodeName, PartitionId, Version};
-use tumen_core::names::commands::Config;
-use tumen_core::names::directory::{Change, Directory};
+use tumen_core::names::children::commands::Config;
+use tumen_core::names::children::running_children::RunningChildren;
+use tumen_core::names::children::specification::Specification;
 use tumen_core::names::name::Name;
-use tumen_core::names::running_children::RunningChildren;
-use tumen_core::names::specification::Specification;
+use tumen_core::names::registry::directory::{Change, Directory};
 
 use network::Message;
 use nodes::Node;

@@ -13,7 +13,7 @@ mod world;
 
 use std::time::Duration;
 
-use tumen_core::cluster::lease::{Origin, Setting};
+use tumen_core::cluster::consensus::lease::{Origin, Setting};
 
 use action::{
     Action, FAILOVER, LONG, MEDIUM, SHORT, begin, complete, elect, grant, heartbeat, renew, restart,

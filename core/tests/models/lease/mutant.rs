@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::lease::{Decision, Reply, Request, SnapshotId};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::consensus::lease::{Decision, Reply, Request, SnapshotId};
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::{Moment, NodeBoot};
 
 use super::world::{LENGTH, Node};

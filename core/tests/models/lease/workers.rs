@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use tumen_core::NodeBoot;
-use tumen_core::cluster::lease::Release;
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::consensus::lease::Release;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::reconcile::{Effect, Reconciler};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -12,7 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use stateright::{Model, Property};
-use tumen_core::cluster::lease::{Config, Grantor, Holder, ProposalId, Release, Reply, Request, SnapshotId};
+use tumen_core::cluster::consensus::lease::{
+    Config, Grantor, Holder, ProposalId, Release, Reply, Request, SnapshotId,
+};
 use tumen_core::{Boot, Generation, Moment, NodeBoot, Term, Version, check};
 
 use super::mutant::Mutant;

@@ -7,7 +7,7 @@ use super::world::{
     INVARIANTS_HOLD, NOTHING_LOST, NOTHING_UNDONE, Node, ONE_ENTRY, ONE_PER_EPOCH, Role, SAME_PREFIX,
     STAYS_LOST, SURVIVES, State, Value, World,
 };
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::{Entry, Phase};
 use tumen_core::self_checks::Validity;
 

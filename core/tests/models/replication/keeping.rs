@@ -1,6 +1,6 @@
 //! Replicas keep their acknowledged entries, also those that were given up, until they are set aside.
 
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::partitions::replication::{AckPolicy, Entry, ReplicaLog};
 

@@ -10,7 +10,7 @@
 //! Each case consists of explicit steps, which show its purpose. The parent module covers all orders in small worlds,
 //! and `storm` long random ones. The properties that must hold after every step are checked here too.
 
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::partitions::replication::{self, AckPolicy, Body, Primary};
 

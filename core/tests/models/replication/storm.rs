@@ -7,7 +7,7 @@
 
 use std::mem::discriminant;
 
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::AckPolicy;
 use tumen_core::random::SeededRng;
 

@@ -14,8 +14,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use stateright::{Model, Property};
-use tumen_core::cluster::accepted_losses::AcceptedLosses;
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
+use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::ids::{Epoch, Generation, Life, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};

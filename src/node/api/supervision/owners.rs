@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use tumen_actors::names::child::actor_name;
+use tumen_actors::names::children::child::actor_name;
 use tumen_actors::supervision::{DEFAULT_LIMIT, ENTRIES_MAX, TreeEntry, TreeQuery, TreeRole};
-use tumen_core::names::tree::DEPTH_MAX;
-use tumen_core::names::{Name, shards};
+use tumen_core::names::Name;
+use tumen_core::names::children::shards;
+use tumen_core::names::children::tree::DEPTH_MAX;
 use tumen_core::sorting::SharedSort;
 
+use crate::node::children::supervision::tree::unescaped;
+use crate::node::children::supervision::troubled::TroubledActor;
 use crate::node::handle::Node;
-use crate::node::supervision::tree::unescaped;
-use crate::node::supervision::troubled::TroubledActor;
 
 /// Lists children of any node within the limits of a query, the troubled ones first.
 pub(super) struct Listing<'a> {

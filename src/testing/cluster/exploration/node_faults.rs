@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 use tumen_actors::{task, upkeep};
-use tumen_core::cluster::snapshot::Mode;
+use tumen_core::cluster::placement::snapshot::Mode;
 
 use super::cluster::{ExploredCluster, Phase};
 use super::saboteur::Moments;

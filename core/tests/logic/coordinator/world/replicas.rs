@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::cluster::control::{Command, InSyncUpdate, Outcome};
-use tumen_core::cluster::snapshot::{Assignment, Snapshot};
+use tumen_core::cluster::consensus::control::{Command, InSyncUpdate, Outcome};
+use tumen_core::cluster::placement::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{Epoch, Life, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::{Change, ReplicaId};
 use tumen_core::partitions::replication::{LogPosition, LossNotAccepted, SealProgress};

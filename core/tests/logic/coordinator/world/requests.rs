@@ -1,11 +1,11 @@
 //! Operators' requests to the leader.
 
 use tumen_core::cluster::configuration::Write;
-use tumen_core::cluster::control::Command;
-use tumen_core::cluster::coordinator::{AskError, Departure, LossOutcome};
-use tumen_core::cluster::drains::{self, NodeOrder, NodeOrderError};
-use tumen_core::cluster::settings::ClusterSetting;
-use tumen_core::cluster::weights;
+use tumen_core::cluster::configuration::settings::ClusterSetting;
+use tumen_core::cluster::consensus::control::Command;
+use tumen_core::cluster::placement::coordinator::{AskError, Departure, LossOutcome};
+use tumen_core::cluster::placement::drains::{self, NodeOrder, NodeOrderError};
+use tumen_core::cluster::placement::weights;
 use tumen_core::ids::{NodeName, PartitionId};
 
 use super::{Event, World, name};

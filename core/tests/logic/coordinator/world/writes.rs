@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tumen_core::cluster::configuration::Write;
-use tumen_core::cluster::control::{Command, Outcome};
+use tumen_core::cluster::consensus::control::{Command, Outcome};
 use tumen_core::ids::NodeBoot;
 
 use super::{Event, World};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rand::RngExt;
-use tumen_core::names::claim::ActorAddress;
-use tumen_core::names::placement::PlacementStrategy;
-use tumen_core::names::specification::{RestartLimit, Specification};
+use tumen_core::names::children::placement::PlacementStrategy;
+use tumen_core::names::children::specification::{RestartLimit, Specification};
+use tumen_core::names::registry::claim::ActorAddress;
 use tumen_core::supervision::Restart;
 
 use super::network::Message;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tumen_core::ids::{NodeBoot, Version};
-use tumen_core::names::claim::{ChildStatus, Owner};
+use tumen_core::names::children::running_children::InstanceId;
 use tumen_core::names::name::Name;
-use tumen_core::names::running_children::InstanceId;
+use tumen_core::names::registry::claim::{ChildStatus, Owner};
 use tumen_core::supervision::Exit;
 
 use super::network::Message;

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use rand::RngExt;
 use tumen_core::ids::NodeBoot;
-use tumen_core::names::claim::ActorAddress;
+use tumen_core::names::children::running_children::{CommandBatch, NodeReport};
 use tumen_core::names::name::Name;
-use tumen_core::names::running_children::{CommandBatch, NodeReport};
+use tumen_core::names::registry::claim::ActorAddress;
 
 use super::World;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rand::RngExt;
 use tumen_core::ids::{Epoch, NodeBoot, NodeName, Version};
-use tumen_core::names::commands::MemberFacts;
-use tumen_core::names::name::Name;
-use tumen_core::names::running_children::{
+use tumen_core::names::children::commands::MemberFacts;
+use tumen_core::names::children::running_children::{
     self, BatchPosition, ChildStartError, CommandBatch, InstanceId, RunningChildren,
 };
+use tumen_core::names::name::Name;
 use tumen_core::supervision::Exit;
 
 use super::network::Message;

@@ -3,10 +3,10 @@
 
 use rand::RngExt;
 use tumen_core::ids::Version;
-use tumen_core::names::claim::Reason;
-use tumen_core::names::commands::{self, StartCommands};
-use tumen_core::names::directory::{Change, Directory};
-use tumen_core::names::placement_registry::PlacementRegistry;
+use tumen_core::names::children::commands::{self, StartCommands};
+use tumen_core::names::children::placement_registry::PlacementRegistry;
+use tumen_core::names::registry::claim::Reason;
+use tumen_core::names::registry::directory::{Change, Directory};
 
 use super::network::Message;
 use super::{DIRECTORY, Flaw, World, config};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::lease::{AUTOMATIC_MIN, FORMER_DEFAULT, Origin};
+use tumen_core::cluster::consensus::lease::{AUTOMATIC_MIN, FORMER_DEFAULT, Origin};
 
 use super::world::{SERVERS, VOTERS};
 

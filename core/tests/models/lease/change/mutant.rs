@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::cluster::lease::{Origin, Setting};
+use tumen_core::cluster::consensus::lease::{Origin, Setting};
 
 use super::world::{Voter, boot};
 

@@ -3,7 +3,7 @@
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use tumen_core::cluster::lease::{Origin, Setting};
+use tumen_core::cluster::consensus::lease::{Origin, Setting};
 
 use super::action::{self, Action, FAILOVER, LONG, MEDIUM, SHORT};
 use super::mutant::Mutant;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::lease::{Config, Contacts, Effect, FORMER_DEFAULT, Grantor, Setting};
+use tumen_core::cluster::consensus::lease::{Config, Contacts, Effect, FORMER_DEFAULT, Grantor, Setting};
 use tumen_core::{Moment, check};
 
 use super::action::{Action, SERVER_CLOCKS};

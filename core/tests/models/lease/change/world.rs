@@ -14,9 +14,9 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use tumen_core::cluster::consensus::lease::{Config, Contacts, Grantor, Holder, Reply, Request, Setting};
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::lease::{Config, Contacts, Grantor, Holder, Reply, Request, Setting};
-use tumen_core::cluster::snapshot::Snapshot;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::{Boot, Moment, NodeBoot, Term};
 
 use super::action::{Action, elect, heartbeat, wait};

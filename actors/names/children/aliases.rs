@@ -1,0 +1,63 @@
+//! Leads this node's messages for a singleton to the name under which it runs until its rename.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::SortedMap;
+use tumen_core::names::Name;
+use tumen_core::names::children::tree::Stage;
+
+use crate::names::registry::table::NameTable;
+
+/// The former names, by the names that this node's program uses.
+#[derive(Debug, Default)]
+pub struct Aliases {
+    /// Each message reads this, so it has no lock.
+    is_used: AtomicBool,
+    former_names: Mutex<SortedMap<Name, Name>>,
+}
+
+impl Aliases {
+    /// Sets or removes the former name of a singleton.
+    pub fn set(&self, name: &Name, former: Option<&Name>) {
+        let mut former_names = self.former_names.lock();
+        match former {
+            Some(former) => former_names.insert(name.clone(), former.clone()),
+            None => former_names.remove(name),
+        };
+        self.is_used.store(!former_names.is_empty(), Ordering::Release);
+    }
+
+    /// Returns the former name of a singleton that waits for its rename.
+    #[inline]
+    pub fn get(&self, name: &Name) -> Option<Name> {
+        if !self.is_used.load(Ordering::Acquire) {
+            return None;
+        }
+        self.former_names.lock().get(name).cloned()
+    }
+}
+
+/// Returns the name under which the singleton exists, and waits while it is between the two.
+pub(crate) async fn resolve<'a>(
+    table: &NameTable,
+    name: &'a Name,
+    former: &'a Name,
+    deadline: Instant,
+) -> &'a Name {
+    let mut watch = table.watch(name);
+    let mut watch_of_former = table.watch(former);
+    while table.claim(name).is_none() && Instant::now() < deadline {
+        if table.claim(former).is_some_and(|claim| Stage::of(claim.child()) != Stage::Ending) {
+            return former;
+        }
+        tokio::select! {
+            biased;
+            () = watch.changed() => {}
+            () = watch_of_former.changed() => {}
+            () = tokio::time::sleep_until(deadline) => {}
+        }
+    }
+    name
+}

@@ -1,0 +1,187 @@
+//! Kinds of children as the runtime sees them: their factories, their policies, and the objects that the factories make.
+
+mod actor;
+mod control;
+mod offers;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+use tumen_core::ids::{Kind, NodeBoot};
+use tumen_core::names::{FencingToken, Name, Specification};
+use tumen_core::partitions::request::{MessageId, Reply};
+use tumen_core::supervision::{ActorName, Restart, Supervision};
+
+pub(crate) use self::actor::{Arrival, ChildActor, ChildInbox, ChildMsg};
+pub(crate) use self::control::{ChildControl, NodeDeadline, Outcome};
+use crate::calls::kept_reply::KeptReply;
+use crate::supervision::{Failure, StopSignal};
+use crate::tasks::Tasks;
+
+/// Default for the maximum duration of a child's start.
+pub const START_WITHIN: Duration = Supervision::new().start_limit();
+/// Default for the time that a stopping child has for its handler, and again for each hook.
+pub const STOP_WITHIN: Duration = Supervision::new().stop_limit();
+
+/// Name of a child in logs, metrics and health. A singleton is a child that is always restarted.
+pub fn actor_name(name: &Name, spec: &Specification) -> ActorName {
+    match spec.restart {
+        Restart::Permanent => ActorName::singleton(&spec.kind, name),
+        Restart::Transient | Restart::Temporary => ActorName::child(&spec.kind, name),
+    }
+}
+
+/// Name, node and fencing token of a running child.
+#[derive(Clone, Debug)]
+pub struct ChildStartInfo {
+    /// Name of the child.
+    pub name: Name,
+    /// Number of this start in its directory.
+    pub number: FencingToken,
+    /// The fencing token of this start. It is set before the factory runs.
+    pub fence: FencingToken,
+    /// Boot of the node on which it runs.
+    pub node: NodeBoot,
+    /// Number of its actor on that boot.
+    pub actor: u64,
+    /// Arguments of the child.
+    pub args: Bytes,
+    /// Data that the last instance handed over; empty if there is none.
+    pub handed: Bytes,
+    /// Raised when the instance is to stop.
+    pub stop_signal: StopSignal,
+    /// The linked tasks of the instance.
+    pub tasks: Tasks,
+}
+
+/// The runtime's view of a running child: bytes in, bytes out.
+pub trait ChildHost: Send + 'static {
+    /// Handles one message completely. The runtime never runs two handlers of a child at the same time.
+    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
+
+    /// The same for a cast: the body of its reply may be missing.
+    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.handle(message, body)
+    }
+
+    /// Returns the reply that the last handler has kept for later. The error that it has returned is void then.
+    fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
+        None
+    }
+
+    /// Returns `Some` if the child wants to end after the last message: `Ok` in good order, `Err` with the reason of a
+    /// failure.
+    fn exit_request(&mut self) -> Option<Result<(), Failure>> {
+        None
+    }
+
+    /// The start has succeeded. `waker` makes the actor read [`Self::next_timer`] again.
+    fn handle_started(&mut self, waker: Waker) {
+        drop(waker);
+    }
+
+    /// Time at which the child's first timer is due.
+    fn next_timer(&self) -> Option<Instant> {
+        None
+    }
+
+    /// The concurrency limit that the method of the first timer names.
+    fn limit_of_next_timer(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Runs the handler of the first timer.
+    fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
+        Box::pin(async { Ok(Bytes::new()) })
+    }
+
+    /// Returns whether the last handler has requested an end in good order. [`Self::stop`] then runs before its reply is sent.
+    fn wants_to_stop(&self) -> bool {
+        false
+    }
+
+    /// The child moves. The next instance receives the returned data.
+    fn hand_over(&mut self) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(async { None })
+    }
+
+    /// The child ends in good order.
+    fn stop(&mut self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}
+
+/// Reason why a factory made no child.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FactoryError {
+    /// The child should not run. Nothing is recorded.
+    Ignored,
+    /// The factory failed, for this reason.
+    Failed(String),
+    /// The factory passed on this refusal of tumen, which a later try may not meet.
+    Refused(String),
+}
+
+/// Factory for the children of one kind.
+pub type ChildFactory =
+    Arc<dyn Fn(ChildStartInfo) -> BoxFuture<'static, Result<Box<dyn ChildHost>, FactoryError>> + Send + Sync>;
+
+/// The factories of a node, by kind of child.
+#[derive(Clone, Default)]
+pub struct ChildKinds {
+    kinds: Arc<BTreeMap<Kind, ChildFactory>>,
+    policies: Arc<BTreeMap<Kind, Supervision>>,
+}
+
+/// A kind of child is registered twice. The node doesn't start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("child kind {0} is registered twice: rename one of them")]
+pub struct ChildTwice(pub Kind);
+
+impl ChildKinds {
+    /// Creates the list of these kinds.
+    ///
+    /// # Errors
+    /// A kind is registered twice.
+    pub fn new(kinds: Vec<(Kind, ChildFactory)>) -> Result<Self, ChildTwice> {
+        let mut by_kind = BTreeMap::new();
+        for (kind, factory) in kinds {
+            if by_kind.insert(kind.clone(), factory).is_some() {
+                return Err(ChildTwice(kind));
+            }
+        }
+        Ok(Self { kinds: Arc::new(by_kind), policies: Arc::default() })
+    }
+
+    /// Sets the policies of kinds. The others have the default.
+    #[must_use]
+    pub fn with_policies(self, policies: BTreeMap<Kind, Supervision>) -> Self {
+        Self { policies: Arc::new(policies), ..self }
+    }
+
+    /// The policy of a kind.
+    pub fn policy(&self, kind: &Kind) -> Supervision {
+        self.policies.get(kind).copied().unwrap_or_default()
+    }
+
+    /// The kinds, sorted.
+    pub fn iter(&self) -> impl Iterator<Item = &Kind> {
+        self.kinds.keys()
+    }
+
+    pub(crate) fn get(&self, kind: &Kind) -> Option<ChildFactory> {
+        self.kinds.get(kind).cloned()
+    }
+}
+
+impl fmt::Debug for ChildKinds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.iter()).finish()
+    }
+}

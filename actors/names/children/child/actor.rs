@@ -1,0 +1,449 @@
+//! One running child: an actor around the object that a factory made. It handles one message at a time.
+//!
+//! ```text
+//!  start ─▶ ChildHost ◀─ Deliver ─ in time? leased? ─▶ handle ─▶ still leased? ─▶ reply
+//!               └─ Stop{moves} ─▶ hand_over ─▶ stop
+//! ```
+//!
+//! An instance whose handler was interrupted may be half changed. It ends without its hooks.
+
+mod batches;
+mod tasks;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use ractor::{Actor, ActorProcessingErr, ActorRef};
+use tokio_util::task::AbortOnDropHandle;
+use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
+use tumen_core::ids::{Epoch, Kind};
+use tumen_core::names::Name;
+use tumen_core::names::children::running_children::ChildStartError;
+use tumen_core::names::registry::claim::Blameless;
+use tumen_core::overload::CastPace;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::Activity;
+
+use self::batches::Lease;
+use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
+use crate::alarm::{Alarm, is_timer_due};
+use crate::calls::delivery::Delivery;
+use crate::calls::inbox::{Inbox, Ticket};
+use crate::cluster::LeaseGuard;
+use crate::names::NameTable;
+use crate::names::children::handovers::Handovers;
+use crate::names::children::start_gate::{Place, StartGate};
+use crate::names::delivery::messenger::CastBatch;
+use crate::supervision::{Failure, Interrupted};
+use crate::tasks::{Owner, Tasks};
+use crate::{call_chain, task};
+
+/// Interval at which a child checks whether a start or a timer may run that had to wait.
+const CHECK_AGAIN_EVERY: Duration = Duration::from_secs(1);
+
+/// Messages of a child's actor.
+#[derive(Debug)]
+pub(crate) enum ChildMsg {
+    /// The next batch of messages.
+    Deliver(Ticket<Arrival>),
+    /// A timer may be due, or an operator wants a restart.
+    Alarm,
+    /// The child must end. If it `moves`, it continues on another node.
+    Stop { moves: bool },
+}
+
+impl ractor::Message for ChildMsg {}
+
+/// The way into a child's mailbox.
+pub(crate) type ChildInbox = Inbox<Arrival, ChildMsg>;
+
+/// An entry of a child's inbox.
+pub(crate) enum Arrival {
+    /// A message. It receives exactly one answer.
+    Delivery(Delivery),
+    /// Casts of one node that followed each other.
+    Casts(CastBatch),
+}
+
+/// What an instance does after a message or a timer.
+enum Next {
+    Continue,
+    /// An operator wants the next instance.
+    Restart,
+    /// A handler or a task has requested this end.
+    Exit(Result<(), Failure>),
+    Interrupted(Interrupted),
+}
+
+/// One running child.
+pub(crate) struct ChildActor {
+    pub(crate) name: Name,
+    pub(crate) kind: Kind,
+    pub(crate) gate: StartGate,
+    pub(crate) lease_guard: LeaseGuard,
+    pub(crate) factory: ChildFactory,
+    pub(crate) control: Arc<ChildControl>,
+    pub(crate) tasks: Tasks,
+    pub(crate) table: NameTable,
+    pub(crate) handovers: Arc<Handovers>,
+    /// The directory's epoch at the command to start.
+    pub(crate) epoch: Epoch,
+}
+
+/// State of a running child.
+pub(crate) struct ChildState {
+    host: Box<dyn ChildHost>,
+    deferred: Option<Box<DeferredStart>>,
+    label: ActorLabel,
+    alarm: Alarm,
+    /// True once a message has returned to its sender. No later one may overtake it.
+    returns_messages: bool,
+    cast_pace: CastPace,
+}
+
+/// A start that waits for a restore.
+struct DeferredStart {
+    start_info: ChildStartInfo,
+    _waker: AbortOnDropHandle<()>,
+}
+
+/// Takes the place of a child whose start waits for a restore. The child keeps its name meanwhile.
+struct NotStarted;
+
+impl ChildHost for NotStarted {
+    fn handle(&mut self, _: MessageId, _: Bytes) -> BoxFuture<'_, Reply> {
+        Box::pin(async { Err(CallError::NotReady) })
+    }
+}
+
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
+impl Actor for ChildActor {
+    type Msg = ChildMsg;
+    type State = ChildState;
+    type Arguments = ChildStartInfo;
+
+    async fn pre_start(
+        &self,
+        myself: ActorRef<ChildMsg>,
+        start_info: ChildStartInfo,
+    ) -> Result<ChildState, ActorProcessingErr> {
+        let label = child_label(&self.name);
+        // Until a start has used the data, it is still good for the next instance.
+        self.control.outcome.lock().handed = start_info.handed.clone();
+        let mut alarm = Alarm::new(myself.clone(), || ChildMsg::Alarm);
+        self.tasks.attach(Owner {
+            watched: self.control.watched.clone(),
+            label: label.clone(),
+            entity_policy: None,
+            waker: alarm.context().waker().clone(),
+        });
+        let mut deferred = None;
+        let mut host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
+            deferred = Some(self.defer_start(myself, start_info));
+            Box::new(NotStarted)
+        } else {
+            let started = self.start(&label, start_info).await;
+            started.inspect_err(|why| self.control.outcome.lock().start_error = Some(why.clone()))?
+        };
+        host.handle_started(alarm.context().waker().clone());
+        alarm.set(host.next_timer());
+        Ok(ChildState {
+            host,
+            deferred,
+            label,
+            alarm,
+            returns_messages: false,
+            cast_pace: CastPace::default(),
+        })
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<ChildMsg>,
+        message: ChildMsg,
+        state: &mut ChildState,
+    ) -> Result<(), ActorProcessingErr> {
+        // The futures are boxed, because ractor copies this one for each message, and an idle child's task has room for it.
+        let next = match message {
+            ChildMsg::Deliver(ticket) => {
+                let label = state.label.clone();
+                let batch = task::boxed_in_place(|| self.handle_batch(&myself, state, ticket));
+                call_chain::scope(label, CallChain::EMPTY, batch).await?
+            }
+            ChildMsg::Alarm => {
+                let label = state.label.clone();
+                call_chain::scope(label, CallChain::EMPTY, Box::pin(self.wake_up(&myself, state))).await?
+            }
+            ChildMsg::Stop { moves } => {
+                call_chain::as_part_of(state.label.clone(), Box::pin(self.stop(state, moves))).await?;
+                myself.stop(None);
+                return Ok(());
+            }
+        };
+
+        if matches!(next, Next::Continue) {
+            return Ok(());
+        }
+        Box::pin(self.end(&myself, state, next)).await
+    }
+}
+
+impl ChildActor {
+    async fn wake_up(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+    ) -> Result<Next, ActorProcessingErr> {
+        self.start_if_deferred(myself, state).await?;
+        let handled = self.handle_alarm(state).await;
+        Ok(self.end_turn(state, handled, &mut Lease::default()).await)
+    }
+
+    /// Gives the tasks their turn after a message or a timer.
+    async fn end_turn(
+        &self,
+        state: &mut ChildState,
+        handled: Result<(), Interrupted>,
+        lease: &mut Lease,
+    ) -> Next {
+        let mut exit = handled.map(|()| state.host.exit_request());
+        if matches!(exit, Ok(None)) && self.tasks.has_news() {
+            *lease = Lease::default();
+            exit = Box::pin(self.serve_tasks(state)).await;
+        }
+        if self.control.offers.is_open() && matches!(exit, Ok(None)) {
+            *lease = Lease::default();
+            Box::pin(self.control.offers.consider(&self.control.watched, &self.tasks)).await;
+        }
+
+        match exit {
+            Err(why) => Next::Interrupted(why),
+            Ok(Some(result)) => Next::Exit(result),
+            Ok(None) if self.control.is_stopping() => Next::Continue,
+            Ok(None) if self.control.watched.take_restart() => Next::Restart,
+            Ok(None) => {
+                self.set_alarm(state);
+                Next::Continue
+            }
+        }
+    }
+
+    async fn end(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        next: Next,
+    ) -> Result<(), ActorProcessingErr> {
+        let watched = &self.control.watched;
+        match next {
+            Next::Continue => Ok(()),
+            Next::Restart => {
+                watched.request_stop();
+                self.run_hooks(&mut *state.host, false).await;
+                Err(self.end_with(&Interrupted::Restarted))
+            }
+            Next::Exit(Ok(())) => {
+                self.end_tasks().await;
+                myself.stop(None);
+                Ok(())
+            }
+            Next::Exit(Err(Failure { text: why, is_refusal })) => {
+                self.control.outcome.lock().is_refused = is_refusal;
+                self.end_tasks().await;
+                watched.overseer().record_failure(watched.actor(), &why);
+                Err(Blameless::escape(why).into())
+            }
+            Next::Interrupted(why) => {
+                self.end_tasks().await;
+                Err(self.end_with(&why))
+            }
+        }
+    }
+
+    /// Runs a start that has waited for the end of a restore. Returns whether there was one.
+    async fn start_if_deferred(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+    ) -> Result<bool, ActorProcessingErr> {
+        if self.lease_guard.restore_pause().blocks_calls() || self.control.is_stopping() {
+            return Ok(false);
+        }
+        let Some(deferred) = state.deferred.take() else { return Ok(false) };
+
+        match Box::pin(self.start(&state.label, deferred.start_info)).await {
+            Ok(started) => {
+                state.host = started;
+                state.host.handle_started(state.alarm.context().waker().clone());
+            }
+            Err(ChildStartError::Ignored) => myself.stop(None),
+            Err(why) => {
+                self.control.outcome.lock().is_refused = matches!(why, ChildStartError::Refused(_));
+                return Err(why.into());
+            }
+        }
+        Ok(true)
+    }
+
+    async fn start(
+        &self,
+        label: &ActorLabel,
+        start_info: ChildStartInfo,
+    ) -> Result<Box<dyn ChildHost>, ChildStartError> {
+        let watched = &self.control.watched;
+        let _place = match watched.policy().concurrent_starts() {
+            Some(limit) => Some(Box::pin(self.wait_for_place(label, limit)).await?),
+            None => None,
+        };
+
+        let number = start_info.number;
+        let made = async {
+            // The command to start may arrive before its log entry.
+            let fence = self.table.wait_for_claim(&self.name, number, self.epoch).await;
+            let fence = fence.ok_or_else(|| FactoryError::Failed(Interrupted::Replaced.to_string()))?;
+            self.control.fence.get_or_init(|| fence);
+
+            let fetched = Box::pin(self.handovers.fetch(watched.actor(), &self.name)).await;
+            let handed = fetched.unwrap_or_else(|| start_info.handed.clone());
+            (self.factory)(ChildStartInfo { fence, handed, ..start_info }).await
+        };
+        let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
+        let why = match watched.run(Activity::Start, made).await {
+            Ok(Ok(host)) => {
+                self.control.outcome.lock().handed = Bytes::new();
+                watched.overseer().own_starts().handle_started(&self.kind, &self.name);
+                self.tasks.handle_owner_started();
+                Box::pin(self.handovers.handle_started(&self.name)).await;
+                return Ok(host);
+            }
+            Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
+            // A start that gives way to a stop has no fault.
+            Ok(Err(FactoryError::Failed(why) | FactoryError::Refused(why))) if self.control.is_stopping() => {
+                return Err(ChildStartError::Failed(Blameless::escape(why)));
+            }
+            Ok(Err(FactoryError::Failed(why))) | Err(Interrupted::Failed(why)) => {
+                ChildStartError::Failed(Blameless::escape(why))
+            }
+            Ok(Err(FactoryError::Refused(why))) => ChildStartError::Refused(why),
+            Err(Interrupted::TimedOut(_)) => ChildStartError::TimedOut,
+            Err(why) => {
+                self.control.outcome.lock().is_restarted = why == Interrupted::Restarted;
+                ChildStartError::Failed(why.to_string())
+            }
+        };
+        // A start that the cluster has ended says nothing about this node's program.
+        let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
+        if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
+            watched.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
+        }
+        watched.overseer().record_failed_start(watched.actor(), &why.to_string());
+        Err(why)
+    }
+
+    async fn wait_for_place(&self, label: &ActorLabel, limit: u32) -> Result<Place, ChildStartError> {
+        tokio::select! {
+            biased;
+            () = self.control.watched.stop_signal().stopping() => {
+                // Like an operator's restart, this counts as no failure.
+                self.control.outcome.lock().is_restarted = true;
+                Err(ChildStartError::Failed("it was stopped before its turn to start".to_owned()))
+            }
+            place = self.gate.clone().enter(self.kind.clone(), limit as usize, label.clone()) => Ok(place),
+        }
+    }
+
+    fn defer_start(&self, myself: ActorRef<ChildMsg>, start_info: ChildStartInfo) -> Box<DeferredStart> {
+        let pause = self.lease_guard.restore_pause().clone();
+        let waker = task::spawn(async move {
+            loop {
+                pause.wait_for_calls().await;
+                // Another restore may begin before the child has read this, so it is repeated.
+                if myself.cast(ChildMsg::Alarm).is_err() {
+                    return;
+                }
+                tokio::time::sleep(CHECK_AGAIN_EVERY).await;
+            }
+        });
+        Box::new(DeferredStart { start_info, _waker: AbortOnDropHandle::new(waker) })
+    }
+
+    async fn handle_alarm(&self, state: &mut ChildState) -> Result<(), Interrupted> {
+        let watched = &self.control.watched;
+        state.alarm.handle_received();
+        if !is_timer_due(state.host.next_timer(), &self.lease_guard)
+            || self.control.is_stopping()
+            || watched.is_suspended(Activity::Timer)
+        {
+            return Ok(());
+        }
+        let gate = watched.gate_of_timer(state.host.limit_of_next_timer());
+        let reply = match watched.run(Activity::Timer, state.host.handle_timer()).behind(gate).await {
+            Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
+            handled => handled?,
+        };
+        if let Err(why) = reply {
+            tracing::warn!(name = %self.name, error = %why, "timer of a child failed");
+        }
+        self.stop_if_requested(&mut *state.host).await;
+        Ok(())
+    }
+
+    fn set_alarm(&self, state: &mut ChildState) {
+        let due = state.host.next_timer();
+        if due.is_some() && self.control.watched.is_suspended(Activity::Timer) {
+            state.alarm.set_for_upkeep(CHECK_AGAIN_EVERY);
+        } else {
+            state.alarm.set_for_timer(due, &self.lease_guard);
+        }
+    }
+
+    async fn stop(&self, state: &mut ChildState, moves: bool) -> Result<(), ActorProcessingErr> {
+        let exit = self.finish_tasks(state).await;
+        if matches!(exit, Ok(None)) {
+            self.run_hooks(&mut *state.host, moves).await;
+        }
+        self.end_tasks().await;
+        Ok(exit.map_err(|why| self.end_with(&why))?.unwrap_or(Ok(()))?)
+    }
+
+    async fn stop_if_requested(&self, host: &mut dyn ChildHost) {
+        if host.wants_to_stop() {
+            Box::pin(self.run_hooks(host, false)).await;
+        }
+    }
+
+    /// The overseer logs a hook that panics or takes too long.
+    async fn run_hooks(&self, host: &mut dyn ChildHost, moves: bool) {
+        let watched = &self.control.watched;
+        self.tasks.close();
+        // A successor must not continue with memory from before a restore.
+        if moves && !self.lease_guard.restore_pause().blocks_calls() {
+            match watched.run(Activity::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
+                Ok(Some(handed)) => {
+                    let within = self.control.stop_limit();
+                    let logged =
+                        Box::pin(self.handovers.send(watched.actor(), &self.name, handed, within)).await;
+                    self.control.outcome.lock().handed = logged;
+                }
+                Ok(None) | Err(Interrupted::Failed(_)) => {}
+                Err(_) => return,
+            }
+        }
+        drop(
+            watched
+                .run(Activity::Stop, Box::pin(self.tasks.stop_after(host.stop())))
+                .within(self.control.stop_limit())
+                .await,
+        );
+    }
+
+    fn end_with(&self, why: &Interrupted) -> ActorProcessingErr {
+        self.control.outcome.lock().is_restarted = *why == Interrupted::Restarted;
+        match why {
+            Interrupted::Panicked(text) => Blameless::escape(text.clone()).into(),
+            other => other.to_string().into(),
+        }
+    }
+}

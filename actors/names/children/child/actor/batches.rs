@@ -1,0 +1,321 @@
+//! Runs the handlers of the messages that have waited for a child, and replies only while its node has a lease.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use ractor::{ActorProcessingErr, ActorRef};
+use tokio::task::coop;
+use tokio::time::Instant;
+use tumen_core::Moment;
+use tumen_core::overload::{CastPace, SLOW_FROM};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+
+use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
+use crate::calls::delivery::Delivery;
+use crate::calls::delivery::turns::{Handlers, Permission, Turn};
+use crate::calls::inbox::{CastSteps, Ticket, Waiting};
+use crate::calls::kept_reply::KeptReply;
+use crate::names::children::child::ChildHost;
+use crate::names::delivery::mailbox;
+use crate::names::delivery::messenger::CastBatch;
+use crate::supervision::Interrupted;
+
+/// Lets one reading of the clock end a handler and admit the next.
+#[derive(Default)]
+pub(super) struct Lease {
+    /// True if the lease was valid, and the child has neither waited nor run the application's code since.
+    is_confirmed: bool,
+    /// Time of the last reading.
+    read_at: Moment,
+}
+
+impl Lease {
+    /// Lets other tasks run now and then, as if each message came through ractor's mailbox.
+    async fn share_thread(&mut self) {
+        self.is_confirmed &= coop::has_budget_remaining();
+        coop::consume_budget().await;
+    }
+
+    #[inline]
+    const fn permission(&self) -> Permission {
+        if self.is_confirmed { Permission::Granted } else { Permission::NoLease }
+    }
+}
+
+/// The messages behind the one that is handled.
+#[derive(Clone, Copy)]
+struct Later<'a> {
+    in_batch: &'a [Arrival],
+    in_inbox: &'a Waiting<Arrival>,
+}
+
+impl Later<'_> {
+    /// Expected duration of the casts among them.
+    #[cold]
+    fn cost(self, pace: &CastPace) -> Duration {
+        let cost = |arrival: &Arrival| match arrival {
+            Arrival::Casts(casts) => casts.cost(pace),
+            Arrival::Delivery(delivery) if delivery.is_cast() => pace.cost(delivery.message),
+            Arrival::Delivery(_) => Duration::ZERO,
+        };
+        self.in_batch.iter().map(cost).sum::<Duration>() + self.in_inbox.sum(cost)
+    }
+}
+
+impl ChildActor {
+    /// Handles messages until the instance has to end. The others are dropped, which returns them to their senders.
+    pub(super) async fn handle_batch(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        ticket: Ticket<Arrival>,
+    ) -> Result<Next, ActorProcessingErr> {
+        let (mut batch, in_inbox) = ticket.take_with_later();
+        let mut rest = batch.as_mut_slice();
+        let mut lease = Lease::default();
+        while let Some(arrival) = rest.split_off_first_mut() {
+            let later = Later { in_batch: rest, in_inbox: &in_inbox };
+            let next = match arrival {
+                Arrival::Casts(casts) => {
+                    lease = Lease::default();
+                    Box::pin(self.handle_casts(myself, state, casts, later)).await?
+                }
+                Arrival::Delivery(delivery) => {
+                    if state.deferred.is_some() || (delivery.is_cast() && !self.may_run(&mut lease)) {
+                        Box::pin(self.prepare(myself, state, delivery.is_cast())).await?;
+                        self.read_lease(&mut lease);
+                    }
+                    let mut handled = Ok(());
+                    if self.may_begin(state) {
+                        let begun_at = lease.read_at;
+                        handled = self.handle_delivery(state, delivery, &mut lease).await;
+
+                        let took = lease.read_at.since(begun_at);
+                        if delivery.is_cast() {
+                            self.measure_cast(state, delivery.message, took, |pace| later.cost(pace));
+                        }
+                    } else {
+                        delivery.reply_in_place(Err(CallError::NotReady));
+                    }
+                    self.end_turn(state, handled, &mut lease).await
+                }
+            };
+            if !matches!(next, Next::Continue) {
+                return Ok(next);
+            }
+            if !rest.is_empty() {
+                lease.share_thread().await;
+            }
+        }
+        Ok(Next::Continue)
+    }
+
+    /// Handles casts that follow each other.
+    async fn handle_casts(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        casts: &mut CastBatch,
+        later: Later<'_>,
+    ) -> Result<Next, ActorProcessingErr> {
+        let mut lease = Lease::default();
+        let mut steps = CastSteps::default();
+        while casts.has_next() {
+            if state.deferred.is_some() || !self.may_run(&mut lease) {
+                casts.free_places();
+                Box::pin(self.prepare(myself, state, true)).await?;
+                self.read_lease(&mut lease);
+            }
+            if !self.may_begin(state) {
+                break;
+            }
+            // A cast that has begun gives up its body, so it could not return from a child that has not started.
+            if state.deferred.is_some() {
+                state.returns_messages = self.control.is_stopping();
+                continue;
+            }
+
+            let (message, body) = casts.begin_next();
+            let turn = Turn::new(&self.control.watched, message);
+            let gate = turn.gate_without_caller(None);
+            let failure = match turn.run_cast(&mut state.host, body, gate, || casts.free_places()).await {
+                Ok(failure) => failure,
+                Err(why @ Interrupted::Failed(_)) => Some(Box::new(why.call_error())),
+                Err(why) => {
+                    casts.end(Err(why.call_error()));
+                    return Ok(Next::Interrupted(why));
+                }
+            };
+            if state.host.wants_to_stop() {
+                Box::pin(self.run_hooks(&mut *state.host, false)).await;
+            }
+
+            let begun_at = lease.read_at;
+            self.read_lease(&mut lease);
+            let ends_step = steps.count(lease.read_at);
+            let result = failure.map_or(Ok(()), |failure| Err(*failure));
+            casts.end(lease.permission().apply(result));
+
+            let took = lease.read_at.since(begun_at);
+            self.measure_cast(state, message, took, |pace| casts.cost(pace) + later.cost(pace));
+
+            let next = self.end_turn(state, Ok(()), &mut lease).await;
+            if !matches!(next, Next::Continue) {
+                return Ok(next);
+            }
+            if ends_step {
+                lease.share_thread().await;
+            }
+        }
+        casts.free_places();
+        Ok(Next::Continue)
+    }
+
+    /// A cast has taken this long. `work` adds up the casts that wait, for the admission of calls.
+    #[inline]
+    fn measure_cast(
+        &self,
+        state: &mut ChildState,
+        message: MessageId,
+        took: Duration,
+        work: impl FnOnce(&CastPace) -> Duration,
+    ) {
+        // The last sum has counted this method's casts as slow, and would refuse calls after they have all ended.
+        let has_turned_quick = took < SLOW_FROM && !state.cast_pace.cost(message).is_zero();
+        if state.cast_pace.handle_ended(message, took) || has_turned_quick {
+            self.control.watched.backlog().record_waiting_casts(took, work(&state.cast_pace));
+        }
+    }
+
+    pub(super) async fn handle_delivery(
+        &self,
+        state: &mut ChildState,
+        delivery: &mut Delivery,
+        lease: &mut Lease,
+    ) -> Result<(), Interrupted> {
+        let watched = &self.control.watched;
+        let turn = Turn::new(watched, delivery.message);
+        if let Err(refusal) = self.admit(delivery, lease).and_then(|()| turn.admit(delivery)) {
+            delivery.reply_in_place(Err(refusal));
+            return Ok(());
+        }
+
+        let begun_at = lease.read_at;
+        lease.is_confirmed = false;
+        let reply = match turn.run(&mut state.host, delivery, || ()).await {
+            Ok(reply) => reply,
+            Err(why @ (Interrupted::Failed(_) | Interrupted::Refused)) => Err(why.call_error()),
+            Err(why) => {
+                turn.measure(delivery, self.lease_guard.now().since(begun_at));
+                delivery.reply_in_place(Err(why.call_error()));
+                return Err(why);
+            }
+        };
+
+        let failure = reply.as_ref().err();
+        if let Some(kept) = failure.and_then(|failure| turn.handle_failure(&mut state.host, failure)) {
+            turn.measure(delivery, self.lease_guard.now().since(begun_at));
+            kept.attach(delivery.detach(), watched, &self.lease_guard);
+            self.stop_if_requested(&mut *state.host).await;
+            return Ok(());
+        }
+        self.stop_if_requested(&mut *state.host).await;
+
+        // The value is taken first, and the lease is checked afterwards.
+        self.read_lease(lease);
+        turn.measure(delivery, lease.read_at.since(begun_at));
+        delivery.reply_in_place(lease.permission().apply(reply));
+        Ok(())
+    }
+
+    /// Returns an error if the message must not be handled. A cast has [waited](Self::prepare) instead.
+    #[inline]
+    fn admit(&self, delivery: &Delivery, lease: &mut Lease) -> Result<(), CallError> {
+        if delivery.is_cast() {
+            return Ok(());
+        }
+        if Instant::now() >= delivery.deadline {
+            let refusal = CallError::Timeout { maybe_applied: false };
+            Turn::new(&self.control.watched, delivery.message).note_refusal(&refusal);
+            return Err(refusal);
+        }
+        if !self.may_run(lease) {
+            return Err(self.refusal().unwrap_or(CallError::NotReady));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the next message may be handled. Once one has returned to its sender, no later one may overtake it.
+    #[inline]
+    fn may_begin(&self, state: &mut ChildState) -> bool {
+        state.returns_messages |= !self.control.may_begin_handler();
+        !state.returns_messages
+    }
+
+    /// Runs a start that has waited for a restore. Before that, a cast waits until a handler may begin: it is never refused,
+    /// because its sender would not learn of it.
+    async fn prepare(
+        &self,
+        myself: &ActorRef<ChildMsg>,
+        state: &mut ChildState,
+        is_cast: bool,
+    ) -> Result<(), ActorProcessingErr> {
+        loop {
+            if is_cast && self.refusal().is_some() {
+                tokio::select! {
+                    biased;
+                    () = self.control.watched.stop_signal().stopping() => state.returns_messages = true,
+                    () = mailbox::wait_until_allowed(&self.lease_guard) => {}
+                }
+            }
+            // The lease may end during a start.
+            if !self.start_if_deferred(myself, state).await? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns whether a handler may begin on this node now.
+    #[inline]
+    fn may_run(&self, lease: &mut Lease) -> bool {
+        if !lease.is_confirmed {
+            self.read_lease(lease);
+        }
+        lease.is_confirmed && !self.lease_guard.restore_pause().blocks_calls()
+    }
+
+    #[inline]
+    fn read_lease(&self, lease: &mut Lease) {
+        lease.read_at = self.lease_guard.now();
+        lease.is_confirmed = self.lease_guard.is_open_at(lease.read_at);
+    }
+
+    /// Reason why no handler may begin on this node now.
+    fn refusal(&self) -> Option<CallError> {
+        if !self.lease_guard.is_open() {
+            return Some(self.lease_guard.refusal());
+        }
+        self.lease_guard.restore_pause().blocks_calls().then_some(CallError::NotReady)
+    }
+}
+
+impl Handlers for Box<dyn ChildHost> {
+    #[inline]
+    fn begin(&mut self, delivery: &mut Delivery, body: Bytes) -> BoxFuture<'_, Reply> {
+        if delivery.is_cast() {
+            return self.handle_cast(delivery.message, body);
+        }
+        self.handle(delivery.message, body)
+    }
+
+    #[inline]
+    fn begin_cast(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply> {
+        self.handle_cast(message, body)
+    }
+
+    fn take_kept(&mut self) -> Option<Arc<KeptReply>> {
+        self.take_kept_reply()
+    }
+}

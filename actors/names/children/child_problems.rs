@@ -1,0 +1,65 @@
+//! Reports the children of one directory that do not run to the overseer of its primary.
+
+use ractor::ActorRef;
+use tumen_core::SortedMap;
+use tumen_core::names::children::commands::{ChildTrouble, StartCommands};
+use tumen_core::names::registry::directory::Change;
+use tumen_core::names::{Directory, Name, Reason};
+
+use super::child::actor_name;
+use super::supervision_link::DirectoryAgentMsg;
+use crate::supervision::{Count, Overseer, Reported};
+
+/// The reports end with this value. The directory's next primary makes its own.
+pub(crate) struct ChildTroubles {
+    overseer: Overseer,
+    agent: ActorRef<DirectoryAgentMsg>,
+    reported: SortedMap<Name, Reported>,
+}
+
+impl ChildTroubles {
+    pub(crate) const fn new(overseer: Overseer, agent: ActorRef<DirectoryAgentMsg>) -> Self {
+        Self { overseer, agent, reported: SortedMap::new() }
+    }
+
+    /// Makes the reports match the state machine.
+    pub(crate) fn update(&mut self, commands: &mut StartCommands, directory: &Directory) {
+        for name in commands.take_changed_troubles() {
+            let Some(ChildTrouble { spec, trouble, detail, can_restart }) =
+                commands.trouble_of(directory, &name)
+            else {
+                self.reported.remove(&name);
+                continue;
+            };
+            let mut reported = self.overseer.report(actor_name(&name, &spec), trouble, detail);
+            if can_restart {
+                let agent = self.agent.clone();
+                let name = name.clone();
+                reported =
+                    reported.on_restart(move || drop(agent.cast(DirectoryAgentMsg::Restart(name.clone()))));
+            }
+            self.reported.insert(name, reported);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.reported.clear();
+    }
+
+    /// Counts a committed change. `directory` does not contain it yet.
+    pub(crate) fn count(&self, directory: &Directory, change: &Change) {
+        let (name, number, count) = match change {
+            Change::Unassigned { name, number, reason: Reason::Crashed(_) | Reason::Normal, .. } => {
+                (name, number, Count::Restart)
+            }
+            Change::Released { name, number, reason: Reason::GivenUp(why) } => {
+                tracing::error!(%name, error = why, "child given up, it does not run until it is started again");
+                (name, number, Count::GiveUp)
+            }
+            _ => return,
+        };
+        if let Some(child) = directory.get(name).filter(|it| it.number == *number).and_then(|it| it.child()) {
+            self.overseer.count(&actor_name(name, &child.spec), count);
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Sends a node's reports about its children to the primaries of their directories, in a form that each can read.
+
+use bytes::Bytes;
+use tumen_core::SortedMap;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::ids::{Kind, NodeBoot, PartitionId};
+use tumen_core::names::Name;
+use tumen_core::names::children::running_children::NodeReport;
+use tumen_core::supervision::Exit;
+
+use super::child::ChildKinds;
+use super::directory_agent::SupervisionContext;
+use super::supervision_link::SupervisionMessage;
+
+/// Approximate maximum length of a message with reports.
+const REPORTS_LEN: usize = 1 << 20;
+
+pub(crate) struct ReportSender<'a> {
+    pub(crate) context: &'a SupervisionContext,
+    pub(crate) kinds: &'a ChildKinds,
+}
+
+impl ReportSender<'_> {
+    /// Sends these reports to the primary of each directory, as far as this node knows it. Lost reports are repeated.
+    pub(crate) fn send(&self, reports: SortedMap<PartitionId, Vec<NodeReport>>) {
+        if reports.is_empty() {
+            return;
+        }
+
+        let mut by_node: SortedMap<NodeBoot, Vec<(PartitionId, NodeReport)>> = SortedMap::new();
+        let Some(cluster) = self.context.link.cluster() else { return };
+        let table = self.context.router.routing_table();
+        for (directory, reports) in reports {
+            if let Ok(located) = table.primary_of(directory) {
+                let reports =
+                    self.adapt(reports, located.primary).into_iter().map(|report| (directory, report));
+                by_node.entry(located.primary.clone()).or_default().extend(reports);
+            }
+        }
+        drop(table);
+
+        for (node, reports) in by_node {
+            let mut batch = Vec::new();
+            let mut len = 0;
+            for (directory, report) in reports {
+                len += len_of(&report);
+                // The data that many children hand over together may exceed the limit of one message, and such a
+                // message would never arrive.
+                if len > REPORTS_LEN && !batch.is_empty() {
+                    let reports = std::mem::take(&mut batch);
+                    self.context.link.send(&node, SupervisionMessage::Reports { cluster, reports });
+                    len = len_of(&report);
+                }
+                match batch.last_mut() {
+                    Some((of, reports)) if *of == directory => reports.push(report),
+                    _ => batch.push((directory, vec![report])),
+                }
+            }
+            self.context.link.send(&node, SupervisionMessage::Reports { cluster, reports: batch });
+        }
+    }
+
+    fn adapt(&self, mut reports: Vec<NodeReport>, primary: &NodeBoot) -> Vec<NodeReport> {
+        let snapshot = self.context.link.snapshots.newest();
+        let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(primary.node.as_str()));
+        if member.is_none_or(|member| !member.info.has(Feature::RefusedEnds)) {
+            reports = reports.into_iter().map(NodeReport::without_refused_end).collect();
+        }
+        if member.is_none_or(|member| !member.info.has(Feature::TaggedFields)) {
+            reports = reports.into_iter().map(NodeReport::without_refusal).collect();
+        }
+        if member.is_none_or(|member| !member.info.has(Feature::Supervision)) {
+            return reports.into_iter().filter_map(NodeReport::for_older_primary).collect();
+        }
+        if !reports.iter().any(|it| {
+            matches!(
+                it,
+                NodeReport::NotStarted { .. } | NodeReport::Ended { .. } | NodeReport::Refused { .. }
+            )
+        }) {
+            return reports;
+        }
+        let pauses = |kind: &Kind| {
+            let policy = self.kinds.policy(kind);
+            NodeReport::Pauses {
+                kind: kind.clone(),
+                first: policy.first_pause(),
+                longest: policy.longest_pause(),
+            }
+        };
+        self.kinds.iter().map(pauses).chain(reports).collect()
+    }
+}
+
+/// Approximate length of an encoded report.
+fn len_of(report: &NodeReport) -> usize {
+    let name = |name: &Name| 64 + name.as_bytes().len();
+    match report {
+        NodeReport::Started { name: of, .. } | NodeReport::HolderGone { name: of, .. } => name(of),
+        NodeReport::NotStarted { name: of, why, .. } => name(of) + why.to_string().len(),
+        NodeReport::Ended { name: of, exit, handed, .. } => {
+            let why = match exit {
+                Some(Exit::Failed(why)) => why.len(),
+                Some(Exit::Normal) | None => 0,
+            };
+            name(of) + why + handed.as_ref().map_or(0, Bytes::len)
+        }
+        NodeReport::Restarted { name: of, handed, .. } => name(of) + handed.len(),
+        NodeReport::Refused { name: of, why, handed, .. } => name(of) + why.len() + handed.len(),
+        NodeReport::Pauses { kind, .. } => 64 + kind.as_str().len(),
+        NodeReport::Audited => 16,
+    }
+}

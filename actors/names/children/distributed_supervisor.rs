@@ -1,0 +1,737 @@
+//! Runs the children that the directories place on this node, and the agents of the directories that this node leads.
+//!
+//! ```text
+//!  commands ─▶ RunningChildren (core) ─ Spawn, Stop ─▶ ChildActor × n
+//!  reports ◀──────────┘   ▲──────────── started, ended ────┘
+//!
+//!  snapshot ─▶ DirectoryAgent × directories led here
+//! ```
+//!
+//! The record of running children (`RunningChildren`) belongs to the node, so a restarted supervisor still knows its
+//! commands. The children themselves end with the supervisor, and their directories start them again.
+
+mod offers;
+mod strays;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+use tumen_core::SortedMap;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::{GroupId, PartitionId};
+use tumen_core::names::children::running_children::{
+    ChildCommand, ChildStartError, CommandBatch, Effect, InstanceId, NodeReport, RunningChildren,
+};
+use tumen_core::names::{Name, Reason, Specification, directory_of};
+use tumen_core::partitions::fence::Fence;
+use tumen_core::supervision::Exit;
+
+use super::child::{
+    ChildActor, ChildControl, ChildFactory, ChildKinds, ChildMsg, ChildStartInfo, NodeDeadline, Outcome,
+    actor_name,
+};
+use super::child_reports::ReportSender;
+use super::directory_agent::{DirectoryAgent, SupervisionContext};
+use super::supervision_link::{DirectoryAgentMsg, DistributedSupervisorMsg, SupervisionLink};
+use crate::actor_port::ActorPort;
+use crate::calls::inbox::Inbox;
+use crate::names::registry::local_actors::{LocalActor, LocalActors};
+use crate::names::registry::pending_reclaims::PendingReclaims;
+use crate::supervision::StopSignal;
+use crate::task;
+use crate::tasks::Tasks;
+use crate::upkeep;
+
+/// Interval at which unanswered messages are repeated.
+const RESEND_EVERY: Duration = Duration::from_millis(500);
+/// Interval at which the running children are compared with their directories.
+const CHECK_INSTANCES_EVERY: Duration = Duration::from_secs(2);
+/// Pause before a failed agent is restarted.
+const AGENT_RESTART_AFTER: Duration = Duration::from_millis(100);
+
+/// Called when this node's names and children match a snapshot.
+pub(crate) type AppliedCallback = Arc<dyn Fn(&Arc<Snapshot>) + Send + Sync>;
+
+/// The actor that supervises this node's children. Its clones share the record of running children.
+#[derive(Clone)]
+pub struct DistributedSupervisor {
+    shared: Arc<SupervisorParts>,
+}
+
+struct SupervisorParts {
+    running_children: Arc<Mutex<RunningChildren>>,
+    kinds: ChildKinds,
+    actors: LocalActors,
+    reclaims: Arc<PendingReclaims>,
+    link: Arc<SupervisionLink>,
+    context: SupervisionContext,
+    on_applied: AppliedCallback,
+    /// True if each side of a network partition keeps serving.
+    each_side_serves: bool,
+    node_deadline: NodeDeadline,
+}
+
+struct Instance {
+    child: ActorRef<ChildMsg>,
+    /// Number of the child's actor on this boot of the node.
+    actor: u64,
+    control: Arc<ChildControl>,
+    name: Name,
+    tasks: Tasks,
+}
+
+impl Instance {
+    fn stop(&self, moves: bool) {
+        self.control.order_stop(moves);
+        // A child that just ended drops the message.
+        drop(self.child.cast(ChildMsg::Stop { moves }));
+    }
+
+    fn take_outcome(&self) -> Outcome {
+        std::mem::take(&mut *self.control.outcome.lock())
+    }
+}
+
+struct Agent {
+    fence: Fence,
+    actor: ActorRef<DirectoryAgentMsg>,
+}
+
+/// State of the supervisor.
+pub struct DistributedSupervisorState {
+    snapshot: Option<Arc<Snapshot>>,
+    instances: SortedMap<InstanceId, Instance>,
+    by_actor: SortedMap<ActorId, InstanceId>,
+    agents: SortedMap<PartitionId, Agent>,
+    /// Instances that lacked their claim at the last check.
+    suspects: BTreeSet<InstanceId>,
+    /// Reports that are not sent yet.
+    reports: SortedMap<PartitionId, Vec<NodeReport>>,
+    /// True once the node has stopped its children.
+    is_node_stopping: bool,
+}
+
+/// ractor links a child only once it has started. One that is still starting would outlive its supervisor.
+impl Drop for DistributedSupervisorState {
+    fn drop(&mut self) {
+        self.instances.values().for_each(|instance| instance.child.kill());
+    }
+}
+
+type Myself = ActorRef<DistributedSupervisorMsg>;
+
+impl DistributedSupervisor {
+    /// Creates the supervisor of this node.
+    pub(crate) fn new(
+        running_children: Arc<Mutex<RunningChildren>>,
+        kinds: ChildKinds,
+        actors: LocalActors,
+        reclaims: Arc<PendingReclaims>,
+        context: SupervisionContext,
+        on_applied: AppliedCallback,
+        each_side_serves: bool,
+    ) -> Self {
+        let link = Arc::clone(&context.link);
+        let shared = SupervisorParts {
+            running_children,
+            kinds,
+            actors,
+            reclaims,
+            link,
+            context,
+            on_applied,
+            each_side_serves,
+            node_deadline: NodeDeadline::default(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Port of this actor.
+    pub(crate) fn port(&self) -> &ActorPort<DistributedSupervisorMsg> {
+        &self.shared.link.supervisor
+    }
+
+    /// This node stops. Children that stop from now on end before `until`.
+    pub(crate) fn set_node_deadline(&self, until: Instant) {
+        self.shared.node_deadline.set(until);
+    }
+
+    /// Number of children that run here, and of the singletons among them.
+    pub(crate) fn running_counts(&self) -> (usize, usize) {
+        self.with_children(|children| children.running_counts())
+    }
+
+    /// Actor of a child that continues to run here without a directory, if there is one.
+    pub(crate) fn orphaned_actor(&self, name: &Name) -> Option<u64> {
+        self.with_children(|children| children.orphaned_actor(name))
+    }
+
+    fn with_children<T>(&self, act: impl FnOnce(&mut RunningChildren) -> T) -> T {
+        act(&mut self.shared.running_children.lock())
+    }
+
+    /// Reports the snapshot as applied. A node that may not serve by it waits until its pending claims are answered.
+    fn report_applied(&self, snapshot: &Arc<Snapshot>) {
+        if self.may_serve(snapshot) {
+            return (self.shared.on_applied)(snapshot);
+        }
+        let shared = Arc::clone(&self.shared);
+        let snapshot = Arc::clone(snapshot);
+        task::spawn(async move {
+            shared.actors.wait_for_claims().await;
+            (shared.on_applied)(&snapshot);
+        });
+    }
+
+    /// Returns whether this boot may serve by a snapshot.
+    fn may_serve(&self, snapshot: &Snapshot) -> bool {
+        let me = &self.shared.link.me;
+        snapshot.member(me.node.as_str()).is_some_and(|member| member.id() == me && member.status.may_serve())
+    }
+
+    fn perform(&self, myself: &Myself, state: &mut DistributedSupervisorState, effects: Vec<Effect>) {
+        self.perform_without_sending(myself, state, effects);
+        self.send_reports(state);
+    }
+
+    /// Reports a child's start together with those of the children that start at the same time.
+    fn handle_started(&self, myself: &Myself, state: &mut DistributedSupervisorState, actor: ActorId) {
+        let Some(instance) = state.by_actor.get(&actor).copied() else { return };
+        let Some(running) = state.instances.get(&instance) else { return };
+        let effects = self.with_children(|children| children.handle_started(instance, running.actor));
+        if state.reports.is_empty() {
+            let myself = myself.clone();
+            task::spawn(async move {
+                tokio::task::yield_now().await;
+                // The supervisor may have ended by now.
+                drop(myself.cast(DistributedSupervisorMsg::SendReports));
+            });
+        }
+        self.perform_without_sending(myself, state, effects);
+    }
+
+    /// Carries out effects, and only collects their reports.
+    fn perform_without_sending(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        effects: Vec<Effect>,
+    ) {
+        let mut effects = std::collections::VecDeque::from(effects);
+        while let Some(effect) = effects.pop_front() {
+            match effect {
+                Effect::Spawn { instance, name, spec, handed } => {
+                    let Some(factory) = self.shared.kinds.get(&spec.kind) else {
+                        let more = self.with_children(|children| {
+                            children.handle_not_started(instance, ChildStartError::NoSuchKind)
+                        });
+                        effects.extend(more);
+                        continue;
+                    };
+
+                    let stop_signal = StopSignal::default();
+                    let start_info = ChildStartInfo {
+                        name,
+                        number: instance.number,
+                        fence: instance.number,
+                        node: self.shared.link.me.clone(),
+                        actor: self.shared.actors.next_number(),
+                        args: spec.args.clone(),
+                        handed,
+                        tasks: Tasks::new(stop_signal.clone()),
+                        stop_signal,
+                    };
+                    self.spawn(myself, state, instance, &spec, start_info, factory);
+                }
+                Effect::Stop { instance, moves, .. } => {
+                    let Some(running) = state.instances.get(&instance) else { continue };
+                    let reason = if moves { Reason::Moved } else { Reason::Normal };
+                    self.shared.actors.remove(running.actor, reason);
+                    running.stop(moves);
+                }
+                Effect::Report { directory, report } => {
+                    state.reports.entry(directory).or_default().push(report);
+                }
+                Effect::Renumber { .. } => drop(self.renumber(state, vec![effect])),
+                Effect::AllStopped => {
+                    if let Some(snapshot) = &state.snapshot {
+                        self.report_applied(snapshot);
+                    }
+                }
+            }
+        }
+    }
+
+    fn send_reports(&self, state: &mut DistributedSupervisorState) {
+        let sender = ReportSender { context: &self.shared.context, kinds: &self.shared.kinds };
+        sender.send(std::mem::take(&mut state.reports));
+    }
+
+    fn spawn(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        instance: InstanceId,
+        spec: &Specification,
+        start_info: ChildStartInfo,
+        factory: ChildFactory,
+    ) {
+        let lease_guard = self.shared.context.lease_guard.clone();
+        let name = start_info.name.clone();
+        let policy = self.shared.kinds.policy(&spec.kind);
+        let watched = lease_guard.overseer().watch_with(
+            actor_name(&name, spec),
+            policy,
+            start_info.stop_signal.clone(),
+        );
+        let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone()));
+        let tasks = start_info.tasks.clone();
+        let table = self.shared.context.table.clone();
+        let epoch = self.with_children(|children| children.epoch_of(instance.directory));
+        let gate = self.shared.link.start_gate.clone();
+        let kind = spec.kind.clone();
+        let child = ChildActor {
+            gate,
+            kind,
+            tasks: tasks.clone(),
+            table,
+            handovers: Arc::clone(&self.shared.context.handovers),
+            epoch,
+            name: name.clone(),
+            lease_guard,
+            factory,
+            control: Arc::clone(&control),
+        };
+        let actor = start_info.actor;
+
+        // The start takes this lock first. So the child is a local actor before it can join a group.
+        let before_start = control.outcome.lock();
+        // `spawn_linked_instant` doesn't wait for the start, so a slow child doesn't delay the others.
+        match ractor::ActorRuntime::spawn_linked_instant(None, child, start_info, myself.get_cell()) {
+            Ok((child, started)) => {
+                let woken = child.clone();
+                control.watched.on_restart(move |_| drop(woken.cast(ChildMsg::Alarm)));
+
+                let inbox = Inbox::new(child.clone(), ChildMsg::Deliver);
+                let local = LocalActor::of_child(inbox, self.shared.context.clock.unix());
+                self.shared.actors.add(actor, local.watched_by(&control.watched));
+                drop(before_start);
+
+                state.by_actor.insert(child.get_id(), instance);
+                state.instances.insert(instance, Instance { child, actor, control, name, tasks });
+                task::spawn(report_not_started(myself.clone(), instance, started));
+            }
+            Err(error) => {
+                let why = ChildStartError::Failed(error.to_string());
+                drop(myself.cast(DistributedSupervisorMsg::StartFailed(instance, why)));
+            }
+        }
+    }
+
+    fn remove_instance(
+        &self,
+        state: &mut DistributedSupervisorState,
+        instance: InstanceId,
+        why: Reason,
+    ) -> Option<Instance> {
+        let running = state.instances.remove(&instance)?;
+        state.by_actor.remove(&running.child.get_id());
+        self.shared.actors.remove(running.actor, why);
+        Some(running)
+    }
+
+    fn handle_commands(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        mut batch: CommandBatch,
+    ) {
+        // A child that started now would end without its hooks. It waits for the next node instead.
+        if state.is_node_stopping {
+            batch.commands.retain(|command| !matches!(command, ChildCommand::Start { .. }));
+        }
+
+        let stopped = batch.commands.iter().filter_map(|command| match command {
+            ChildCommand::Stop { number, .. } => {
+                Some(InstanceId { directory: batch.directory, number: *number })
+            }
+            _ => None,
+        });
+        let stopped: Vec<InstanceId> = stopped.collect();
+
+        let holds = |name: &Name, actor| self.shared.actors.holds(name, actor);
+        let effects = self.with_children(|children| children.handle_commands(batch, holds));
+        self.perform(myself, state, effects);
+
+        // A start sees the signal too, and has no more time than a handler.
+        for id in stopped {
+            if let Some(moves) = self.with_children(|children| children.pending_stop(id))
+                && let Some(starting) = state.instances.get(&id)
+            {
+                starting.control.order_stop(moves);
+            }
+        }
+    }
+
+    fn handle_start_failed(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        instance: InstanceId,
+        why: ChildStartError,
+    ) {
+        let outcome = state.instances.get(&instance).map(Instance::take_outcome).unwrap_or_default();
+        let why = outcome.start_error.unwrap_or(why);
+        let reason = match &why {
+            ChildStartError::Ignored => Reason::Ignored,
+            why => Reason::StartFailed(why.to_string()),
+        };
+
+        if let Some(running) = self.remove_instance(state, instance, reason) {
+            running.child.kill();
+        }
+
+        let effects = self.with_children(|children| match outcome.is_restarted {
+            true => children.handle_restarted(instance, outcome.handed),
+            false => children.handle_not_started(instance, why),
+        });
+        self.perform(myself, state, effects);
+    }
+
+    /// Drops the handlers and starts of all children that their directories replace.
+    fn replace_all(&self, state: &DistributedSupervisorState) {
+        for (id, running) in &state.instances {
+            if !self.with_children(|children| children.is_orphan(*id)) {
+                running.control.watched.replace();
+            }
+        }
+    }
+
+    fn handle_ended(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        actor: ActorId,
+        exit: Exit,
+    ) {
+        if let Some(instance) = state.by_actor.get(&actor).copied() {
+            let why = match &exit {
+                Exit::Normal => Reason::Normal,
+                Exit::Failed(why) => Reason::Crashed(why.clone()),
+            };
+            let running = self.remove_instance(state, instance, why);
+            let Outcome { handed, is_restarted, is_refused, .. } =
+                running.map(|it| it.take_outcome()).unwrap_or_default();
+            let effects = self.with_children(|children| match exit {
+                _ if is_restarted => children.handle_restarted(instance, handed),
+                Exit::Failed(why) if is_refused => children.handle_refused(instance, why, handed),
+                // Even empty data is reported. An older primary would otherwise keep that of an earlier move.
+                exit => children.handle_ended(instance, exit, Some(handed)),
+            });
+            return self.perform(myself, state, effects);
+        }
+
+        let agent = state.agents.iter().find(|(_, agent)| agent.actor.get_id() == actor);
+        if let Some(directory) = agent.map(|(directory, _)| *directory) {
+            if let Exit::Failed(why) = exit {
+                tracing::warn!(
+                    %directory, error = why, retry_in = ?AGENT_RESTART_AFTER,
+                    "directory agent failed, restarting"
+                );
+            }
+            state.agents.remove(&directory);
+            self.shared.link.agents.remove(&directory);
+            drop(myself.send_after(AGENT_RESTART_AFTER, || DistributedSupervisorMsg::RestartAgents));
+        }
+    }
+
+    fn handle_snapshot(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        snapshot: &Arc<Snapshot>,
+    ) {
+        if state.snapshot.as_ref().is_some_and(|known| known.version >= snapshot.version) {
+            return;
+        }
+        state.snapshot = Some(Arc::clone(snapshot));
+
+        if !self.shared.each_side_serves {
+            self.end_former_eras(myself, state, snapshot);
+        }
+
+        let serves = self.may_serve(snapshot);
+        self.shared.actors.set_may_claim(serves);
+        if serves {
+            self.shared.reclaims.handle_arrived();
+        }
+
+        let effects = self.with_children(|children| children.handle_membership(snapshot.version, serves));
+        let is_stopping = self.with_children(|children| children.is_stopping_all());
+        if is_stopping {
+            self.replace_all(state);
+        }
+        self.perform(myself, state, effects);
+
+        // If children have to end first, the snapshot counts as applied once they have ended.
+        if !is_stopping {
+            self.report_applied(snapshot);
+        }
+        self.update_agents(myself, state);
+    }
+
+    /// Ends all children of the former cluster and informs their watchers of the reason.
+    fn handle_cluster_left(&self, myself: &Myself, state: &mut DistributedSupervisorState) {
+        state.snapshot = None;
+        // The next cluster uses the same numbers for other children.
+        state.reports.clear();
+        self.shared.actors.set_may_claim(false);
+        for (directory, agent) in std::mem::take(&mut state.agents) {
+            agent.actor.stop(None);
+            self.shared.link.agents.remove(&directory);
+        }
+
+        let effects = if self.shared.each_side_serves {
+            self.with_children(|children| children.handle_side_changed())
+        } else {
+            self.with_children(|children| children.handle_cluster_left())
+        };
+        let effects = self.renumber(state, effects);
+        self.replace_all(state);
+        for (id, running) in &state.instances {
+            if !self.with_children(|children| children.is_orphan(*id)) {
+                self.shared.actors.remove(running.actor, Reason::Dropped);
+            }
+        }
+        self.perform(myself, state, effects);
+    }
+
+    /// Carries out the `Renumber` effects, which give running children their new ids. Returns the other effects.
+    fn renumber(&self, state: &mut DistributedSupervisorState, effects: Vec<Effect>) -> Vec<Effect> {
+        let mut carry_out = |effect: &Effect| {
+            let Effect::Renumber { from, to } = effect else { return false };
+            if let Some(running) = state.instances.remove(from) {
+                state.by_actor.insert(running.child.get_id(), *to);
+                state.instances.insert(*to, running);
+            }
+            true
+        };
+        effects.into_iter().filter(|effect| !carry_out(effect)).collect()
+    }
+
+    /// Ends a child whose name has another holder.
+    fn end_lost_children(
+        &self,
+        myself: &Myself,
+        state: &mut DistributedSupervisorState,
+        effects: Vec<Effect>,
+        why: &Reason,
+    ) {
+        for effect in &effects {
+            if let Effect::Stop { instance, actor, .. } = effect {
+                if let Some(running) = state.instances.get(instance) {
+                    running.control.watched.replace();
+                }
+                // Watchers learn the reason before the child ends.
+                self.shared.actors.remove(*actor, why.clone());
+            }
+        }
+        self.perform(myself, state, effects);
+    }
+
+    /// Ends the children with outdated claim numbers, because another side of the cluster has their names.
+    fn end_outdated_children(&self, myself: &Myself, state: &mut DistributedSupervisorState) {
+        let table = &self.shared.context.table;
+        let outdated = |(name, id, _): (&Name, InstanceId, u64)| {
+            Some((id, Reason::Conflict(table.newer_holder(name, id.number)?)))
+        };
+        let outdated: Vec<_> =
+            self.with_children(|children| children.running_instances().filter_map(outdated).collect());
+        for (id, why) in outdated {
+            let effects = self.with_children(|children| children.handle_superseded(id));
+            self.end_lost_children(myself, state, effects, &why);
+        }
+    }
+
+    /// Starts an agent for each directory whose primary is this boot, and stops all others.
+    fn update_agents(&self, myself: &Myself, state: &mut DistributedSupervisorState) {
+        let Some(snapshot) = state.snapshot.clone() else { return };
+        let me = &self.shared.link.me;
+        let led = snapshot.partitions().filter_map(|(partition, assignment)| {
+            let is_directory = partition.group == GroupId::Names;
+            let is_primary =
+                is_directory && snapshot.primary(assignment).is_some_and(|primary| primary.id() == me);
+            is_primary.then(|| Fence { generation: snapshot.generation, partition, epoch: assignment.epoch })
+        });
+        let led: SortedMap<PartitionId, Fence> = led.map(|fence| (fence.partition, fence)).collect();
+
+        state.agents.retain(|directory, agent| {
+            let stays = led.get(directory) == Some(&agent.fence);
+            if stays {
+                drop(agent.actor.cast(DirectoryAgentMsg::Snapshot(Arc::clone(&snapshot))));
+            } else {
+                agent.actor.stop(None);
+                self.shared.link.agents.remove(directory);
+            }
+            stays
+        });
+
+        for (directory, fence) in led {
+            if state.agents.contains_key(&directory) {
+                continue;
+            }
+
+            let agent = DirectoryAgent::new(self.shared.context.clone(), fence);
+            let cell = myself.get_cell();
+            match ractor::ActorRuntime::spawn_linked_instant(None, agent, Arc::clone(&snapshot), cell) {
+                Ok((actor, _)) => {
+                    self.shared.link.agents.insert(directory, actor.clone());
+                    state.agents.insert(directory, Agent { fence, actor });
+                }
+                Err(error) => tracing::error!(%directory, %error, "directory agent not spawned"),
+            }
+        }
+    }
+}
+
+/// Ends all children, and drops `done` when they have ended. Their directories receive no report: a child that ended in good
+/// order might not be started again, but one whose node has gone is.
+fn stop_unreported(state: &mut DistributedSupervisorState, done: oneshot::Sender<()>) {
+    state.is_node_stopping = true;
+    let children: Vec<_> = state.instances.values().map(|running| running.child.clone()).collect();
+    // A child that is stopping already still reports the data that it hands over.
+    for running in state.instances.values().filter(|running| !running.control.is_stopping()) {
+        state.by_actor.remove(&running.child.get_id());
+        running.stop(false);
+    }
+    task::spawn(async move {
+        task::join_all(children.iter().map(|child| child.wait(None))).await;
+        drop(done);
+    });
+}
+
+/// Waits until a child has started, and reports to its supervisor if that failed.
+async fn report_not_started<T>(
+    supervisor: Myself,
+    instance: InstanceId,
+    started: JoinHandle<Result<T, SpawnErr>>,
+) {
+    let text = match started.await {
+        Ok(Ok(_)) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(error) => error.to_string(),
+    };
+    let why = ChildStartError::Failed(text);
+    // The supervisor may have ended by now.
+    drop(supervisor.cast(DistributedSupervisorMsg::StartFailed(instance, why)));
+}
+
+#[cfg_attr(feature = "async-trait", ractor::async_trait)]
+impl Actor for DistributedSupervisor {
+    type Msg = DistributedSupervisorMsg;
+    type State = DistributedSupervisorState;
+    type Arguments = ();
+
+    async fn pre_start(&self, myself: Myself, (): ()) -> Result<Self::State, ActorProcessingErr> {
+        // The timer ends with this actor.
+        upkeep::send_every(myself.clone(), RESEND_EVERY, || DistributedSupervisorMsg::Tick);
+        if !self.shared.each_side_serves {
+            upkeep::send_every(myself.clone(), CHECK_INSTANCES_EVERY, || {
+                DistributedSupervisorMsg::CheckInstances
+            });
+        }
+        let mut state = DistributedSupervisorState {
+            suspects: BTreeSet::new(),
+            snapshot: None,
+            instances: SortedMap::new(),
+            by_actor: SortedMap::new(),
+            agents: SortedMap::new(),
+            reports: SortedMap::new(),
+            is_node_stopping: false,
+        };
+        self.shared.link.agents.clear();
+
+        // The children of a former run of this actor ended with it.
+        let failed = Exit::Failed("the supervisor failed".into());
+        let former = self.with_children(|children| children.instance_ids());
+        for instance in former {
+            let effects =
+                self.with_children(|children| children.handle_ended(instance, failed.clone(), None));
+            self.perform(&myself, &mut state, effects);
+        }
+        Ok(state)
+    }
+
+    async fn handle(
+        &self,
+        myself: Myself,
+        message: Self::Msg,
+        state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            DistributedSupervisorMsg::Snapshot(snapshot) => self.handle_snapshot(&myself, state, &snapshot),
+            DistributedSupervisorMsg::NodeStopping(done) => stop_unreported(state, done),
+            DistributedSupervisorMsg::LeftCluster => self.handle_cluster_left(&myself, state),
+            DistributedSupervisorMsg::DirectoryLost(directory) => {
+                let effects = self.with_children(|children| children.handle_directory_lost(directory));
+                self.perform(&myself, state, effects);
+            }
+            DistributedSupervisorMsg::Adopted(name, number) => {
+                let effect = self
+                    .with_children(|children| children.handle_adopted(&name, directory_of(&name), number));
+                self.perform(&myself, state, effect.into_iter().collect());
+            }
+            DistributedSupervisorMsg::NameLost(name, why) => {
+                let effect = self.with_children(|children| children.handle_orphan_rejected(&name));
+                self.end_lost_children(&myself, state, effect.into_iter().collect(), &why);
+            }
+            DistributedSupervisorMsg::CheckConflicts => self.end_outdated_children(&myself, state),
+            DistributedSupervisorMsg::Commands(batch) => self.handle_commands(&myself, state, batch),
+            DistributedSupervisorMsg::StartFailed(instance, why) => {
+                self.handle_start_failed(&myself, state, instance, why);
+            }
+            DistributedSupervisorMsg::Offers(orders) => self.handle_offers(state, orders),
+            DistributedSupervisorMsg::ListBusy(reply) => drop(reply.send(self.busy_children(state))),
+            DistributedSupervisorMsg::CheckInstances => self.check_instances(&myself, state),
+            DistributedSupervisorMsg::Tick => {
+                let effects = self.with_children(|children| children.handle_tick());
+                self.perform(&myself, state, effects);
+                if self.shared.each_side_serves {
+                    self.end_outdated_children(&myself, state);
+                }
+            }
+            DistributedSupervisorMsg::RestartAgents => self.update_agents(&myself, state),
+            DistributedSupervisorMsg::SendReports => self.send_reports(state),
+        }
+        Ok(())
+    }
+
+    async fn handle_supervisor_evt(
+        &self,
+        myself: Myself,
+        event: SupervisionEvent,
+        state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
+        match event {
+            SupervisionEvent::ActorStarted(actor) => self.handle_started(&myself, state, actor.get_id()),
+            SupervisionEvent::ActorFailed(actor, why) => {
+                self.handle_ended(&myself, state, actor.get_id(), Exit::Failed(why.to_string()));
+            }
+            SupervisionEvent::ActorTerminated(actor, _, reason) => {
+                let exit = match reason.as_deref() {
+                    Some(why @ ("killed" | "actor_task_cancelled")) => Exit::Failed(format!("it was {why}")),
+                    Some(_) | None => Exit::Normal,
+                };
+                self.handle_ended(&myself, state, actor.get_id(), exit);
+            }
+            SupervisionEvent::ProcessGroupChanged(_) | SupervisionEvent::PidLifecycleEvent(_) => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,91 @@
+//! Offers optional moves to the children of this node, and orders the moves of those that accept.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tumen_core::names::children::pace::OFFER_EVERY;
+use tumen_core::names::children::planner::MoveOrder;
+use tumen_core::names::children::running_children::InstanceId;
+use tumen_core::names::{Name, directory_of};
+
+use super::{DistributedSupervisor, DistributedSupervisorState, Instance};
+use crate::names::children::child::{ChildControl, ChildMsg};
+use crate::names::children::supervision_link::SupervisionLink;
+use crate::task;
+
+/// Interval at which accepted offers are collected, so that they share their messages.
+const COLLECT_EVERY: Duration = Duration::from_millis(2);
+/// Interval at which an order is repeated.
+const REPEAT_EVERY: Duration = Duration::from_millis(100);
+/// Duration from which a handler makes its child a mover's last choice.
+const LONG_FROM: Duration = Duration::from_millis(250);
+/// Maximum number of children in the list of busy ones, which must fit into one message.
+const LISTED_MAX: usize = 4096;
+
+/// An offer, which is open until it is dropped.
+struct Offer {
+    order: MoveOrder,
+    control: Arc<ChildControl>,
+    send_at: Instant,
+}
+
+impl DistributedSupervisor {
+    pub(super) fn handle_offers(&self, state: &DistributedSupervisorState, orders: Vec<MoveOrder>) {
+        let mut offers = Vec::new();
+        for order in orders {
+            let id = InstanceId { directory: directory_of(&order.name), number: order.number };
+            let Some(instance) = state.instances.get(&id) else { continue };
+            if self.would_lose_data(instance) {
+                continue;
+            }
+
+            instance.control.offers.open();
+            // A child that just ended drops the message.
+            drop(instance.child.cast(ChildMsg::Alarm));
+            offers.push(Offer { order, control: Arc::clone(&instance.control), send_at: Instant::now() });
+        }
+        task::spawn(order_accepted(Arc::clone(&self.shared.link), offers));
+    }
+
+    /// Returns the children that would probably not accept an offer now.
+    pub(super) fn busy_children(&self, state: &DistributedSupervisorState) -> Vec<Name> {
+        let busy = state.instances.values().filter(|it| {
+            it.control.watched.has_work_since(LONG_FROM) || it.tasks.have_work() || self.would_lose_data(it)
+        });
+        busy.take(LISTED_MAX).map(|it| it.name.clone()).collect()
+    }
+
+    fn would_lose_data(&self, instance: &Instance) -> bool {
+        let context = &self.shared.context;
+        let watched = &instance.control.watched;
+        // An unhandled cast reaches the next instance only through its sender.
+        (watched.has_messages() && context.messenger.has_casts_without_sender())
+            || context.handovers.has_lost_one_of(&watched.actor().kind)
+    }
+}
+
+/// Runs until the mover's next offers have arrived.
+async fn order_accepted(link: Arc<SupervisionLink>, mut offers: Vec<Offer>) {
+    let until = Instant::now() + OFFER_EVERY + REPEAT_EVERY;
+    while !offers.is_empty() && Instant::now() < until {
+        sleep(COLLECT_EVERY).await;
+        offers.retain(|offer| !offer.control.is_stopping());
+
+        let now = Instant::now();
+        let mut orders = Vec::new();
+        for offer in &mut offers {
+            if offer.send_at <= now && offer.control.offers.confirm() {
+                offer.send_at = now + REPEAT_EVERY;
+                orders.push(offer.order.clone());
+            }
+        }
+        link.send_orders(orders);
+    }
+}
+
+impl Drop for Offer {
+    fn drop(&mut self) {
+        self.control.offers.close();
+    }
+}

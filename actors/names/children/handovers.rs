@@ -1,0 +1,208 @@
+//! Carries the bytes of `on_handover` to the next instance. Up to 16 KiB travel in the directory's log. For more:
+//!
+//! ```text
+//!  the former node   keeps the bytes, logs a record ─▶ reports the end ············▶ a later instance runs: drops them
+//!  the next node                                       reads the record ─▶ fetches ─▶ starts ─▶ removes the record
+//! ```
+//!
+//! The next node reports a loss in health, because the former one may have stopped by then.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::names::children::handover::{HANDOVER_LEN_MAX, Record, key_of};
+use tumen_core::names::registry::directory::VALUE_LEN_MAX;
+use tumen_core::names::{FencingToken, Name};
+use tumen_core::supervision::{ActorName, Trouble};
+
+use crate::names::registry::directory_client::DirectoryClient;
+use crate::names::registry::peer_requests::{KeptHandover, PeerReply, PeerRequest, PeerRequests};
+use crate::supervision::{Count, Overseer};
+use crate::task;
+
+/// Number of fetches at a time, each with one piece under way. They share the data lane with calls.
+const FETCHES_MAX: usize = 4;
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// Deadline for the removal of a record.
+const REMOVE_WITHIN: Duration = Duration::from_secs(2);
+/// Time for which health reports a loss, and for which the kind accepts no optional move.
+const LOSS_COUNTS_FOR: Duration = Duration::from_secs(600);
+
+/// The handovers from and to one node.
+pub(crate) struct Handovers {
+    peers: PeerRequests,
+    directories: DirectoryClient,
+    overseer: Overseer,
+    fetches: Semaphore,
+}
+
+impl Handovers {
+    pub(crate) fn new(peers: PeerRequests, directories: DirectoryClient, overseer: Overseer) -> Self {
+        Self { peers, directories, overseer, fetches: Semaphore::new(FETCHES_MAX) }
+    }
+
+    /// Takes the bytes of a moving child. Returns those that belong into the report of its end.
+    pub(crate) async fn send(
+        self: &Arc<Self>,
+        actor: &ActorName,
+        name: &Name,
+        bytes: Bytes,
+        within: Duration,
+    ) -> Bytes {
+        if bytes.len() <= VALUE_LEN_MAX {
+            return bytes;
+        }
+        if let Err(why) = self.keep(actor, name, bytes, within).await {
+            self.count_loss(actor, &why);
+            self.report_loss(actor, &why);
+        }
+        Bytes::new()
+    }
+
+    /// Returns the large handover for an instance whose claim is in this node's table.
+    pub(crate) async fn fetch(&self, actor: &ActorName, name: &Name) -> Option<Bytes> {
+        let Record { node, number, len } = self.record_of(name)?;
+        if len > HANDOVER_LEN_MAX {
+            self.report_loss(actor, &too_large(len));
+            return None;
+        }
+
+        let _place = self.fetches.acquire().await;
+        let mut bytes = Vec::with_capacity(len);
+        while self.peers.table.is_member(&node) || self.peers.has_session(&node) {
+            let request = PeerRequest::Handed { name: name.clone(), number, from: bytes.len() };
+            match self.peers.ask(&node, request).await {
+                Some(PeerReply::Handed(Some(piece))) => bytes.extend_from_slice(&piece),
+                Some(PeerReply::Handed(None)) => break,
+                _ => sleep(RETRY_AFTER).await,
+            }
+            if bytes.len() >= len {
+                return Some(bytes.into());
+            }
+        }
+
+        let why =
+            format!("{} no longer had the {len} bytes of `on_handover` when the child started", node.node);
+        self.count_loss(actor, &why);
+        self.report_loss(actor, &why);
+        None
+    }
+
+    /// An instance has started, so no later one may receive the same bytes.
+    pub(crate) async fn handle_started(&self, name: &Name) {
+        if self.record_of(name).is_some() {
+            self.remove_record(name).await;
+        }
+    }
+
+    /// Returns whether a child that has left this node may still need bytes from it.
+    pub(crate) fn are_pending(&self) -> bool {
+        !self.peers.handovers.lock().is_empty()
+    }
+
+    /// Returns whether this node has recently dropped a handover of this kind.
+    pub(crate) fn has_lost_one_of(&self, kind: &str) -> bool {
+        self.peers.lost_until.lock().get(kind).is_some_and(|until| Instant::now() < *until)
+    }
+
+    /// This node stops.
+    pub(crate) fn handle_stopped(&self) {
+        let all = std::mem::take(&mut *self.peers.handovers.lock());
+        for kept in all.values() {
+            self.count_loss(&kept.actor, "its node stopped before the next instance ran");
+        }
+    }
+
+    async fn keep(
+        self: &Arc<Self>,
+        actor: &ActorName,
+        name: &Name,
+        bytes: Bytes,
+        within: Duration,
+    ) -> Result<(), String> {
+        let len = bytes.len();
+        if !self.peers.snapshots.newest().is_some_and(|it| it.all_have(Feature::OptionalMoves)) {
+            return Err(format!(
+                "`on_handover` returned {len} bytes, and the limit is {VALUE_LEN_MAX} until all nodes are upgraded"
+            ));
+        }
+
+        // The command to stop may arrive before its log entry, but the instance has seen its own claim.
+        let node = self.peers.me.clone();
+        let claim = self.peers.table.claim(name).filter(|claim| claim.node() == Some(&node));
+        let number = claim.ok_or("another instance had replaced it before `on_handover` returned")?.number;
+        let record = Record { node, number, len };
+        let logged = self.directories.put_meta(&key_of(name), record.encode(), within).await;
+
+        // A request that has failed may still take effect.
+        if len <= HANDOVER_LEN_MAX {
+            self.peers
+                .handovers
+                .lock()
+                .insert((name.clone(), number), KeptHandover { actor: actor.clone(), bytes });
+        }
+        task::spawn(Arc::clone(self).drop_after_use(name.clone(), number));
+        if len > HANDOVER_LEN_MAX {
+            return Err(too_large(len));
+        }
+        logged.map(drop).map_err(|error| format!("its name directory did not record the handover: {error}"))
+    }
+
+    /// Waits until a later instance runs, or the child has ended.
+    async fn drop_after_use(self: Arc<Self>, name: Name, number: FencingToken) {
+        let table = &self.peers.table;
+        let is_recorded = || self.record_of(&name).is_some_and(|record| record.number == number);
+        let mut watch = table.watch(&name);
+        while let Some((present, status)) = table.child_status(&name)
+            && (present == number || (status.holder().is_none() && is_recorded()))
+        {
+            watch.changed().await;
+        }
+
+        self.peers.handovers.lock().remove(&(name.clone(), number));
+        if is_recorded() {
+            self.remove_record(&name).await;
+        }
+    }
+
+    fn record_of(&self, name: &Name) -> Option<Record> {
+        let table = &self.peers.table;
+        // Most directories have no such record, and the search for a key takes some time.
+        if !table.has_handovers_beside(name) {
+            return None;
+        }
+        Record::decode(&table.meta(&key_of(name))?)
+    }
+
+    async fn remove_record(&self, name: &Name) {
+        if let Err(error) = self.directories.remove_meta(&key_of(name), REMOVE_WITHIN).await {
+            tracing::debug!(%name, %error, "record of a handover not removed");
+        }
+    }
+
+    fn count_loss(&self, actor: &ActorName, why: &str) {
+        self.peers.lost_until.lock().insert(actor.kind.clone(), Instant::now() + LOSS_COUNTS_FOR);
+        self.overseer.count(actor, Count::LostHandover);
+        tracing::warn!(%actor, why, "state of a moving child dropped");
+    }
+
+    fn report_loss(&self, actor: &ActorName, why: &str) {
+        // An older node drops a whole report if it doesn't know one of its troubles.
+        if !self.peers.snapshots.newest().is_some_and(|it| it.all_have(Feature::KeptState)) {
+            return;
+        }
+        let reported = self.overseer.report(actor.clone(), Trouble::StateDropped, why);
+        task::spawn(async move {
+            sleep(LOSS_COUNTS_FOR).await;
+            drop(reported);
+        });
+    }
+}
+
+fn too_large(len: usize) -> String {
+    format!("`on_handover` returned {len} bytes, and the limit is {HANDOVER_LEN_MAX}; keep more in an entity")
+}

@@ -1,0 +1,324 @@
+//! Moves children, for whatever reason.
+//!
+//! ```text
+//!  NameTable ─▶ planner (core) ─▶ Pace (core) ─ orders ─▶ DirectoryAgent ─▶ log ─┐
+//!      ▲─────────────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! A node that [leaves](leaving) moves its own children. One node [rebalances the rest](balancing), and an operator's request
+//! runs where it arrives. Nothing is stored: after a change of members the next plan starts from the table.
+//!
+//! An [optional] move goes to the child's node as an offer, and that node orders it between two handlers.
+
+mod balancing;
+mod by_load;
+mod leaving;
+mod optional;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::{NodeBoot, NodeName};
+use tumen_core::names::children::commands::MemberFacts;
+use tumen_core::names::children::pace::{Outcome, Pace, StopTime};
+use tumen_core::names::children::planner::{self, ChildFacts, Goal, Move, MoveOrder};
+use tumen_core::names::children::shards;
+use tumen_core::names::{Name, directories, directory_of};
+
+use self::optional::Memory;
+use super::directory_agent::member_facts;
+use super::requests::Children;
+use super::supervision_link::{SupervisionLink, primary_for_orders};
+use crate::clock::Clock;
+use crate::cluster::config_store::ConfigStore;
+use crate::names::registry::peer_requests::PeerRequests;
+use crate::names::registry::table::NameTable;
+use crate::restore_pause::RestorePause;
+use crate::task;
+
+/// Interval at which moves are followed.
+const TICK_EVERY: Duration = Duration::from_millis(10);
+/// Interval at which moves look for the end of a restore.
+const RESTORE_CHECK_EVERY: Duration = Duration::from_millis(500);
+/// Time in which one step of an operator's rebalance begins moves, once the first has ended.
+const STEP_FOR: Duration = Duration::from_secs(2);
+/// Time for that first move. Busy children may decline it.
+const FIRST_MOVE_WITHIN: Duration = Duration::from_secs(8);
+/// Number of moves in such a step for primaries of older versions, which take no orders.
+const OLDER_MOVES_MAX: usize = 25;
+
+/// The mover of one node. Cheap to clone.
+#[derive(Clone)]
+pub struct Mover {
+    pub(crate) table: NameTable,
+    pub(crate) configuration: ConfigStore,
+    pub(crate) link: Arc<SupervisionLink>,
+    pub(crate) children: Children,
+    pub(crate) peers: PeerRequests,
+    pub(crate) clock: Clock,
+    pub(crate) restore_pause: RestorePause,
+    /// The setting `rebalance_children_after`.
+    pub(crate) rebalance_after: Option<Duration>,
+    pub(crate) stop_time: Arc<Mutex<Option<StopTime>>>,
+    pub(crate) memory: Arc<Mutex<Memory>>,
+}
+
+/// The distribution of the children.
+#[derive(Clone, Debug, Default)]
+pub struct Balance {
+    /// Their number on each node that accepts children, or has some.
+    pub counts: BTreeMap<NodeName, usize>,
+    /// The moves that rebalance them.
+    pub moves: Vec<Move>,
+    /// A child that runs nowhere, and so holds back some of these moves.
+    pub waits_for: Option<Name>,
+}
+
+/// The work of this node's mover while the members stay the same.
+#[derive(PartialEq, Eq)]
+enum Duty {
+    Idle,
+    Leave(Vec<MemberFacts>),
+    Balance(Vec<MemberFacts>),
+}
+
+impl Mover {
+    /// Runs for as long as the node.
+    pub(crate) async fn run(self) {
+        let mut snapshots = self.link.snapshots.subscribe();
+        loop {
+            let duty = self.duty();
+            let changed = async { while snapshots.changed().await.is_ok() && self.duty() == duty {} };
+            tokio::select! {
+                biased;
+                () = changed => {}
+                () = self.perform(&duty) => {}
+            }
+        }
+    }
+
+    /// Returns how the children are spread over the nodes.
+    pub fn balance(&self) -> Balance {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Balance::default() };
+        let members = member_facts(&snapshot);
+        let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
+
+        let mut counts = BTreeMap::new();
+        for member in &members {
+            if member.accepts_children && member.weight > 0 && !member.kinds.is_empty() {
+                counts.insert(member.node.node.clone(), 0);
+            }
+        }
+        for node in children.iter().filter_map(|child| child.node.as_ref()) {
+            *counts.entry(node.node.clone()).or_default() += 1;
+        }
+
+        let mut moves = planner::plan_around(&members, &children, Goal::Even, &self.pins());
+        moves.retain(|planned| !planned.is_forced);
+        let waits_for = self.children_down(&moves).into_iter().next().map(|(name, _)| name);
+        Balance { counts, moves, waits_for }
+    }
+
+    /// Begins the moves of [`Self::balance`] for some seconds, and waits for those.
+    pub async fn take_rebalance_step(&self) -> Outcome {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Outcome::default() };
+        let members = member_facts(&snapshot);
+        let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
+        let mut moves = self
+            .plan_idle_first(children, &|all| planner::plan_around(&members, all, Goal::Even, &self.pins()))
+            .await;
+        moves.retain(|planned| !planned.is_forced);
+        let lossy = self.hold_back_lossy(&mut moves).await;
+        let down = self.hold_back(&mut moves).await;
+        if moves.is_empty() {
+            return Outcome { down, lossy, ..Outcome::default() };
+        }
+
+        let (mut moves, older): (Vec<_>, Vec<_>) =
+            moves.into_iter().partition(|planned| takes_orders(&snapshot, &planned.order.name));
+        let older = &older[..older.len().min(OLDER_MOVES_MAX)];
+        moves
+            .extend(older.iter().cloned().map(|it| Move { order: MoveOrder { to: None, ..it.order }, ..it }));
+
+        let mut until = Instant::now() + FIRST_MOVE_WITHIN;
+        let mut requests: Vec<&Name> = older.iter().map(|planned| &planned.order.name).collect();
+        let mut pace = Pace::new(self.clock.now(), moves);
+        while !pace.is_done() {
+            for order in self.tick(&mut pace, None).await {
+                // A repeated request would move the child again. The pace notices one that has failed.
+                if let Some(at) = requests.iter().position(|name| **name == order.name) {
+                    drop(self.children.relocate(requests.swap_remove(at), STEP_FOR).await);
+                }
+            }
+            if pace.outcome().moved > 0 {
+                until = until.min(Instant::now() + STEP_FOR);
+            }
+            if Instant::now() >= until {
+                pace.cancel_queued();
+            }
+        }
+        pace.outcome().clone()
+    }
+
+    /// Begins to move a child to a node, even if it is busy. Returns false if it has no node, or its directory takes no orders.
+    pub fn move_to(&self, name: &Name, to: NodeBoot) -> bool {
+        self.begin_move(name, to, true)
+    }
+
+    /// The same as an optional move, which a busy child may decline.
+    pub fn offer_move_to(&self, name: &Name, to: NodeBoot) -> bool {
+        self.begin_move(name, to, false)
+    }
+
+    fn begin_move(&self, name: &Name, to: NodeBoot, is_forced: bool) -> bool {
+        let Some(claim) = self.table.claim(name) else { return false };
+        let Some(kind) = claim.kind() else { return false };
+        let Some(from) = claim.node() else { return false };
+        if !self.link.snapshots.newest().is_some_and(|snapshot| takes_orders(&snapshot, name)) {
+            return false;
+        }
+
+        let order = MoveOrder { name: name.clone(), number: claim.number, to: Some(to) };
+        let moves = vec![Move { order, kind: kind.clone(), from: from.clone(), is_forced }];
+        let mover = self.clone();
+        task::spawn(async move { drop(mover.follow(moves).await) });
+        true
+    }
+
+    /// Moves a shard, and others in exchange if the sets would be unbalanced. Returns true once its directory has recorded the move,
+    /// and false if that has not answered.
+    ///
+    /// # Errors
+    /// Why no move was ordered, for people.
+    pub async fn swap_shard(&self, name: &Name) -> Result<bool, &'static str> {
+        let snapshot = self.link.snapshots.newest().ok_or("this node is in no cluster")?;
+        if !takes_orders(&snapshot, name) {
+            return Err("its name directory has no primary with tumen 0.1.9 or later; retry when it has one");
+        }
+        if self.restore_pause.blocks_timers() {
+            return Err("a restore is under way; retry after it");
+        }
+        let before = self.table.child_status(name);
+        if before.as_ref().is_none_or(|(_, status)| status.holder().is_none()) {
+            return Err("it does not run at present; retry when it does");
+        }
+        let shards = pin_older_sets(&snapshot, self.table.shard_facts());
+        let mut moves = planner::plan_swap(&member_facts(&snapshot), &shards, name, &self.pins())
+            .ok_or("no other node can take it while the sets stay balanced; add a node, or drain this one")?;
+        // Half of a swap would be undone.
+        moves.iter_mut().for_each(|planned| planned.is_forced = true);
+
+        let mover = self.clone();
+        let moving = task::spawn(async move { drop(mover.follow(moves).await) });
+        while self.table.child_status(name) == before {
+            if moving.is_finished() {
+                return Ok(false);
+            }
+            sleep(TICK_EVERY).await;
+        }
+        Ok(true)
+    }
+
+    fn duty(&self) -> Duty {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Duty::Idle };
+        let me = &self.link.me;
+        let members = member_facts(&snapshot);
+        self.memory.lock().handle_members(&members);
+        if members.iter().any(|it| it.node == *me && it.serves && !it.accepts_children) {
+            return Duty::Leave(members);
+        }
+
+        // Unlike the leader, this node has a mover as soon as any directory relies on one.
+        let mut primaries = directories()
+            .filter_map(|id| primary_for_orders(&snapshot, id))
+            .filter(|it| it.status.may_lead());
+        // The oldest knows best which members have stayed. Older versions expect the first.
+        let balancer = match snapshot.all_have(Feature::OptionalMoves) {
+            true => primaries.min_by_key(|it| it.id().boot),
+            false => primaries.next(),
+        };
+        let is_balancer = balancer.is_some_and(|it| it.id() == me);
+        let has_silent = snapshot.servers().any(|it| snapshot.is_silent(it));
+        if !is_balancer || has_silent {
+            return Duty::Idle;
+        }
+        // Callers come and go without a deploy.
+        Duty::Balance(members.into_iter().filter(|it| !it.kinds.is_empty()).collect())
+    }
+
+    async fn perform(&self, duty: &Duty) {
+        match duty {
+            Duty::Idle => std::future::pending().await,
+            Duty::Leave(members) => self.leave(members).await,
+            Duty::Balance(members) => self.rebalance(members).await,
+        }
+    }
+
+    /// Leaves out the directories on nodes of older versions, which move their children themselves.
+    fn plan(&self, members: &[MemberFacts], children: &[ChildFacts], goal: Goal) -> Vec<Move> {
+        let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
+        let open: Vec<_> = directories().filter(|id| primary_for_orders(&snapshot, *id).is_some()).collect();
+        let mut moves = planner::plan_around(members, children, goal, &self.pins());
+        moves.retain(|planned| open.contains(&directory_of(&planned.order.name)));
+        moves
+    }
+
+    /// Makes those of these optional moves that do no harm, and waits for them.
+    pub async fn carry_out(&self, mut moves: Vec<Move>) -> Outcome {
+        let lossy = self.hold_back_lossy(&mut moves).await;
+        let down = self.hold_back(&mut moves).await;
+        let outcome = self.follow(moves).await;
+        Outcome { down: outcome.down.clone().or(down), lossy: outcome.lossy.clone().or(lossy), ..outcome }
+    }
+
+    async fn follow(&self, moves: Vec<Move>) -> Outcome {
+        let mut pace = Pace::new(self.clock.now(), moves);
+        while !pace.is_done() {
+            // The hooks of a child could neither save nor send.
+            while self.restore_pause.blocks_timers() {
+                sleep(RESTORE_CHECK_EVERY).await;
+            }
+            self.tick(&mut pace, None).await;
+        }
+        pace.outcome().clone()
+    }
+
+    /// Sends the next orders, and pauses. Returns those that no primary takes.
+    async fn tick(&self, pace: &mut Pace, stop: Option<StopTime>) -> Vec<MoveOrder> {
+        let mut begun = Instant::now();
+        let proven = pace.proven_kinds();
+        let mut orders = pace.handle_tick(self.clock.now(), stop, &|name| self.table.child_status(name));
+        if pace.is_optional() {
+            self.memory.lock().handle_outcome(pace.outcome());
+            // The first child of a kind runs, but it may have arrived without its state.
+            if pace.proven_kinds() > proven && !pace.is_done() {
+                let lossy = self.lossy_kinds().await;
+                pace.cancel_lossy(&lossy, &mut orders);
+                begun = Instant::now();
+            }
+            orders = self.offer(orders);
+        }
+        let unsent = self.link.send_orders(orders);
+
+        // Following many moves must leave the CPU to them.
+        sleep(TICK_EVERY.max(begun.elapsed() * 2)).await;
+        unsent
+    }
+}
+
+fn takes_orders(snapshot: &Snapshot, name: &Name) -> bool {
+    primary_for_orders(snapshot, directory_of(name)).is_some()
+}
+
+/// A primary of an older version breaks the ties of its sets in its own way.
+fn pin_older_sets(snapshot: &Snapshot, mut children: Vec<ChildFacts>) -> Vec<ChildFacts> {
+    for child in &mut children {
+        child.is_pinned |= shards::parse(&child.name).is_some() && !takes_orders(snapshot, &child.name);
+    }
+    children
+}

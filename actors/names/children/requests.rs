@@ -1,0 +1,299 @@
+//! Starts, moves and ends children, wherever they run. Their directories choose the nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tumen_core::backoff::Backoff;
+use tumen_core::call_chain::child_label;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::membership::member::child_kinds_of;
+use tumen_core::ids::{Kind, NodeBoot, NodeName};
+use tumen_core::names::Arguments;
+use tumen_core::names::children::commands::{fitting_hosts, missing_labels};
+use tumen_core::names::children::given_up;
+use tumen_core::names::children::specification::is_same_child;
+use tumen_core::names::children::tree::Record;
+use tumen_core::names::registry::request::Request;
+use tumen_core::names::{FencingToken, Name, Reason, Specification};
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::Restart;
+
+use super::child::ChildKinds;
+use super::departing_children::has_children_for_others;
+use super::directory_agent::member_facts;
+use super::supervision_link::SupervisionLink;
+use crate::call_chain::delays_stop_of;
+use crate::cluster::snapshots::Snapshots;
+use crate::names::failure::NameFailure;
+use crate::names::registry::directory_client::DirectoryClient;
+use crate::names::registry::table::{NameHolder, NameTable, NameWatch};
+
+/// Pauses between the requests for a new specification. A primary keeps that only in memory until the child has stopped.
+const RESPECIFY_PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+
+/// The children of the cluster, as one node controls them.
+#[derive(Clone)]
+pub(crate) struct Children {
+    pub(crate) me: NodeBoot,
+    /// Kinds for which this node has a factory.
+    pub(crate) kinds: ChildKinds,
+    pub(crate) table: NameTable,
+    pub(crate) directories: DirectoryClient,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) link: Arc<SupervisionLink>,
+}
+
+impl Children {
+    /// Starts a child under a name on some node, and waits until it runs. The limit for the directory's answer is
+    /// `request_within`. If no member has the child's labels, the child stays and `StartTimeout` returns at once.
+    /// `None`: the child has started, and has already ended.
+    pub(crate) async fn start(
+        &self,
+        name: &Name,
+        spec: Specification,
+        value: Bytes,
+        record: Option<Box<Record>>,
+        request_within: Duration,
+        within: Duration,
+    ) -> Result<Option<NameHolder>, NameFailure> {
+        let deadline = Instant::now() + within;
+        if self.kinds.get(&spec.kind).is_none() {
+            let known = self.child_kinds();
+            if !known.contains(&spec.kind) {
+                return Err(NameFailure::NoSuchKind { kind: spec.kind, known });
+            }
+        }
+
+        let mut watch = self.table.watch(name);
+        // An older primary recognises a child only by exactly its stored specification.
+        let stored = self.table.claim(name).and_then(|claim| Some(Arc::clone(&claim.child()?.spec)));
+        let spec = match stored.filter(|stored| is_same_child(stored, &spec)) {
+            Some(stored) => stored,
+            None => self.for_all_members(spec)?,
+        };
+        let request = if self.missing_labels(&spec).is_some() {
+            // No caller waits when a node with the labels joins, so a failed first start must not end the child.
+            Request::KeepRunning { name: name.clone(), spec: Arc::clone(&spec), value, from: self.me.clone() }
+        } else {
+            Request::Start { name: name.clone(), spec: Arc::clone(&spec), value }
+        };
+        let request = request.in_tree(record);
+
+        let request_deadline = deadline.min(Instant::now() + request_within);
+        let mut left_count = self.directories.reclaims.left_count();
+        let mut accepted = self.directories.send(&request, request_deadline).await?;
+
+        loop {
+            if let Some(found) = self.table.lookup(name) {
+                return Ok(Some(found));
+            }
+            if self.directories.reclaims.left_count() != left_count {
+                // The request went to a cluster that this node has left.
+                left_count = self.directories.reclaims.left_count();
+                accepted = self.directories.send(&request, deadline).await?;
+                continue;
+            }
+
+            if self.table.claim(name).is_none() {
+                return check_ended(&watch, accepted.number, spec.restart).map(|()| None);
+            }
+            if self.missing_labels(&spec).is_some() {
+                return Err(NameFailure::StartTimeout);
+            }
+
+            let changed = self.link.urging(&self.table, name, watch.changed());
+            match tokio::time::timeout_at(deadline, changed).await {
+                Ok(()) => {}
+                Err(_) => return Err(NameFailure::StartTimeout),
+            }
+        }
+    }
+
+    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
+    pub(crate) async fn keep_running(
+        &self,
+        name: &Name,
+        spec: Specification,
+        within: Duration,
+    ) -> Result<(), NameFailure> {
+        let request = keep_running_request(
+            &self.snapshots,
+            self.me.clone(),
+            name.clone(),
+            self.for_all_members(spec)?,
+            Bytes::new(),
+        );
+        self.directories.send(&request, Instant::now() + within).await.map(drop)
+    }
+
+    /// Restarts a child in good order with another specification, and waits until its directory has that.
+    pub(crate) async fn respecify(
+        &self,
+        name: &Name,
+        spec: &Specification,
+        deadline: Instant,
+    ) -> Result<(), NameFailure> {
+        self.check_needs(spec)?;
+        let request =
+            Request::Respecify { name: name.clone(), spec: Arc::new(spec.clone()), from: self.me.clone() };
+        let mut watch = self.table.watch(name);
+        let mut pause = RESPECIFY_PAUSES.first;
+        while self
+            .table
+            .claim(name)
+            .is_some_and(|claim| claim.child().is_some_and(|child| !is_same_child(&child.spec, spec)))
+        {
+            if Instant::now() >= deadline {
+                return Err(NameFailure::StartTimeout);
+            }
+            self.directories.send(&request, deadline).await?;
+            drop(tokio::time::timeout_at(deadline.min(Instant::now() + pause), watch.changed()).await);
+            pause = RESPECIFY_PAUSES.next(pause);
+        }
+        Ok(())
+    }
+
+    /// Returns whether all members know saved state, named arguments and declarations.
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Singletons))
+    }
+
+    /// An older node recognises a child only by the bytes that it would write itself.
+    fn for_all_members(&self, mut spec: Specification) -> Result<Arc<Specification>, NameFailure> {
+        self.check_needs(&spec)?;
+        if !self.is_upgraded() {
+            spec.args = Bytes::copy_from_slice(Arguments::read(&spec.args).positional);
+        }
+        Ok(Arc::new(spec))
+    }
+
+    /// Refuses labels and zones beside an older node, which would ignore them as a directory's primary.
+    pub(crate) fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
+        if spec.needs().is_empty() {
+            return Ok(());
+        }
+        let Some(snapshot) = self.snapshots.newest() else { return Ok(()) };
+        let Some(older) = snapshot.members.iter().find(|member| !member.info.has(Feature::Shards)) else {
+            return Ok(());
+        };
+        Err(NameFailure::StartFailed(format!(
+            "labels and preferred zones need tumen 0.1.8 on all nodes, and {} has an older version; nothing changed; \
+             retry after the upgrade",
+            older.name()
+        )))
+    }
+
+    /// Says for people which node a child waits for, if it requires labels and no member accepts it.
+    pub(crate) fn missing_labels(&self, spec: &Specification) -> Option<String> {
+        if spec.needs().requires.is_empty() {
+            return None;
+        }
+        let snapshot = self.snapshots.newest()?;
+        missing_labels(&member_facts(&snapshot), spec)
+    }
+
+    /// The members that suit a child best.
+    pub(crate) fn fitting_hosts(&self, spec: &Specification) -> Vec<NodeName> {
+        let Some(snapshot) = self.snapshots.newest() else { return Vec::new() };
+        let members = member_facts(&snapshot);
+        fitting_hosts(&members, spec).into_iter().map(|member| member.node.node.clone()).collect()
+    }
+
+    /// Ends a child for good, and waits until it no longer runs, unless it waits for the caller. Dismisses one that was given up.
+    pub(crate) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
+        let deadline = Instant::now() + within;
+        let record = given_up::key_of(name);
+        if self.table.meta(&record).is_some() {
+            self.directories.remove_meta(&record, within).await?;
+            if self.table.claim(name).is_none() {
+                return Ok(());
+            }
+        }
+        let done = self.directories.send(&Request::Terminate { name: name.clone() }, deadline).await?;
+        let Some(number) = done.number else { return Ok(()) };
+        if delays_stop_of(&child_label(name)) {
+            return Ok(());
+        }
+
+        let mut watch = self.table.watch(name);
+        while self.table.claim(name).is_some_and(|claim| claim.number <= number) {
+            tokio::time::timeout_at(deadline, watch.changed()).await.map_err(|_| NameFailure::NotVisible)?;
+        }
+        Ok(())
+    }
+
+    /// Moves a child to another node, if there is a suitable one. Doesn't wait for the move.
+    pub(crate) async fn relocate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
+        self.directories.send(&Request::Move { name: name.clone() }, Instant::now() + within).await.map(drop)
+    }
+
+    /// Kinds of children for which some member has a factory, sorted.
+    pub(crate) fn child_kinds(&self) -> Vec<Kind> {
+        let Some(snapshot) = self.snapshots.newest() else {
+            return self.kinds.iter().cloned().collect();
+        };
+        let mut kinds: Vec<Kind> = snapshot
+            .members
+            .iter()
+            .flat_map(|member| child_kinds_of(&member.info))
+            .filter_map(|name| Kind::new(name).ok())
+            .collect();
+        kinds.sort();
+        kinds.dedup();
+        kinds
+    }
+
+    /// Members with a factory for a kind of child.
+    pub(crate) fn hosts_of(&self, kind: &Kind) -> Vec<NodeName> {
+        let Some(snapshot) = self.snapshots.newest() else { return Vec::new() };
+        let hosts = snapshot
+            .members
+            .iter()
+            .filter(|member| child_kinds_of(&member.info).any(|name| name == kind.as_str()));
+        hosts.map(|member| member.name().clone()).collect()
+    }
+
+    /// Returns whether a child that another node could run is running here or starting.
+    pub(crate) fn has_children_for_others(&self) -> bool {
+        self.snapshots
+            .newest()
+            .is_some_and(|snapshot| has_children_for_others(&self.table, &snapshot, &self.me))
+    }
+}
+
+/// Returns why a child that no longer has its name has never started, if that is so.
+fn check_ended(watch: &NameWatch, since: Option<FencingToken>, restart: Restart) -> Result<(), NameFailure> {
+    if watch.has_run(since) {
+        return Ok(());
+    }
+
+    // The report of an end can overtake that of the start. A permanent child doesn't end by itself.
+    match watch.exit_reason(since) {
+        Some(Reason::Normal | Reason::Crashed(_)) if restart != Restart::Permanent => Ok(()),
+        Some(Reason::Ignored) => Err(NameFailure::Ignored),
+        Some(Reason::StartFailed(why)) => Err(NameFailure::StartFailed(why)),
+        Some(other) => Err(NameFailure::StartFailed(other.to_string())),
+        None => {
+            let why = "the child has ended, and this node has missed whether it had started";
+            Err(CallError::WorkerFailed(why.into()).into())
+        }
+    }
+}
+
+/// Returns the request for a child that is kept even if its first start fails. While a member has an older version, it is an
+/// ordinary start.
+pub(crate) fn keep_running_request(
+    snapshots: &Snapshots,
+    from: NodeBoot,
+    name: Name,
+    spec: Arc<Specification>,
+    value: Bytes,
+) -> Request {
+    if snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Supervision)) {
+        Request::KeepRunning { name, spec, value, from }
+    } else {
+        Request::Start { name, spec, value }
+    }
+}

@@ -1,0 +1,73 @@
+//! After a [loss](tumen_core::names::registry::era), a directory starts no child until each node has ended its former instances, and has
+//! brought back what it knew of the directory.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::NodeBoot;
+use tumen_core::names::registry::era::{self, Era};
+use tumen_core::names::registry::request::Request;
+use tumen_core::partitions::fence::Fence;
+
+use crate::names::registry::directory_client::DirectoryClient;
+use crate::names::registry::peer_requests::{PeerReply, PeerRequest, PeerRequests};
+use crate::{task, upkeep};
+
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+const REOPEN_WITHIN: Duration = Duration::from_secs(5);
+
+/// Asks the nodes for a directory's primary. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct RollCall {
+    pub(crate) peers: PeerRequests,
+    pub(crate) directories: DirectoryClient,
+}
+
+impl RollCall {
+    /// Returns once the primary that `snapshot` names may start children. The table must have reached its epoch.
+    pub(crate) async fn run(&self, snapshot: &Snapshot, fence: Fence) {
+        let directory = fence.partition;
+        let era = Era::of(snapshot, directory);
+        let key = era::key_of(directory);
+        let has_reopened = || Era::read(self.peers.table.meta(&key).as_ref()) >= era;
+        // If each side serves, instances outlive a loss, and the directory adopts them.
+        if self.peers.each_side_serves || has_reopened() {
+            return;
+        }
+
+        tracing::info!(%directory, "directory may have lost entries, its children start once their former instances have ended");
+        let mut answers = Vec::new();
+        for member in snapshot.servers() {
+            if member.info.has(Feature::Singletons) {
+                answers.push(self.ask(member.id(), fence, era));
+            }
+        }
+        let vacated = task::join_all(answers).await.into_iter().flatten().collect();
+
+        let request = Request::Reopen { key: key.clone(), era, vacated };
+        while !has_reopened() {
+            if let Err(error) = self.directories.send(&request, Instant::now() + REOPEN_WITHIN).await {
+                tracing::debug!(%directory, %error, "directory not reopened, retrying");
+                upkeep::sleep(RETRY_AFTER).await;
+            }
+        }
+    }
+
+    /// Waits for a node's answer or its removal. Returns the node if it has no instance.
+    async fn ask(&self, node: &NodeBoot, fence: Fence, era: Era) -> Option<NodeBoot> {
+        while self.peers.table.is_member(node) {
+            let reply = if *node == self.peers.me {
+                Some(self.peers.answer_roll_call(fence, era))
+            } else {
+                self.peers.send(&node.node, &PeerRequest::RollCall { boot: node.boot, fence, era }).await
+            };
+            if let Some(PeerReply::Present { is_vacated }) = reply {
+                return is_vacated.then(|| node.clone());
+            }
+            upkeep::sleep(RETRY_AFTER).await;
+        }
+        None
+    }
+}

@@ -1,0 +1,388 @@
+//! Starts children that belong to other children. The [`reconciler`] ends and restarts them together.
+
+mod reconciler;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
+use tumen_core::SortedMap;
+use tumen_core::backoff::Backoff;
+use tumen_core::call_chain::child_label;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::ids::NodeName;
+use tumen_core::names::children::ending::{self, Cause};
+use tumen_core::names::children::specification::is_same_child;
+use tumen_core::names::children::tree::{
+    Action, DEPTH_MAX, Forest, Link, Order, Phase, Record, Rules, Stage,
+};
+use tumen_core::names::registry::directory::Refused;
+use tumen_core::names::registry::request::Request;
+use tumen_core::names::{ChildStatus, Claim, Name, Specification, directories, directory_of};
+
+use super::child::ChildStartInfo;
+use super::requests::Children;
+use super::supervision_link::SupervisionLink;
+use crate::call_chain::delays_stop_of;
+use crate::clock::random_u64;
+use crate::names::failure::NameFailure;
+use crate::names::registry::directory_client::DirectoryClient;
+use crate::names::registry::table::NameTable;
+use crate::restore_pause::RestorePause;
+use crate::task;
+
+/// Pauses between the orders that end the former holder of a name, while nothing changes.
+const ORDER_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
+
+/// The trees of the cluster, as one node controls them.
+pub struct Trees {
+    pub(crate) table: NameTable,
+    pub(crate) directories: DirectoryClient,
+    pub(crate) children: Children,
+    pub(crate) link: Arc<SupervisionLink>,
+    pub(crate) restore_pause: RestorePause,
+}
+
+/// A child that is to run.
+#[derive(Debug)]
+pub struct WantedChild {
+    /// Its name.
+    pub name: Name,
+    /// Its specification.
+    pub spec: Specification,
+    /// Its public value.
+    pub value: Bytes,
+}
+
+/// Reason why an owned child was not started.
+#[derive(Debug, thiserror::Error)]
+pub enum TreeFailure {
+    /// These members don't support trees, or can't keep the child's state. Nothing changed.
+    #[error("members run an older version")]
+    OlderNodes(Vec<NodeName>),
+    /// The tree has reached its maximum depth.
+    #[error("a child has at most {DEPTH_MAX} owners above it; nothing changed; start it higher in the tree")]
+    TooDeep,
+    /// The instance that wants the child is no longer the owner.
+    #[error("this instance of the owner is ending, and cannot start children; nothing changed")]
+    OwnerEnds,
+    /// The end of a former owner has not reached the directories of all its children.
+    #[error(
+        "the former children of this owner have not ended yet; nothing changed; retry, and see `tumen doctor`"
+    )]
+    Clearing,
+    /// The failure of any start.
+    #[error(transparent)]
+    Name(#[from] NameFailure),
+}
+
+impl Trees {
+    /// Makes a child run for an owner on this node. A child of this owner with another specification is replaced.
+    ///
+    /// # Errors
+    /// See [`TreeFailure`].
+    pub async fn start(
+        &self,
+        owner: &ChildStartInfo,
+        wanted: &WantedChild,
+        rules: Rules,
+        within: Duration,
+    ) -> Result<(), TreeFailure> {
+        let deadline = Instant::now() + within;
+        let name = &wanted.name;
+        let link = self.link_to(owner, rules, deadline).await?;
+
+        if self.table.claim(name).is_none() {
+            if wanted.spec.keeps_state
+                && let Some(older) = self.older_member()
+            {
+                return Err(TreeFailure::OlderNodes(vec![older]));
+            }
+            match self.start_linked(wanted, link.clone(), deadline).await {
+                Err(TreeFailure::Name(NameFailure::Refused(Refused::AlreadyRegistered { .. }))) => {}
+                started => return started,
+            }
+        }
+
+        self.directories.catch_up(directory_of(name), deadline).await?;
+        let mut watch = self.table.watch(name);
+        let mut pause = ORDER_PAUSES.first;
+        while let Some(entry) = self.table.tree_entry(name)
+            && Instant::now() < deadline
+        {
+            let Some(present) = &entry.record.link else { break };
+            let claim = self.table.claim(name);
+            let same =
+                claim.as_ref().and_then(Claim::child).filter(|it| is_same_child(&it.spec, &wanted.spec));
+
+            if entry.stage == Stage::Ending {
+                // The name is free in a moment.
+            } else if let Some(child) = same
+                && present.matches(&link)
+            {
+                // The owner doesn't wait for a restart, whose pause may be longer than its own start may take.
+                if child.restarts > 0 || entry.stage == Stage::Running {
+                    return Ok(());
+                }
+                break;
+            } else if present.owner == owner.name {
+                self.check_members()?;
+                // An instance that was replaced must not end the children of its successor.
+                self.directories.catch_up(directory_of(&owner.name), deadline).await?;
+                self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
+                if present.matches(&link)
+                    && (self.keeps_records(wanted) || self.member_that_drops(wanted).is_some())
+                {
+                    self.children.respecify(name, &wanted.spec, deadline).await?;
+                    break;
+                }
+                if present.owner_id == link.owner_id
+                    && let Some(older) = self.member_that_drops(wanted)
+                {
+                    return Err(TreeFailure::OlderNodes(vec![older]));
+                }
+                self.send(entry.order(self.replacement_for(wanted)), deadline).await?;
+            } else if !self.table.forest(|forest| forest.is_orphan(name)) {
+                break;
+            }
+
+            drop(timeout_at(deadline.min(Instant::now() + pause), watch.changed()).await);
+            pause = ORDER_PAUSES.next(pause);
+        }
+
+        self.start_linked(wanted, link, deadline).await
+    }
+
+    /// Returns how a child ends whose name its owner needs. Another kind could not read its state.
+    fn replacement_for(&self, WantedChild { name, spec, .. }: &WantedChild) -> Action {
+        if self.older_member().is_some() {
+            return Action::End;
+        }
+        let has_other_kind = self.table.claim(name).is_some_and(|claim| claim.kind() != Some(&spec.kind));
+        Action::Stop(if has_other_kind { Cause::Replaced } else { Cause::Suspended })
+    }
+
+    /// Returns an older member, if the replacement of a child by the same kind would delete state because of it.
+    fn member_that_drops(&self, WantedChild { name, spec, .. }: &WantedChild) -> Option<NodeName> {
+        let older = self.older_member()?;
+        let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
+        let has_state = self.table.has_state(name) || self.table.has_state_below(name);
+        (has_same_kind && has_state && self.children.is_upgraded()).then_some(older)
+    }
+
+    /// Returns a member that would delete the state of children whose owner is suspended.
+    pub fn older_member(&self) -> Option<NodeName> {
+        let snapshot = self.link.snapshots.newest()?;
+        ending::older_member(&snapshot).cloned()
+    }
+
+    /// Returns whether a child only restarts for a new specification. An owner without any saved state is replaced with its
+    /// tree instead, because its former arguments may have decided which children it has.
+    fn keeps_records(&self, WantedChild { name, spec, .. }: &WantedChild) -> bool {
+        let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
+        let has_state = self.table.saved_state(name).is_some() || self.has_saved_state_below(name);
+        has_same_kind && self.children.is_upgraded() && (has_state || self.descendants(name).is_empty())
+    }
+
+    /// Returns whether a running or suspended child below an owner has saved state.
+    pub fn has_saved_state_below(&self, owner: &Name) -> bool {
+        self.descendants(owner).keys().any(|name| self.table.saved_state(name).is_some())
+    }
+
+    /// Starts a child of a backup, unless it exists. It belongs to the child that has its owner's name when the restore ends.
+    ///
+    /// # Errors
+    /// See [`TreeFailure`].
+    pub async fn restore(
+        &self,
+        wanted: &WantedChild,
+        link: Link,
+        within: Duration,
+    ) -> Result<(), TreeFailure> {
+        let deadline = Instant::now() + within;
+        match self.table.tree_entry(&wanted.name) {
+            Some(entry) => Ok(self.send(entry.order(Action::Bind(None)), deadline).await?),
+            None => self.start_linked(wanted, link, deadline).await,
+        }
+    }
+
+    /// Returns the owner of an instance on this node.
+    ///
+    /// # Errors
+    /// The directory was unreachable.
+    pub async fn owner_of(
+        &self,
+        instance: &ChildStartInfo,
+        within: Duration,
+    ) -> Result<Option<Name>, NameFailure> {
+        self.wait_for_claim(instance, Instant::now() + within).await?;
+        Ok(self.table.owner_of(&instance.name))
+    }
+
+    /// Checks that all members support trees.
+    ///
+    /// # Errors
+    /// [`TreeFailure::OlderNodes`].
+    pub fn check_members(&self) -> Result<(), TreeFailure> {
+        let older = self.link.snapshots.newest().map(|snapshot| snapshot.members_without(Feature::Trees));
+        older.filter(|older| !older.is_empty()).map_or(Ok(()), |older| Err(TreeFailure::OlderNodes(older)))
+    }
+
+    /// Ends a child for good, and uses the rest of the time to wait for the children below it.
+    pub(crate) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
+        let deadline = Instant::now() + within;
+        let below = self.descendants(name);
+        self.children.terminate(name, within).await?;
+
+        let is_inside = below.keys().chain([name]).any(|child| delays_stop_of(&child_label(child)));
+        if !is_inside {
+            self.wait_for_end(below, deadline).await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the children that were below a terminated owner have ended with their state, at most until the deadline.
+    pub async fn wait_for_end(&self, below: SortedMap<Name, Option<u64>>, deadline: Instant) {
+        // A handler may belong to one of these children, and a restore keeps them.
+        if !crate::call_chain::current().actors().is_empty() || self.restore_pause.blocks_timers() {
+            return;
+        }
+
+        let reaches_suspended = self.older_member().is_none();
+        for (name, id) in below {
+            let mut watch = self.table.watch(&name);
+            while (self.table.tree_entry(&name).is_some_and(|it| Some(it.record.id) == id)
+                || (reaches_suspended && self.table.forest(|forest| forest.is_suspended(&name))))
+                && Instant::now() < deadline
+            {
+                drop(timeout_at(deadline, watch.changed()).await);
+            }
+        }
+    }
+
+    fn descendants(&self, owner: &Name) -> SortedMap<Name, Option<u64>> {
+        self.table.forest(|forest| forest.all_below(owner))
+    }
+
+    async fn start_linked(
+        &self,
+        wanted: &WantedChild,
+        link: Link,
+        deadline: Instant,
+    ) -> Result<(), TreeFailure> {
+        self.check_members()?;
+        let WantedChild { name, spec, value } = wanted;
+        let record = Some(Box::new(Record::new(name.clone(), random_u64(), Some(link))));
+        let within = deadline.saturating_duration_since(Instant::now());
+        self.children.start(name, spec.clone(), value.clone(), record, within, within).await?;
+        Ok(())
+    }
+
+    /// Returns a link to an instance's child. That child has a record before any link names it.
+    async fn link_to(
+        &self,
+        owner: &ChildStartInfo,
+        rules: Rules,
+        deadline: Instant,
+    ) -> Result<Link, TreeFailure> {
+        self.wait_for_claim(owner, deadline).await?;
+        // Otherwise a new child could get a state that is to end with the owner's predecessor.
+        self.wait_until_cleared(&owner.name, deadline).await?;
+
+        let claim = self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
+        if self.table.tree_entry(&owner.name).is_none() {
+            self.check_members()?;
+            self.send(enrolment(&owner.name, &claim), deadline).await?;
+        }
+        // The claim is checked after the record is read, so that the id is not that of a successor.
+        let record = self.table.tree_entry(&owner.name).ok_or(TreeFailure::OwnerEnds)?.record;
+        if self.claim_of(owner).is_none() {
+            return Err(TreeFailure::OwnerEnds);
+        }
+        let depth = record.link.map_or(0, |link| link.depth).saturating_add(1);
+        if depth > DEPTH_MAX {
+            return Err(TreeFailure::TooDeep);
+        }
+        Ok(Link { owner: record.name, owner_id: Some(record.id), depth, rules })
+    }
+
+    /// Waits until each child that is ending for good has ended, and each such end has reached the children below. Until then
+    /// they would delete the states that a restore writes. Returns a child that was not done in time.
+    ///
+    /// # Errors
+    /// A directory was unreachable.
+    pub async fn wait_for_all_ends(&self, within: Duration) -> Result<Option<Name>, NameFailure> {
+        let deadline = Instant::now() + within;
+        let caught_up = directories().map(|directory| self.directories.catch_up(directory, deadline));
+        task::join_all(caught_up).await.into_iter().collect::<Result<(), _>>()?;
+
+        // One end leads to those below it, so the search is repeated.
+        loop {
+            let mut ending = self.table.forest(Forest::clearing);
+            ending.extend(self.table.all_claims().into_iter().map(|(name, _)| name));
+            ending.retain(|name| self.is_ending(name));
+            if ending.is_empty() {
+                return Ok(None);
+            }
+
+            for name in ending {
+                let mut watch = self.table.watch(&name);
+                while self.is_ending(&name) {
+                    if timeout_at(deadline, watch.changed()).await.is_err() {
+                        return Ok(Some(name));
+                    }
+                }
+            }
+        }
+    }
+
+    fn is_ending(&self, name: &Name) -> bool {
+        let status = self.table.child_status(name);
+        matches!(status, Some((_, ChildStatus::Stopping { moves: false, .. }))) || self.is_clearing(name)
+    }
+
+    /// Beside an older member, an end may never reach all children.
+    fn is_clearing(&self, owner: &Name) -> bool {
+        self.table.forest(|forest| forest.is_clearing(owner)) && self.older_member().is_none()
+    }
+
+    /// Waits until the end of a former owner with this name has reached all its children.
+    async fn wait_until_cleared(&self, owner: &Name, deadline: Instant) -> Result<(), TreeFailure> {
+        let mut watch = self.table.watch(owner);
+        while self.is_clearing(owner) {
+            timeout_at(deadline, watch.changed()).await.map_err(|_| TreeFailure::Clearing)?;
+        }
+        Ok(())
+    }
+
+    /// The command to start an instance may arrive before its log entry.
+    async fn wait_for_claim(&self, instance: &ChildStartInfo, deadline: Instant) -> Result<(), NameFailure> {
+        if self.claim_of(instance).is_some() {
+            return Ok(());
+        }
+        self.directories.catch_up(directory_of(&instance.name), deadline).await
+    }
+
+    /// Returns the claim of an instance that may start children.
+    fn claim_of(&self, instance: &ChildStartInfo) -> Option<Claim> {
+        let entry = self.table.tree_entry(&instance.name);
+        let claim = self.table.claim(&instance.name).filter(|claim| claim.node() == Some(&instance.node))?;
+        // An instance that has changed sides has another number.
+        let is_own =
+            claim.number == instance.number || claim.holder().is_some_and(|it| it.actor == instance.actor);
+        let ends = match Stage::of(claim.child()) {
+            Stage::Stopping => entry.is_some_and(|it| matches!(it.record.phase, Phase::Failing(_))),
+            stage => stage == Stage::Ending,
+        };
+        (is_own && !ends).then_some(claim)
+    }
+
+    async fn send(&self, order: Order, deadline: Instant) -> Result<(), NameFailure> {
+        self.directories.send(&Request::Tree(order), deadline).await.map(drop)
+    }
+}
+
+fn enrolment(name: &Name, claim: &Claim) -> Order {
+    Order { name: name.clone(), version: claim.number, action: Action::Enrol(random_u64()) }
+}

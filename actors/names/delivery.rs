@@ -1,0 +1,5 @@
+//! Delivery.
+
+pub mod mailbox;
+pub(crate) mod messenger;
+pub(crate) mod queue;

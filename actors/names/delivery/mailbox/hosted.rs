@@ -1,0 +1,244 @@
+//! Follows the messages of a user's ractor actor through its mailbox, which ractor neither limits nor shows.
+//!
+//! ```text
+//!  ractor's mailbox   message 1 · marker · message 2 · marker
+//!                                   └ dropped: the handler of message 1 has returned, and that of message 2 begins
+//! ```
+//!
+//! A marker is a serialised call without a variant. ractor drops it because the actor can't decode it, and that closes its
+//! reply port. The message's own port would not do: an actor may drop that early, or keep it.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use ractor::{ActorCell, ActorStatus};
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+use tumen_core::names::Name;
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
+
+use crate::calls::delivery::Delivery;
+use crate::calls::mailbox::{Mailbox, MailboxPlace};
+use crate::names::delivery::messenger::dropped::DropReason;
+use crate::supervision::{Interrupted, Overseer, Watched};
+use crate::task;
+use crate::tasks::send_marker;
+
+/// Time for which the reply port of a cast stays open after its handler, because an actor may fail if it can't reply.
+const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);
+
+/// A message in the type of its actor.
+pub struct Converted {
+    /// Puts it into ractor's mailbox. Returns false if the actor has ended.
+    pub send: Box<dyn FnOnce() -> bool + Send>,
+    /// Its reply. `None`: the port was dropped.
+    pub reply: BoxFuture<'static, Option<Reply>>,
+}
+
+/// The way into one hosted actor.
+pub struct HostedMailbox {
+    actor: Arc<Hosted>,
+    /// The lock keeps these in the order of ractor's mailbox.
+    followed: Mutex<mpsc::UnboundedSender<Followed>>,
+}
+
+struct Hosted {
+    cell: ActorCell,
+    mailbox: Arc<Mailbox>,
+    overseer: Overseer,
+    watched: Mutex<Watched>,
+    /// Its name in reports until it has registered one.
+    unnamed: String,
+    /// A sender's thread may have no runtime.
+    runtime: Handle,
+}
+
+/// A message whose handler has not returned.
+struct Followed {
+    message: MessageId,
+    deadline: Instant,
+    place: Option<MailboxPlace>,
+    /// Set while the message is held back for an injected failure.
+    held: Option<Box<Held>>,
+    marker: Option<oneshot::Receiver<Vec<u8>>>,
+    cast: Option<Box<SentCast>>,
+}
+
+struct Held {
+    delivery: Delivery,
+    converted: Converted,
+}
+
+struct SentCast {
+    delivery: Delivery,
+    reply: BoxFuture<'static, Option<Reply>>,
+}
+
+impl HostedMailbox {
+    pub(crate) fn new(
+        cell: ActorCell,
+        kind: String,
+        number: u64,
+        mailbox: Arc<Mailbox>,
+        overseer: Overseer,
+        runtime: Handle,
+    ) -> Self {
+        let unnamed = format!("#{number}");
+        let name = ActorName::new(Role::Hosted, kind, unnamed.clone());
+        let watched = Mutex::new(connect(overseer.watch(name, Supervision::new()), &cell, &mailbox));
+        let actor = Arc::new(Hosted { cell, mailbox, overseer, watched, unnamed, runtime });
+        let (followed, messages) = mpsc::unbounded_channel();
+        task::spawn_on(&actor.runtime, Arc::clone(&actor).follow(messages));
+        Self { actor, followed: Mutex::new(followed) }
+    }
+
+    /// Passes a message to the actor, and answers it.
+    pub fn deliver(&self, mut delivery: Delivery, converted: Converted) {
+        if self.actor.cell.get_status() >= ActorStatus::Draining {
+            return delivery.reply(Err(CallError::Fenced { changed: false }));
+        }
+        let mut message = Followed {
+            message: delivery.message,
+            deadline: delivery.deadline,
+            place: delivery.place.take(),
+            held: None,
+            marker: None,
+            cast: None,
+        };
+        let held = Held { delivery, converted };
+        let followed = self.followed.lock();
+        if self.actor.overseer.has_injector() {
+            message.held = Some(Box::new(held));
+        } else {
+            self.actor.send(held, &mut message);
+        }
+        // Only the end of the runtime ends the task. The delivery then answers by itself.
+        drop(followed.send(message));
+    }
+
+    /// Sets the policy for the handlers that begin from now on.
+    pub fn set_policy(&self, policy: Supervision) {
+        let mut watched = self.actor.watched.lock();
+        let name = watched.actor().clone();
+        self.actor.watch_anew(&mut watched, name, policy);
+    }
+
+    /// The actor has registered a name. Reports use its first one.
+    pub fn handle_registered(&self, name: &Name) {
+        let mut watched = self.actor.watched.lock();
+        if watched.actor().name == self.actor.unnamed {
+            let name = ActorName::new(Role::Hosted, watched.actor().kind.clone(), name.to_string());
+            let policy = *watched.policy();
+            self.actor.watch_anew(&mut watched, name, policy);
+        }
+    }
+
+    /// Lets reports name a type of message.
+    pub fn name_message(&self, name: &'static str) {
+        self.actor.overseer.name_messages([name]);
+    }
+}
+
+impl Hosted {
+    async fn follow(self: Arc<Self>, mut messages: mpsc::UnboundedReceiver<Followed>) {
+        while let Some(mut message) = messages.recv().await {
+            let watched = self.watched.lock().clone();
+            let activity = Activity::Message(message.message);
+            let outcome = if self.cell.get_status() >= ActorStatus::Stopping {
+                Ok(())
+            } else {
+                let deadline = message.deadline;
+                let handled = pin!(self.wait_until_handled(&mut message));
+                watched.run(activity, handled).answering_by(deadline).without_lease().await
+            };
+            drop(message.place.take());
+            match outcome {
+                Ok(()) => self.end_cast(message, watched.actor()),
+                Err(why) => Box::pin(self.interrupt(message, watched.actor(), &why)).await,
+            }
+        }
+    }
+
+    async fn wait_until_handled(&self, message: &mut Followed) {
+        if let Some(held) = message.held.take() {
+            self.send(*held, message);
+        }
+        if let Some(marker) = &mut message.marker {
+            drop(marker.await);
+        }
+    }
+
+    fn send(&self, Held { mut delivery, converted }: Held, message: &mut Followed) {
+        let Converted { send, reply } = converted;
+        if !send() {
+            return delivery.reply(Err(CallError::Fenced { changed: false }));
+        }
+        drop(delivery.take_body());
+        message.marker = send_marker(&self.cell);
+        if delivery.is_cast() {
+            message.cast = Some(Box::new(SentCast { delivery, reply }));
+            return;
+        }
+        task::spawn_on(&self.runtime, async move {
+            let reply = match tokio::time::timeout_at(delivery.deadline, reply).await {
+                Ok(Some(reply)) => reply,
+                Ok(None) => Err(CallError::WorkerFailed("the actor ended or sent no reply".into())),
+                Err(_) => Err(CallError::Timeout { maybe_applied: true }),
+            };
+            delivery.reply(reply);
+        });
+    }
+
+    /// The marker behind a cast is gone, either after the handler or with the whole mailbox.
+    fn end_cast(&self, message: Followed, actor: &ActorName) {
+        let Some(cast) = message.cast else { return };
+        let SentCast { delivery, mut reply } = *cast;
+        let replied = tokio::task::coop::unconstrained(&mut reply).now_or_never();
+        if !matches!(replied, Some(Some(_))) && self.has_ended() {
+            // Only this node knows the actor's kind.
+            DropReason::ReceiverEnded.count(&self.overseer, actor);
+        } else if replied.is_none() {
+            task::spawn(async move { drop(tokio::time::timeout(LATE_REPLY_WITHIN, reply).await) });
+        }
+        delivery.reply(Ok(Bytes::new()));
+    }
+
+    /// A failing actor closes its mailbox before it changes its status.
+    fn has_ended(&self) -> bool {
+        send_marker(&self.cell).is_none() && self.cell.get_status() != ActorStatus::Draining
+    }
+
+    /// ractor can end a handler only together with its actor. The actor's own supervisor may restart it.
+    async fn interrupt(&self, message: Followed, actor: &ActorName, why: &Interrupted) {
+        // An error ends a ractor actor. The overseer has recorded the other failures.
+        if let Interrupted::Failed(error) = why {
+            self.overseer.record_failure(actor, error);
+        }
+        self.cell.kill();
+        let delivery = message.held.map(|held| held.delivery).or(message.cast.map(|cast| cast.delivery));
+        if let Some(delivery) = delivery {
+            delivery.reply(Err(CallError::WorkerFailed(why.to_string().into())));
+        }
+        // Without a timeout this can't fail.
+        let _ = self.cell.wait(None).await;
+    }
+
+    fn watch_anew(&self, watched: &mut Watched, name: ActorName, policy: Supervision) {
+        *watched = connect(self.overseer.watch(name, policy), &self.cell, &self.mailbox);
+    }
+}
+
+/// Gives the overseer the length of the mailbox, and a way to end the actor for an operator.
+fn connect(watched: Watched, cell: &ActorCell, mailbox: &Arc<Mailbox>) -> Watched {
+    mailbox.report_to(&watched);
+    let cell = cell.clone();
+    watched.on_restart(move |_| cell.kill());
+    watched
+}

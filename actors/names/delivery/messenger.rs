@@ -1,0 +1,895 @@
+//! Messages to an actor, by its name or by its number on its node.
+//!
+//! ```text
+//!  call(name) ─▶ NameTable ─┬─ here ──────────────────▶ LocalActors ─▶ mailbox ─┐
+//!  cast(name)               ├─ elsewhere ─▶ data lane ─▶ LocalActors ─▶ mailbox ┴─▶ reply
+//!                           └─ it moves or is starting ─▶ NameQueue: waits for the next holder, in order
+//! ```
+//!
+//! A call to another node is one request. Casts travel in batches over [`links`], and most are [`direct_casts`].
+//! A message to a shard takes the same way, once [`sets`] has picked its queue.
+
+mod arrivals;
+mod cast_batch;
+mod counted_outbox;
+mod counting;
+mod direct_casts;
+pub(crate) mod dropped;
+mod frames;
+mod links;
+mod queue_task;
+mod sets;
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tumen_core::Moment;
+use tumen_core::backoff::Backoff;
+use tumen_core::call_chain::CallChain;
+use tumen_core::call_header::WITH_HEADER;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::compat::call_header as old_header;
+use tumen_core::ids::{Boot, NodeBoot};
+use tumen_core::names::children::shards::Target;
+use tumen_core::names::queue::{EnqueueError, QueuedMessage};
+use tumen_core::names::{ActorAddress, Claim, Name};
+use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply};
+use tumen_core::supervision::ActorName;
+
+use self::arrivals::Arrivals;
+pub(crate) use self::cast_batch::CastBatch;
+use self::dropped::{CastReceipt, DropReason, hosted_receiver};
+use self::frames::LINK_ACTOR;
+use self::links::{Link, Links};
+use self::queue_task::run_queue;
+use self::sets::Sets;
+pub use self::sets::is_called_by_set;
+use super::queue::{
+    CloseReason, EnqueueResult, InFlight, NameMessage, NameQueue, QueueUsage, Retry, Sender, not_registered,
+};
+use crate::caller::CallId;
+use crate::caller::changes;
+use crate::calls::call_ids::CallIds;
+use crate::calls::delivery::{self, AttemptOutcome, Delivery};
+use crate::calls::local_reply::{LocalReply, SharedTimer};
+use crate::calls::outcomes::{CallOutcomes, is_fault};
+use crate::clock::Clock;
+use crate::cluster::LeaseGuard;
+use crate::names::children::child::actor_name;
+use crate::names::children::supervision_link::SupervisionLink;
+use crate::names::failure::NameFailure;
+use crate::names::registry::local_actors::LocalActors;
+use crate::names::registry::pending_reclaims::PendingReclaims;
+use crate::names::registry::table::NameTable;
+use crate::opaque::Opaque;
+use crate::overload::queue_budget::{Entry, QueueLoad};
+use crate::partitions::Router;
+use crate::partitions::router::{CallOptions, call_error_of};
+use crate::task;
+use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
+use crate::watch;
+
+/// A call that waited receives its answer at most this long after its deadline.
+const REPLY_GRACE: Duration = Duration::from_millis(20);
+/// With less time left, a message that its receiver found expired is not sent again.
+const RETRY_NEEDS: Duration = Duration::from_millis(50);
+/// Pauses between the checks whether a name that the table lacks may still return. Its return itself ends the pause.
+const RECLAIM_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
+/// Interval at which a stopping node checks for casts that have not reached their mailboxes.
+const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
+
+/// The receiver of a message: the holder of a name, or one shard of the set with that name.
+#[derive(Clone, Copy, Debug)]
+pub struct Recipient<'a> {
+    /// Name of the actor or of the set.
+    pub name: &'a Name,
+    /// The shard, which each delivery finds anew.
+    pub shard: Option<Target>,
+}
+
+impl<'a> From<&'a Name> for Recipient<'a> {
+    fn from(name: &'a Name) -> Self {
+        Self { name, shard: None }
+    }
+}
+
+/// What a call brings to its receiver. The chain is encoded only for another node or a queue.
+struct Content<'a> {
+    message: MessageId,
+    body: Bytes,
+    callers: &'a CallChain,
+}
+
+/// Sends messages to actors, and receives other nodes' messages to actors of this node. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Messenger {
+    shared: Arc<Opaque<MessengerParts>>,
+}
+
+struct MessengerParts {
+    me: NodeBoot,
+    supervision: Arc<SupervisionLink>,
+    table: NameTable,
+    actors: LocalActors,
+    reclaims: Arc<PendingReclaims>,
+    router: Router,
+    transport: Transport,
+    lease_guard: LeaseGuard,
+    clock: Clock,
+    links: Links,
+    sets: Sets,
+    arrivals: Arrivals,
+    timer: SharedTimer,
+    call_ids: CallIds,
+    outcomes: Arc<CallOutcomes>,
+    queue_usage: Arc<QueueUsage>,
+    /// The casts whose names may be on their way back.
+    without_queue: Arc<QueueLoad>,
+    /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
+    wakeups: watch::Sender<bool>,
+    /// Runtime for the tasks of queues. The result of a message may arrive on a thread without a runtime.
+    runtime: tokio::runtime::Handle,
+}
+
+impl Messenger {
+    pub(crate) fn new(
+        supervision: Arc<SupervisionLink>,
+        table: NameTable,
+        actors: LocalActors,
+        reclaims: Arc<PendingReclaims>,
+        router: Router,
+        lease_guard: LeaseGuard,
+        clock: Clock,
+    ) -> Self {
+        let transport = supervision.transport.clone();
+        let shared = MessengerParts {
+            links: Links::new(transport.clone(), clock, Arc::clone(lease_guard.overseer().queue_budget())),
+            arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
+            timer: SharedTimer::new(transport.control_runtime()),
+            call_ids: CallIds::new(&supervision.me, lease_guard.overseer(), &transport),
+            me: supervision.me.clone(),
+            supervision,
+            table,
+            actors,
+            reclaims,
+            outcomes: Arc::clone(router.outcomes()),
+            router,
+            transport,
+            lease_guard,
+            clock,
+            sets: Sets::default(),
+            queue_usage: Arc::default(),
+            without_queue: Arc::default(),
+            wakeups: watch::Sender::new(false),
+            runtime: tokio::runtime::Handle::current(),
+        };
+        Self { shared: Arc::new(shared) }
+    }
+
+    /// Informs the links and the tasks of all queues that the members of the cluster changed.
+    pub(crate) fn handle_snapshot(&self, snapshot: &Snapshot) {
+        self.shared.links.handle_snapshot(snapshot);
+        self.shared.arrivals.handle_snapshot();
+        self.wake_queues();
+    }
+
+    /// Wakes the tasks of all queues.
+    pub(crate) fn wake_queues(&self) {
+        self.shared.wakeups.send_if_modified(|stops| !*stops);
+    }
+
+    /// Ends all waits for a name, because this node stops.
+    pub(crate) fn handle_stopped(&self) {
+        self.shared.wakeups.send_replace(true);
+        self.shared.links.handle_stopped();
+    }
+
+    pub(crate) fn has_stopped(&self) -> bool {
+        *self.shared.wakeups.borrow()
+    }
+
+    /// Waits until this node's casts have reached their mailboxes.
+    pub(crate) async fn flush_casts(&self) {
+        let MessengerParts { queue_usage, links, .. }: &MessengerParts = &self.shared;
+        while queue_usage.has_casts() || links.has_undelivered() {
+            tokio::time::sleep(FLUSH_CHECK_EVERY).await;
+        }
+    }
+
+    /// Returns whether a cast waits here, or has not ended on another node.
+    pub(crate) fn has_open_casts(&self) -> bool {
+        self.shared.links.has_unfinished() || self.shared.queue_usage.has_casts()
+    }
+
+    /// Returns whether a mailbox of this node has casts of a node that is gone.
+    pub(crate) fn has_casts_without_sender(&self) -> bool {
+        self.shared.arrivals.has_casts_without_sender()
+    }
+
+    /// Waits until this node stops.
+    pub(crate) async fn wait_until_stopped(&self) {
+        // The sender lives as long as `self`, so this can't fail.
+        drop(self.shared.wakeups.subscribe().wait_for(|stops| *stops).await);
+    }
+
+    /// Number of this node's messages that wait for the next holders of their names.
+    pub(crate) fn queued_messages(&self) -> usize {
+        self.shared.queue_usage.messages()
+    }
+
+    /// Returns each receiver of accepted casts that have not ended, with their number.
+    pub(crate) fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
+        let queues = self.shared.table.used_queues().into_iter().chain(self.shared.sets.all_queues());
+        let busy = queues.map(|queue| (queue.casts(), queue)).filter(|(casts, _)| *casts > 0);
+        busy.map(|(casts, queue)| (ActorName::clone(&self.receiver_of(&queue)), casts)).collect()
+    }
+
+    /// Calls the holder of a name, or waits for the next one.
+    pub(crate) async fn call(
+        &self,
+        to: Recipient<'_>,
+        message: MessageId,
+        body: Bytes,
+        callers: CallChain,
+        options: CallOptions,
+    ) -> Result<Reply, NameFailure> {
+        let deadline = Deadline::after(options.within);
+        check_len(&body)?;
+
+        let route = self.route(to);
+        let counted = self.count(route.as_ref(), deadline);
+        let waiting = match route {
+            Some(MessageRoute::Direct(in_flight, holder)) => {
+                let call = self.shared.call_ids.open(Some(&holder.node));
+                let timer = Some(&self.shared.timer);
+                let reply = self
+                    .try_call(
+                        &holder,
+                        Some(call.id),
+                        Content { message, body: body.clone(), callers: &callers },
+                        deadline,
+                        timer,
+                    )
+                    .await;
+                call.finish();
+                let may_repeat = || options.idempotent && Instant::now() < deadline.instant();
+                match self.check_retry(reply, deadline.instant(), may_repeat) {
+                    Ok(retry) => Waiting::Returned(in_flight, retry),
+                    Err(reply) => {
+                        in_flight.complete(&reply);
+                        counted.end(reply.as_ref().is_err_and(is_fault));
+                        return Ok(reply);
+                    }
+                }
+            }
+            Some(MessageRoute::Queued(queue)) => Waiting::InQueue(queue),
+            None if to.shard.is_none() && self.may_return(to.name) => Waiting::ForName,
+            None => return Err(not_registered(to.name)),
+        };
+
+        let (message, body) = self.shared.router.with_chain(&callers, message, body);
+        // The box keeps the future of all other calls small.
+        let reply =
+            Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await;
+        counted.end(counting::is_name_fault(&reply));
+        reply
+    }
+
+    async fn call_next_holder(
+        &self,
+        Recipient { name, shard }: Recipient<'_>,
+        waiting: Waiting,
+        message: MessageId,
+        body: Bytes,
+        deadline: Instant,
+        options: &CallOptions,
+    ) -> Result<Reply, NameFailure> {
+        let (to, result) = oneshot::channel();
+        let call = self.shared.call_ids.open(None);
+        let mut item = NameMessage::new(message, body, deadline, options, Sender::Call(to));
+        item.call_id = Some(call.id);
+        item.shard = shard.map(|target| self.shared.sets.choose(target));
+        item.is_from_own_set = shard.is_some() && is_called_by_set(name);
+
+        let child = match &waiting {
+            Waiting::Returned(in_flight, _) => in_flight.queue().name.clone(),
+            Waiting::InQueue(queue) => queue.name.clone(),
+            Waiting::ForName => name.clone(),
+        };
+        match waiting {
+            Waiting::Returned(in_flight, retry) => {
+                let queue = Arc::clone(in_flight.queue());
+                self.enqueue(&queue, Some(in_flight), item.with_retry(retry));
+            }
+            Waiting::InQueue(queue) => self.enqueue(&queue, None, item),
+            Waiting::ForName => self.resend(name, vec![item]).await,
+        }
+
+        let result = self.shared.supervision.urging(&self.shared.table, &child, result);
+        // The task of the queue answers a message after its deadline.
+        let result = tokio::time::timeout_at(deadline + REPLY_GRACE, result).await;
+        call.finish();
+        match result {
+            Ok(Ok(reply)) => reply,
+            Ok(Err(_)) | Err(_) => Err(CallError::Timeout { maybe_applied: true }.into()),
+        }
+    }
+
+    /// Sends a message to the holder of a name, or queues it for the next one.
+    pub(crate) fn cast(
+        &self,
+        to: Recipient<'_>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> Result<(), NameFailure> {
+        check_len(&body)?;
+        let deadline = Deadline::after(options.within).instant();
+        let route = self.route(to);
+        let receiver = match &route {
+            Some(MessageRoute::Direct(in_flight, _)) => self.receiver_of(in_flight.queue()),
+            Some(MessageRoute::Queued(queue)) => self.receiver_of(queue),
+            None if to.shard.is_none() && self.may_return(to.name) => Arc::new(hosted_receiver(to.name)),
+            None => return Err(not_registered(to.name)),
+        };
+        let receipt = CastReceipt::new(self.shared.lease_guard.overseer().clone(), receiver);
+        let mut item =
+            NameMessage::new(message, body, deadline, &options, Sender::Cast(Arc::clone(&receipt)));
+        item.shard = to.shard.map(|target| self.shared.sets.choose(target));
+
+        if route.is_some() {
+            self.dispatch(to.name, route, item);
+        } else {
+            if !item.charge(&self.shared.without_queue, self.shared.lease_guard.overseer().queue_budget()) {
+                return Err(NameFailure::QueueFull(to.name.clone()));
+            }
+            self.spawn_resend(to.name, vec![item]);
+        }
+        receipt.accept(message)
+    }
+
+    /// Returns the receiver of a queue's messages, as health and metrics name it.
+    fn receiver_of(&self, queue: &NameQueue) -> Arc<ActorName> {
+        Arc::clone(self.receiver_in(queue))
+    }
+
+    fn receiver_in<'a>(&self, queue: &'a NameQueue) -> &'a Arc<ActorName> {
+        let table = &self.shared.table;
+        let name = &queue.name;
+        queue.receiver(|| {
+            let spec = match &queue.set {
+                Some((set, _)) => table.set_record(set).map(|record| Arc::clone(&record.spec)),
+                None => {
+                    table.claim(name).as_ref().and_then(Claim::child).map(|child| Arc::clone(&child.spec))
+                }
+            };
+            spec.map_or_else(|| hosted_receiver(name), |spec| actor_name(name, &spec))
+        })
+    }
+
+    /// Returns the way to a receiver. `None`: there is no such name, set or index.
+    fn route(&self, to: Recipient<'_>) -> Option<MessageRoute> {
+        let (queue, instance) = match to.shard {
+            None => self.shared.table.send_target(to.name)?,
+            Some(target) => {
+                let queue = self.queue_of_shard(to.name, target)?;
+                let instance = self.shared.table.holder_of(&queue);
+                (queue, instance)
+            }
+        };
+
+        let Some((number, holder)) = instance else { return Some(MessageRoute::Queued(queue)) };
+        Some(match queue.enter(number, &holder) {
+            Some(permit) => MessageRoute::Direct(InFlight::new(queue, permit), holder),
+            None => MessageRoute::Queued(queue),
+        })
+    }
+
+    fn dispatch(&self, name: &Name, route: Option<MessageRoute>, item: NameMessage) {
+        match route {
+            Some(MessageRoute::Direct(in_flight, holder)) => self.send_one(in_flight, &holder, item),
+            Some(MessageRoute::Queued(queue)) => self.enqueue(&queue, None, item),
+            None => item.refuse(name, EnqueueError::Closed, None),
+        }
+    }
+
+    /// Sends a message to one actor without waiting for an answer.
+    pub(crate) fn cast_actor(
+        &self,
+        holder: &ActorAddress,
+        message: MessageId,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<(), CallError> {
+        check_len(&body)?;
+        let receipt =
+            CastReceipt::new(self.shared.lease_guard.overseer().clone(), Arc::new(hosted_receiver(holder)));
+        let of_result = Arc::clone(&receipt);
+        let on_end = move |Ending { reply, cause }| {
+            if let Err(why) = reply {
+                let reason = cause.unwrap_or(DropReason::of(&why));
+                of_result.fail(why.into(), reason);
+            }
+        };
+        let mut parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
+        self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
+        self.send_actor(self.way_to(holder, true), holder, parcel, Entry::Send, Box::new(on_end));
+        match receipt.accept(message) {
+            Err(NameFailure::Call(why)) => Err(why.into()),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    fn way_to(&self, holder: &ActorAddress, is_cast: bool) -> Way {
+        if holder.node == self.shared.me {
+            return Way::Local;
+        }
+        let links = &self.shared.links;
+        let link = if is_cast { links.for_cast(&holder.node) } else { links.for_call(holder) };
+        link.map_or(Way::Request, Way::Link)
+    }
+
+    /// Sends a message to one actor.
+    fn send_actor(&self, way: Way, holder: &ActorAddress, parcel: Parcel, entry: Entry, on_end: OnEnd) {
+        match way {
+            Way::Local => {
+                let Parcel { message, body, deadline, is_cast } = parcel;
+                let callback = Box::new(|outcome: AttemptOutcome| on_end(Ending::of(outcome.into_reply())));
+                let now = Instant::now();
+                let mut delivery = if is_cast {
+                    Delivery::cast(message, body, now, callback)
+                } else {
+                    Delivery::with_callback(message, body, deadline, callback)
+                };
+                delivery.arrived_at = Some(now);
+                let entry = if entry == Entry::Send { Entry::Receive } else { entry };
+                self.deliver(holder.actor, entry, delivery);
+            }
+            Way::Link(link) => link.send(holder.actor, parcel, entry, on_end),
+            Way::Request => {
+                let header =
+                    ActorHeader { boot: holder.node.boot, actor: holder.actor, message: parcel.message };
+                let encode = |buffer: &mut BytesMut| {
+                    header.encode(buffer);
+                    buffer.put_slice(&parcel.body);
+                };
+                let within = parcel.deadline.saturating_duration_since(Instant::now());
+                let done = |answer| on_end(Ending::of_request(answer));
+                self.shared.transport.request(&holder.node.node, Service::Application, within, encode, done);
+            }
+        }
+    }
+
+    /// Calls one actor on one boot of a node.
+    pub(crate) async fn call_actor(
+        &self,
+        holder: &ActorAddress,
+        message: MessageId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> Reply {
+        changes::add_call(false);
+        let counted = self.count_hosted(Some(&holder.node.node), deadline);
+        let reply = self
+            .try_call(holder, None, Content { message, body, callers: &CallChain::EMPTY }, deadline, None)
+            .await;
+        counted.end(reply.as_ref().is_err_and(|why| is_fault(why) && !self.has_ended(holder, why)));
+
+        if let Err(error) = &reply {
+            if !error.maybe_changed() {
+                changes::withdraw_call(false);
+            }
+            changes::note_failed_call(error.code(), error.maybe_unseen(), || Some(holder.to_string()));
+        }
+        reply
+    }
+
+    /// Only a call whose deadline has just been set may pass the shared timer.
+    async fn try_call(
+        &self,
+        holder: &ActorAddress,
+        id: Option<CallId>,
+        Content { message, body, callers }: Content<'_>,
+        deadline: Deadline,
+        timer: Option<&SharedTimer>,
+    ) -> Reply {
+        check_len(&body)?;
+        if holder.node == self.shared.me {
+            let (to, outcome) = oneshot::channel();
+            // The block keeps the delivery out of the future.
+            {
+                let mut delivery = Delivery::local(message, body, deadline.instant(), None, to);
+                delivery.callers = callers.clone();
+                delivery.call_id = id;
+                delivery.arrived_at = Some(deadline.begun_at());
+                self.deliver(holder.actor, Entry::Receive, delivery);
+            }
+            let mut reply = LocalReply::new(outcome);
+            return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.into_reply();
+        }
+
+        let (mut message, mut body) = self.shared.router.with_chain(callers, message, body);
+        self.adapt_header(&holder.node, &mut message, &mut body);
+        if let Some(link) = self.shared.links.for_call(holder) {
+            let (to, reply) = oneshot::channel();
+            let parcel =
+                self.with_id(id, Parcel { message, body, deadline: deadline.instant(), is_cast: false });
+            link.send(
+                holder.actor,
+                parcel,
+                Entry::Send,
+                Box::new(|ending: Ending| drop(to.send(ending.reply))),
+            );
+            let reply = Box::pin(tokio::time::timeout_at(deadline.instant(), reply));
+            let reply = reply.await.ok().and_then(Result::ok);
+            return reply.unwrap_or(Err(CallError::Timeout { maybe_applied: true }));
+        }
+
+        let header = ActorHeader { boot: holder.node.boot, actor: holder.actor, message };
+        let encode = |buffer: &mut BytesMut| {
+            self.shared.call_ids.encode(id, message, &body, buffer, |message, into| {
+                ActorHeader { message, ..header }.encode(into);
+            });
+        };
+        let reply =
+            self.shared.transport.send_request(&holder.node.node, Service::Application, deadline, encode);
+        match reply.await.unwrap_or(Err(LaneError::Lost { maybe_delivered: true })) {
+            Ok(reply) => delivery::decode(reply).into_reply(),
+            Err(error) => Err(call_error_of(&error)),
+        }
+    }
+
+    /// Gives a header the form that its receiver reads. Each try does so, because a child may move to an older node.
+    #[inline]
+    fn adapt_header(&self, to: &NodeBoot, message: &mut MessageId, body: &mut Bytes) {
+        if *message == WITH_HEADER && *to != self.shared.me && !self.reads_fields(to) {
+            old_header::rewrap(message, body);
+        }
+    }
+
+    fn reads_fields(&self, node: &NodeBoot) -> bool {
+        let Some(snapshot) = self.shared.supervision.snapshots.newest() else { return false };
+        snapshot
+            .member(node.node.as_str())
+            .is_some_and(|it| it.id() == node && it.info.has(Feature::TaggedFields))
+    }
+
+    fn with_id(&self, id: Option<CallId>, mut parcel: Parcel) -> Parcel {
+        if let Some(id) = id {
+            self.shared.call_ids.wrap(id, &mut parcel.message, &mut parcel.body);
+        }
+        parcel
+    }
+
+    fn deliver(&self, actor: u64, entry: Entry, mut delivery: Delivery) {
+        let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
+        match self.shared.actors.admit(actor, deadline, entry, delivery.body.len(), &self.shared.lease_guard)
+        {
+            Ok(admission) => admission.deliver(delivery, self.shared.lease_guard.overseer()),
+            Err(why) => {
+                // A cast counts where it is sent, because its sender may keep it.
+                if why == CallError::Overloaded && !delivery.is_cast() && delivery.unwrap_header().is_ok() {
+                    self.shared.actors.count_refusal(
+                        actor,
+                        delivery.message,
+                        self.shared.lease_guard.overseer(),
+                    );
+                }
+                delivery.reply_in_place(Err(why));
+            }
+        }
+    }
+
+    /// Decides whether a message that returned with this reply is sent again. Otherwise the reply is final.
+    fn check_retry(
+        &self,
+        reply: Reply,
+        deadline: Instant,
+        may_repeat: impl Fn() -> bool,
+    ) -> Result<Retry, Reply> {
+        let retry = |why, maybe_applied| Ok(Retry { why, maybe_applied });
+        match reply {
+            Err(why) if why.is_safe_to_retry() => retry(why, false),
+            Err(why @ (CallError::Timeout { maybe_applied: true } | CallError::Fenced { .. }))
+                if may_repeat() =>
+            {
+                retry(why, true)
+            }
+            // A link returns this early for a call that travelled behind a cast when the session ended.
+            Err(why @ CallError::Timeout { maybe_applied: false })
+                if may_repeat() && Instant::now() + RETRY_NEEDS < deadline =>
+            {
+                retry(why, false)
+            }
+            // The other node is cut off and this one is not, so the child will soon run elsewhere.
+            Err(CallError::NoQuorum) if self.shared.lease_guard.is_open() => {
+                retry(CallError::NoQuorum, false)
+            }
+            reply => Err(reply),
+        }
+    }
+
+    /// Queues a message. `in_flight` is its last try, if it has returned from one.
+    fn enqueue(&self, queue: &Arc<NameQueue>, in_flight: Option<InFlight>, mut item: NameMessage) {
+        let name = &queue.name;
+        let has_returned = in_flight.is_some();
+        if has_returned {
+            tracing::debug!(
+                %name, message_id = %item.message, error = %item.last_error,
+                "message to a name failed, retrying"
+            );
+        }
+
+        let budget = self.shared.lease_guard.overseer().queue_budget();
+        if !item.charge(&queue.load, budget) || !item.begin_waiting(&self.shared.queue_usage) {
+            if let Some(in_flight) = in_flight {
+                in_flight.cancel();
+            }
+            return item.refuse(name, EnqueueError::Full, None);
+        }
+
+        let remaining = item.deadline.saturating_duration_since(Instant::now());
+        let bytes = item.body.len();
+        // Concurrent calls to a shard have no order, so none fails because it was overtaken.
+        let out_of_order = item.idempotent || (item.shard.is_some() && !item.is_cast());
+        let keeps_place = item.keeps_place;
+        let deadline = if item.is_cast() { Moment::MAX } else { self.shared.clock.now() + remaining };
+        match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, keeps_place, item }) {
+            EnqueueResult::Waits => {}
+            EnqueueResult::NeedsTask => {
+                let task = run_queue(self.clone(), Arc::clone(queue));
+                task::spawn_on(&self.shared.runtime, task);
+            }
+            EnqueueResult::Refused(item, EnqueueError::Closed, Some(CloseReason::Regrouped)) => {
+                match &queue.set {
+                    Some((set, _)) if out_of_order || !has_returned => {
+                        let to = Recipient { name: set, shard: item.shard.map(|shard| shard.target) };
+                        self.dispatch(set, self.route(to), *item);
+                    }
+                    _ => item.refuse(name, EnqueueError::Overtaken, None),
+                }
+            }
+            EnqueueResult::Refused(item, EnqueueError::Closed, close_reason) => {
+                self.end_messages(name, vec![*item], close_reason);
+            }
+            EnqueueResult::Refused(item, why, close_reason) => item.refuse(name, why, close_reason),
+        }
+    }
+
+    /// The queue was closed: ends its messages. If this node left its cluster, they wait for the same name in the next
+    /// one, in order.
+    fn end_messages(&self, name: &Name, items: Vec<NameMessage>, close_reason: Option<CloseReason>) {
+        if close_reason != Some(CloseReason::LeftCluster) {
+            return items.into_iter().for_each(|item| item.refuse(name, EnqueueError::Closed, close_reason));
+        }
+        self.spawn_resend(name, items);
+    }
+
+    fn spawn_resend(&self, name: &Name, items: Vec<NameMessage>) {
+        let messenger = self.clone();
+        let name = name.clone();
+        task::spawn_on(&self.shared.runtime, async move { messenger.resend(&name, items).await });
+    }
+
+    /// Sends these messages one after the other, once the name's holder in the present cluster is known.
+    async fn resend(&self, name: &Name, items: Vec<NameMessage>) {
+        let begun = Instant::now();
+        for item in items {
+            let deadline = if item.is_cast() { begun + item.within } else { item.deadline };
+            tokio::select! {
+                biased;
+                () = self.wait_until_reclaimed(name, deadline) => {}
+                () = self.wait_until_stopped() => {
+                    item.refuse(name, EnqueueError::Closed, Some(CloseReason::NodeStops));
+                    continue;
+                }
+            }
+            if !item.is_cast() && Instant::now() >= deadline {
+                item.reply_timeout();
+            } else {
+                self.dispatch(name, self.route(name.into()), item);
+            }
+        }
+    }
+
+    /// Returns whether a name that the table lacks may be on its way back.
+    fn may_return(&self, name: &Name) -> bool {
+        self.shared.reclaims.is_pending(name) || self.shared.table.awaits_copy()
+    }
+
+    /// Waits until a name that is being claimed is known in the table, or until the deadline.
+    async fn wait_until_reclaimed(&self, name: &Name, deadline: Instant) {
+        let mut watch = self.shared.table.watch(name);
+        let mut pause = RECLAIM_PAUSES.first;
+        while self.may_return(name)
+            && self.shared.table.send_target(name).is_none()
+            && Instant::now() < deadline
+        {
+            drop(tokio::time::timeout_at(deadline.min(Instant::now() + pause), watch.changed()).await);
+            pause = RECLAIM_PAUSES.next(pause);
+        }
+    }
+
+    /// Sends a message, and passes the result to its sender.
+    fn send_one(&self, mut in_flight: InFlight, holder: &ActorAddress, mut item: NameMessage) {
+        let entry = item.entry();
+        item.end_waiting();
+        let is_cast = item.is_cast();
+        if is_cast {
+            in_flight.mark_cast();
+        }
+        let way = self.way_to(holder, is_cast);
+        // The receiver of a request takes a cast for a call, so it may return one and handle the next.
+        let is_request = matches!(way, Way::Request);
+        let deadline =
+            if is_cast && is_request { Deadline::after(item.within).instant() } else { item.deadline };
+        let mut parcel = Parcel { message: item.message, body: item.body.clone(), deadline, is_cast };
+        self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
+        let parcel = self.with_id(item.call_id, parcel);
+        let messenger = self.clone();
+        let on_end = move |ending| {
+            item.keeps_place = !is_request && item.is_accepted_cast();
+            messenger.handle_ending(in_flight, item, ending);
+        };
+        self.send_actor(way, holder, parcel, entry, Box::new(on_end));
+    }
+
+    /// Queues a message again, or passes the result of its try to its sender.
+    fn handle_ending(&self, in_flight: InFlight, item: NameMessage, Ending { reply, cause }: Ending) {
+        let reply = match reply {
+            // Its sender knows that it waits, so it continues to wait. The retries of a call would add to the overload.
+            Err(CallError::Overloaded) if item.waited && item.is_cast() => Err(CallError::NotReady),
+            Err(CallError::NoQuorum) if item.keeps_place => Err(CallError::NotReady),
+            reply => reply,
+        };
+
+        match self.check_retry(reply, item.deadline, || item.may_repeat()) {
+            Ok(retry) => {
+                let queue = Arc::clone(in_flight.queue());
+                self.enqueue(&queue, Some(in_flight), item.with_retry(retry));
+            }
+            Err(reply) => {
+                in_flight.complete(&reply);
+                match reply {
+                    Ok(body) => item.reply(body),
+                    Err(why) => {
+                        let reason = cause.unwrap_or(DropReason::of(&why));
+                        item.reply_error(why, reason);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// The way of a message to one actor.
+enum Way {
+    Local,
+    Link(Arc<Link>),
+    /// A request of its own on the data lane.
+    Request,
+}
+
+/// One try of a message to an actor.
+struct Parcel {
+    message: MessageId,
+    body: Bytes,
+    /// For a cast it counts only as a [`Way::Request`].
+    deadline: Instant,
+    is_cast: bool,
+}
+
+/// Runs where the answer arrives, so it must be fast and must not block.
+type OnEnd = Box<dyn FnOnce(Ending) + Send + Sync>;
+
+/// The result of one try.
+struct Ending {
+    reply: Reply,
+    /// Set if the error does not come from the receiver's node.
+    cause: Option<DropReason>,
+}
+
+impl Ending {
+    const fn of(reply: Reply) -> Self {
+        Self { reply, cause: None }
+    }
+
+    const fn lost(why: CallError, cause: DropReason) -> Self {
+        Self { reply: Err(why), cause: Some(cause) }
+    }
+
+    fn of_request(answer: Result<Bytes, LaneError>) -> Self {
+        match answer {
+            Ok(answer) => Self::of(delivery::decode(answer).into_reply()),
+            Err(error @ LaneError::Timeout) => Self::lost(call_error_of(&error), DropReason::Expired),
+            Err(error) => Self::lost(call_error_of(&error), DropReason::NodeLost),
+        }
+    }
+}
+
+/// The way of a message to the holder of a name.
+enum MessageRoute {
+    Direct(InFlight, ActorAddress),
+    Queued(Arc<NameQueue>),
+}
+
+/// The reason why a call waits for the next holder of its name.
+enum Waiting {
+    Returned(InFlight, Retry),
+    InQueue(Arc<NameQueue>),
+    /// The name may be on its way back.
+    ForName,
+}
+
+fn check_len(body: &Bytes) -> Result<(), CallError> {
+    let len = body.len();
+    if len <= BODY_LEN_MAX {
+        return Ok(());
+    }
+    Err(CallError::Rejected(format!("a message has at most {BODY_LEN_MAX} bytes, this one has {len}").into()))
+}
+
+/// Receives other nodes' messages to actors of this node.
+impl Serve for Messenger {
+    fn serve(&self, batch: &mut Vec<IncomingRequest>) {
+        let callers = self.shared.lease_guard.overseer().callers();
+        let arrived_at = Instant::now();
+        let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
+
+        for mut request in batch.drain(..) {
+            let header = ActorHeader::decode(&mut request.body);
+            if let Some(ActorHeader { boot, actor: LINK_ACTOR, .. }) = header {
+                if boot == self.shared.me.boot {
+                    self.shared.arrivals.serve(request);
+                } else {
+                    request.reply.fail(ServeError::NotServed);
+                }
+                continue;
+            }
+            let IncomingRequest { body, deadline, reply } = request;
+            let refuse = |to, failure| delivery::send_remote(to, &AttemptOutcome::Reply(Err(failure)));
+            let Some(ActorHeader { boot, actor, message }) = header else {
+                refuse(reply, CallError::Rejected("the request cannot be read".into()));
+                continue;
+            };
+            if boot != self.shared.me.boot {
+                refuse(reply, CallError::Fenced { changed: false });
+                continue;
+            }
+            let mut delivery = Delivery::remote(message, body, deadline, None, reply);
+            delivery.reads_fields = reads_fields;
+            delivery.arrived_at = Some(arrived_at);
+            self.deliver(actor, Entry::Receive, delivery);
+        }
+    }
+}
+
+/// Destination of a message to an actor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ActorHeader {
+    /// Boot of the actor's node.
+    boot: Boot,
+    /// Number of the actor on that node.
+    actor: u64,
+    /// The message's type.
+    message: MessageId,
+}
+
+impl ActorHeader {
+    fn encode(&self, into: &mut BytesMut) {
+        into.put_u64_le(self.boot.0);
+        into.put_u64_le(self.actor);
+        into.put_u64_le(self.message.0);
+    }
+
+    fn decode(bytes: &mut Bytes) -> Option<Self> {
+        let boot = Boot(bytes.try_get_u64_le().ok()?);
+        let actor = bytes.try_get_u64_le().ok()?;
+        Some(Self { boot, actor, message: MessageId(bytes.try_get_u64_le().ok()?) })
+    }
+}

@@ -1,0 +1,167 @@
+//! Casts of one node that follow each other in a child's inbox, and share one entry there.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tumen_core::names::queue::SendPermit;
+use tumen_core::overload::CastPace;
+use tumen_core::partitions::request::{CallError, MessageId};
+
+use super::Ending;
+use super::arrivals::Inbound;
+use super::direct_casts::{DirectCast, Origin};
+use crate::calls::mailbox::Mailbox;
+use crate::names::delivery::queue::NameQueue;
+use crate::overload::queue_budget::{SHORT_QUEUE, queued_size};
+
+/// Number of places in the mailbox that are freed at once. A sender on another thread writes the same counter.
+const FREED_TOGETHER: usize = 32;
+
+/// Casts in their order. Dropping this hands the unhandled ones back to their sender.
+pub(crate) struct CastBatch {
+    source: Source,
+    mailbox: Arc<Mailbox>,
+    casts: Vec<(Stub, DirectCast)>,
+    /// Number of casts whose handlers have begun.
+    begun: usize,
+    /// Number of those whose places in the mailbox are free.
+    freed: usize,
+    /// Size of the casts that have begun, and whose places are not free yet.
+    unfreed_size: usize,
+    /// True while the last of those has not ended.
+    is_handling: bool,
+}
+
+/// The sender of a batch.
+pub(super) enum Source {
+    Here(Origin),
+    Link(Arc<Inbound>),
+}
+
+/// Identifies a cast to its sender.
+pub(super) enum Stub {
+    Permit(SendPermit),
+    /// Its number in its link.
+    Number(u64),
+    /// The sender has the result.
+    Returned,
+}
+
+impl CastBatch {
+    pub(super) fn new(source: Source, mailbox: &Arc<Mailbox>) -> Self {
+        Self {
+            source,
+            mailbox: Arc::clone(mailbox),
+            casts: Vec::new(),
+            begun: 0,
+            freed: 0,
+            unfreed_size: 0,
+            is_handling: false,
+        }
+    }
+
+    /// Adds a cast that has a place in the mailbox. Returns the number of casts.
+    #[inline]
+    pub(super) fn push(&mut self, stub: Stub, cast: DirectCast) -> usize {
+        self.casts.push((stub, cast));
+        self.casts.len()
+    }
+
+    #[inline]
+    pub(super) fn is_from_queue(&self, queue: &Arc<NameQueue>) -> bool {
+        matches!(&self.source, Source::Here(origin) if Arc::ptr_eq(&origin.queue, queue))
+    }
+
+    #[inline]
+    pub(super) fn is_from_link(&self, link: &Arc<Inbound>) -> bool {
+        matches!(&self.source, Source::Link(own) if Arc::ptr_eq(own, link))
+    }
+
+    pub(crate) const fn has_next(&self) -> bool {
+        self.begun < self.casts.len()
+    }
+
+    /// Expected duration of the casts that have not begun.
+    pub(crate) fn cost(&self, pace: &CastPace) -> Duration {
+        self.casts[self.begun..].iter().map(|(_, cast)| pace.cost(cast.message)).sum()
+    }
+
+    /// Returns the next cast for its handler. [`Self::end`] must follow.
+    #[inline]
+    pub(crate) fn begin_next(&mut self) -> (MessageId, Bytes) {
+        self.unfreed_size += queued_size(self.casts[self.begun].1.body.len());
+        self.begun += 1;
+        self.is_handling = true;
+        if self.begun - self.freed >= FREED_TOGETHER || self.unfreed_size >= SHORT_QUEUE {
+            self.free_places();
+        }
+
+        let (_, cast) = &mut self.casts[self.begun - 1];
+        let body = if cast.is_idempotent { cast.body.clone() } else { std::mem::take(&mut cast.body) };
+        (cast.message, body)
+    }
+
+    /// Frees the places of the casts that have begun, and the permits of those that have ended. Call it before a wait.
+    pub(crate) fn free_places(&mut self) {
+        if let Source::Here(origin) = &self.source {
+            // The last freed cast may have been in its handler then.
+            let ended =
+                &mut self.casts[self.freed.saturating_sub(1)..self.begun - usize::from(self.is_handling)];
+            origin.queue.complete_casts(ended.iter_mut().filter_map(|(stub, _)| stub.take_permit()));
+        }
+        self.mailbox.shrink(self.begun - self.freed, std::mem::take(&mut self.unfreed_size));
+        self.freed = self.begun;
+    }
+
+    /// Records the result of the cast that began last.
+    #[inline]
+    pub(crate) fn end(&mut self, result: Result<(), CallError>) {
+        self.is_handling = false;
+        self.end_at(self.begun - 1, result);
+    }
+
+    #[inline]
+    fn end_at(&mut self, at: usize, result: Result<(), CallError>) {
+        let (stub, cast) = &mut self.casts[at];
+        match (&self.source, result) {
+            (Source::Here(_), Ok(())) => cast.body = Bytes::new(),
+            (Source::Here(origin), Err(failure)) => {
+                if let Some(permit) = stub.take_permit() {
+                    origin.fail(permit, cast.take(), Ending::of(Err(failure)));
+                }
+            }
+            (Source::Link(link), result) => {
+                if let Stub::Number(number) = *stub {
+                    link.end_cast(number, result, &self.mailbox);
+                }
+            }
+        }
+    }
+}
+
+impl Drop for CastBatch {
+    fn drop(&mut self) {
+        if self.is_handling {
+            self.end(Err(CallError::Timeout { maybe_applied: true }));
+        }
+        self.free_places();
+
+        let unhandled = &self.casts[self.begun..];
+        let size = unhandled.iter().map(|(_, cast)| queued_size(cast.body.len())).sum();
+        self.mailbox.shrink(unhandled.len(), size);
+        for at in self.begun..self.casts.len() {
+            self.end_at(at, Err(CallError::NotReady));
+        }
+    }
+}
+
+impl Stub {
+    #[inline]
+    const fn take_permit(&mut self) -> Option<SendPermit> {
+        match std::mem::replace(self, Self::Returned) {
+            Self::Permit(permit) => Some(permit),
+            Self::Number(_) | Self::Returned => None,
+        }
+    }
+}

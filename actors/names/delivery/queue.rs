@@ -1,0 +1,589 @@
+//! Queue of this node's messages to one name while that has no holder. It is bounded and in order, and each call has
+//! a deadline of its own. A cast waits for as long as the name is registered.
+//!
+//! ```text
+//!  call, cast ─ there is a holder, nothing waits ─▶ sent immediately
+//!     └─ otherwise ─▶ NameQueue ─ one task for each name, while messages wait ─▶ the next instance
+//!                        └─ full · too late · overtaken · the name is free · this node leaves ─▶ error
+//! ```
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+use tumen_core::Moment;
+use tumen_core::ids::NodeBoot;
+use tumen_core::names::children::shards::{self, Layout, Target};
+use tumen_core::names::queue::{
+    EnqueueError, MessageQueue, NextAction, QueuedMessage, SendPermit, WaitPolicy,
+};
+use tumen_core::names::{ActorAddress, FencingToken, Name};
+use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
+use tumen_core::supervision::ActorName;
+
+use super::messenger::dropped::{CastReceipt, DropReason};
+use crate::caller::CallId;
+use crate::names::failure::{NameFailure, WAITING_ON_NODE_MAX};
+use crate::overload::queue_budget::{Charge, Entry, QueueBudget, QueueLoad, queued_size};
+use crate::partitions::router::CallOptions;
+
+/// Reason why a queue is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CloseReason {
+    /// The name is free.
+    NameFree,
+    /// This node stops.
+    NodeStops,
+    /// This node left its cluster. The messages wait for the name's holder in the next one.
+    LeftCluster,
+    /// The set of its shard has new queues.
+    Regrouped,
+}
+
+/// Queue of one node's messages to one name.
+pub(crate) struct NameQueue {
+    pub(crate) name: Name,
+    /// For a shard: its set, and the layout by which the messages were led here.
+    pub(crate) set: Option<(Name, Layout)>,
+    pub(crate) load: Arc<QueueLoad>,
+    inner: Mutex<QueueState>,
+    /// Wakes the task of the queue.
+    changed: Notify,
+    /// The holder as metrics name it. The table may have forgotten it when its casts are dropped.
+    receiver: OnceLock<Arc<ActorName>>,
+}
+
+#[derive(Default)]
+struct QueueState {
+    messages: MessageQueue<NameMessage>,
+    /// Node to which the last message was sent.
+    last_node: Option<NodeBoot>,
+    close_reason: Option<CloseReason>,
+    /// Number of sent casts without a result.
+    casts_in_flight: usize,
+    /// True if the queue sends nothing any more, and keeps its messages for [`NameQueue::dissolve`].
+    is_held: bool,
+}
+
+impl QueueState {
+    #[inline]
+    fn try_send(&mut self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+        if self.is_held {
+            return None;
+        }
+        let is_new_instance = self.messages.last_instance() != number;
+        let permit = self.messages.try_send(number)?;
+        if is_new_instance {
+            self.record_target(holder);
+        }
+        Some(permit)
+    }
+
+    /// Records the destination of a message.
+    fn record_target(&mut self, holder: &ActorAddress) {
+        if self.last_node.as_ref() != Some(&holder.node) {
+            self.last_node = Some(holder.node.clone());
+        }
+    }
+}
+
+impl NameQueue {
+    pub(crate) fn new(name: Name) -> Self {
+        Self {
+            name,
+            set: None,
+            load: Arc::default(),
+            inner: Mutex::default(),
+            changed: Notify::new(),
+            receiver: OnceLock::new(),
+        }
+    }
+
+    pub(crate) fn of_shard(set: &Name, layout: Layout, index: u32) -> Self {
+        Self { set: Some((set.clone(), layout)), ..Self::new(shards::name_of(set, index)) }
+    }
+
+    /// Returns the holder as metrics name it. The first result of `find` stays.
+    #[inline]
+    pub(crate) fn receiver(&self, find: impl FnOnce() -> ActorName) -> &Arc<ActorName> {
+        self.receiver.get().unwrap_or_else(|| {
+            // It may lock the table, so no sender that holds that lock may wait for it.
+            let found = Arc::new(find());
+            self.receiver.get_or_init(|| found)
+        })
+    }
+
+    /// Returns whether an instance before this one may still return casts.
+    pub(crate) fn expects_casts_before(&self, instance: FencingToken) -> bool {
+        let inner = self.inner.lock();
+        inner.casts_in_flight > 0
+            && inner.messages.last_instance() != instance
+            && inner.close_reason.is_none()
+    }
+
+    /// Wakes the task of the queue, because the name's entry changed.
+    pub(crate) fn wake(&self) {
+        self.changed.notify_one();
+    }
+
+    /// Closes the queue, because the name will have no further holder here.
+    pub(crate) fn close(&self, why: CloseReason) {
+        let mut inner = self.inner.lock();
+        inner.messages.close();
+        inner.close_reason.get_or_insert(why);
+        drop(inner);
+        self.wake();
+    }
+
+    /// Ends all sending for good. Messages still join the queue, and return to it.
+    pub(crate) fn hold(&self) {
+        self.inner.lock().is_held = true;
+    }
+
+    /// Closes a held queue, and returns its messages.
+    pub(crate) fn dissolve(&self) -> Vec<NameMessage> {
+        let mut inner = self.inner.lock();
+        inner.close_reason.get_or_insert(CloseReason::Regrouped);
+        let items = inner.messages.close_and_drain();
+        drop(inner);
+        self.wake();
+        items
+    }
+
+    /// Removes the chosen calls.
+    pub(crate) fn take_calls(&self, is_chosen: impl Fn(&NameMessage) -> bool) -> Vec<NameMessage> {
+        self.inner.lock().messages.take_with_deadline(is_chosen)
+    }
+
+    /// The instance that received the latest message.
+    pub(crate) fn last_instance(&self) -> FencingToken {
+        self.inner.lock().messages.last_instance()
+    }
+
+    /// Number of accepted casts that have not ended.
+    pub(crate) fn casts(&self) -> usize {
+        let inner = self.inner.lock();
+        inner.casts_in_flight + inner.messages.len_without_deadline()
+    }
+
+    /// Lets a message pass immediately if none waits. The permit belongs into an [`InFlight`].
+    pub(crate) fn enter(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+        self.inner.lock().try_send(number, holder)
+    }
+
+    /// The same for a cast. Return the permit with [`Self::complete_casts`] or through [`InFlight::of_cast`].
+    #[inline]
+    pub(crate) fn enter_cast(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+        let mut inner = self.inner.lock();
+        let permit = inner.try_send(number, holder)?;
+        inner.casts_in_flight += 1;
+        Some(permit)
+    }
+
+    /// These casts have been handled.
+    pub(crate) fn complete_casts(&self, permits: impl Iterator<Item = SendPermit>) {
+        let mut inner = self.inner.lock();
+        let mut has_task = false;
+        for permit in permits {
+            inner.casts_in_flight -= 1;
+            has_task = inner.messages.complete(permit, true);
+        }
+        drop(inner);
+        if has_task {
+            self.wake();
+        }
+    }
+
+    /// Adds a message. `in_flight` is its last try, if it has returned from one.
+    pub(crate) fn enqueue(
+        &self,
+        in_flight: Option<InFlight>,
+        message: QueuedMessage<NameMessage>,
+    ) -> EnqueueResult {
+        let mut inner = self.inner.lock();
+        inner.casts_in_flight -= usize::from(in_flight.as_ref().is_some_and(|sent| sent.is_cast));
+        let outcome = match in_flight.and_then(|mut in_flight| in_flight.permit.take()) {
+            Some(permit) => inner.messages.requeue(permit, message),
+            None => inner.messages.enqueue(message),
+        };
+        let close_reason = inner.close_reason;
+        drop(inner);
+        match outcome {
+            Ok((_, true)) => EnqueueResult::NeedsTask,
+            Ok((_, false)) => {
+                self.wake();
+                EnqueueResult::Waits
+            }
+            Err((waiting, why)) => {
+                self.wake();
+                EnqueueResult::Refused(Box::new(waiting.item), why, close_reason)
+            }
+        }
+    }
+
+    /// Removes one message whose deadline has passed.
+    pub(crate) fn take_expired(&self, now: Moment) -> Option<NameMessage> {
+        self.inner.lock().messages.take_expired(now)
+    }
+
+    /// The next action while the name has no holder.
+    pub(crate) fn next_without_holder(&self) -> NextAction<NameMessage> {
+        let mut inner = self.inner.lock();
+        if inner.close_reason.is_some() {
+            return NextAction::Closed;
+        }
+        if inner.messages.stop_task_if_empty() { NextAction::Idle } else { NextAction::Wait }
+    }
+
+    /// The next action while this instance holds the name. `is_member` returns whether a boot of a node is a member.
+    pub(crate) fn next_for_holder(
+        &self,
+        number: FencingToken,
+        holder: &ActorAddress,
+        policy: WaitPolicy,
+        is_member: impl Fn(&NodeBoot) -> bool,
+    ) -> NextAction<NameMessage> {
+        let mut inner = self.inner.lock();
+        if inner.is_held && inner.close_reason.is_none() {
+            return NextAction::Wait;
+        }
+        let is_new_instance = inner.messages.last_instance() != number;
+        // A node that is gone may have handled its messages, but no answer from it counts any longer.
+        let is_gone = is_new_instance && inner.last_node.as_ref().is_some_and(|node| !is_member(node));
+        let for_order = policy.waits_for_in_flight && !is_gone;
+        let next =
+            inner.messages.next_action(number, WaitPolicy { waits_for_in_flight: for_order, ..policy });
+        if is_new_instance && matches!(next, NextAction::Send(..)) {
+            inner.record_target(holder);
+        }
+        next
+    }
+
+    /// Returns whether the instance returned a message and has not answered any since.
+    pub(crate) fn is_rejected_by(&self, instance: FencingToken) -> bool {
+        self.inner.lock().messages.is_rejected_by(instance)
+    }
+
+    /// The earliest deadline of the waiting messages, and the number of sent messages without a result.
+    pub(crate) fn progress(&self) -> (Option<Moment>, usize) {
+        let inner = self.inner.lock();
+        (inner.messages.next_deadline(), inner.messages.in_flight())
+    }
+
+    /// Returns all waiting messages in order, and the reason why the queue is closed.
+    pub(crate) fn close_and_drain(&self) -> (Vec<NameMessage>, Option<CloseReason>) {
+        let mut inner = self.inner.lock();
+        (inner.messages.close_and_drain(), inner.close_reason)
+    }
+
+    /// Waits until the task of the queue is woken.
+    pub(crate) async fn wait_for_wakeup(&self) {
+        self.changed.notified().await;
+    }
+}
+
+/// Result of adding a message to a queue.
+pub(crate) enum EnqueueResult {
+    /// The message waits.
+    Waits,
+    /// The message waits, and the caller has to start the task of the queue.
+    NeedsTask,
+    /// The message doesn't wait. The last part says why the queue is closed, if it is.
+    Refused(Box<NameMessage>, EnqueueError, Option<CloseReason>),
+}
+
+/// A message that was sent. If this is dropped, the message may have been handled.
+pub(crate) struct InFlight {
+    queue: Arc<NameQueue>,
+    permit: Option<SendPermit>,
+    is_cast: bool,
+}
+
+impl InFlight {
+    pub(crate) const fn new(queue: Arc<NameQueue>, permit: SendPermit) -> Self {
+        Self { queue, permit: Some(permit), is_cast: false }
+    }
+
+    /// For a permit of [`NameQueue::enter_cast`].
+    pub(crate) const fn of_cast(queue: Arc<NameQueue>, permit: SendPermit) -> Self {
+        Self { queue, permit: Some(permit), is_cast: true }
+    }
+
+    pub(crate) fn mark_cast(&mut self) {
+        self.is_cast = true;
+        self.queue.inner.lock().casts_in_flight += 1;
+    }
+
+    pub(crate) const fn queue(&self) -> &Arc<NameQueue> {
+        &self.queue
+    }
+
+    /// The message ended with this reply.
+    pub(crate) fn complete(mut self, reply: &Reply) {
+        let maybe_done = match reply {
+            Ok(_) | Err(CallError::Rejected(_)) => true,
+            Err(failure) => failure.maybe_changed(),
+        };
+        self.release(maybe_done);
+    }
+
+    /// The message was not handled.
+    pub(crate) fn cancel(mut self) {
+        self.release(false);
+    }
+
+    fn release(&mut self, maybe_done: bool) {
+        let Some(permit) = self.permit.take() else { return };
+        let mut inner = self.queue.inner.lock();
+        inner.casts_in_flight -= usize::from(self.is_cast);
+        let has_task = inner.messages.complete(permit, maybe_done);
+        drop(inner);
+        if has_task {
+            self.queue.wake();
+        }
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.release(true);
+    }
+}
+
+/// The shard that a sender has chosen.
+#[derive(Clone, Copy)]
+pub(crate) struct ShardChoice {
+    pub(crate) target: Target,
+    /// Orders the messages of several queues when a resize brings them together.
+    pub(crate) number: u64,
+}
+
+/// One message, with the channel for its result.
+pub(crate) struct NameMessage {
+    pub(crate) message: MessageId,
+    pub(crate) body: Bytes,
+    pub(crate) deadline: Instant,
+    /// Time that a node without `Feature::Supervision` has for each try of a cast.
+    pub(crate) within: Duration,
+    pub(crate) idempotent: bool,
+    pub(crate) shard: Option<ShardChoice>,
+    /// True if a shard of the same set waits for this call.
+    pub(crate) is_from_own_set: bool,
+    /// See [`QueuedMessage::keeps_place`].
+    pub(crate) keeps_place: bool,
+    /// The message has waited, and its sender knows that.
+    pub(crate) waited: bool,
+    pub(crate) call_id: Option<CallId>,
+    maybe_applied: bool,
+    /// Reason why the last try failed.
+    pub(crate) last_error: CallError,
+    sender: Sender,
+    share: Option<UsageShare>,
+    charge: Option<Charge>,
+}
+
+/// Receives the result of a message.
+pub(crate) enum Sender {
+    Call(oneshot::Sender<Result<Reply, NameFailure>>),
+    Cast(Arc<CastReceipt>),
+}
+
+impl NameMessage {
+    pub(crate) const fn new(
+        message: MessageId,
+        body: Bytes,
+        deadline: Instant,
+        options: &CallOptions,
+        sender: Sender,
+    ) -> Self {
+        let idempotent = options.idempotent;
+        let last_error = CallError::NotReady;
+        Self {
+            message,
+            body,
+            deadline,
+            idempotent,
+            within: options.within,
+            shard: None,
+            is_from_own_set: false,
+            keeps_place: false,
+            waited: false,
+            call_id: None,
+            maybe_applied: false,
+            last_error,
+            sender,
+            share: None,
+            charge: None,
+        }
+    }
+
+    /// Records why the message returned.
+    pub(crate) fn with_retry(mut self, retry: Retry) -> Self {
+        self.maybe_applied |= retry.maybe_applied;
+        self.last_error = retry.why;
+        self
+    }
+
+    /// Counts its bytes in this queue, instead of any former one. `false`: the node has no room for it.
+    pub(crate) fn charge(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
+        self.charge = load.charge(budget, self.entry(), queued_size(self.body.len()));
+        self.charge.is_some()
+    }
+
+    /// A message that has room on this node keeps it in its next queue.
+    pub(crate) fn entry(&self) -> Entry {
+        if self.charge.is_some() || self.is_accepted_cast() { Entry::Move } else { Entry::Send }
+    }
+
+    /// Counts the message among those that wait on this node. `false`: the node has reached its limit.
+    pub(crate) fn begin_waiting(&mut self, usage: &Arc<QueueUsage>) -> bool {
+        self.waited = true;
+        if self.share.is_none() {
+            self.share = UsageShare::acquire(usage, self);
+        }
+        self.share.is_some()
+    }
+
+    /// The message is sent, and no longer counts among those that wait.
+    pub(crate) fn end_waiting(&mut self) {
+        self.share = None;
+        self.charge = None;
+    }
+
+    /// Returns whether the sender waits for the result no longer.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        matches!(&self.sender, Sender::Call(to) if to.is_closed())
+    }
+
+    pub(crate) const fn is_cast(&self) -> bool {
+        matches!(self.sender, Sender::Cast(_))
+    }
+
+    /// Returns whether this is a cast for which its sender has received `Ok`.
+    pub(crate) fn is_accepted_cast(&self) -> bool {
+        matches!(&self.sender, Sender::Cast(receipt) if receipt.is_accepted())
+    }
+
+    /// Returns whether it is sent again after a try that may have been handled. After its deadline a cast is repeated only
+    /// once, because it may be the cause of the failure.
+    pub(crate) fn may_repeat(&self) -> bool {
+        self.idempotent && (Instant::now() < self.deadline || self.is_cast() && !self.maybe_applied)
+    }
+
+    pub(crate) fn reply(self, body: Bytes) {
+        if let Sender::Call(to) = self.sender {
+            drop(to.send(Ok(Ok(body))));
+        }
+    }
+
+    /// `reason` counts if this is an accepted cast.
+    pub(crate) fn reply_error(self, last: CallError, reason: DropReason) {
+        let error = if self.maybe_applied { after_doubt(last) } else { last };
+        match self.sender {
+            Sender::Call(to) => drop(to.send(Ok(Err(error)))),
+            Sender::Cast(receipt) => receipt.fail(error.into(), reason),
+        }
+    }
+
+    /// Reports that the deadline passed while the message waited.
+    pub(crate) fn reply_timeout(self) {
+        let failure = match &self.last_error {
+            _ if self.maybe_applied => CallError::Timeout { maybe_applied: true },
+            CallError::Fenced { .. } | CallError::Stale { .. } | CallError::Overloaded => CallError::NotReady,
+            other => other.clone(),
+        };
+        self.reply_error(failure, DropReason::Expired);
+    }
+
+    pub(crate) fn refuse(self, name: &Name, why: EnqueueError, close_reason: Option<CloseReason>) {
+        let failure = match why {
+            _ if self.maybe_applied => CallError::Timeout { maybe_applied: true }.into(),
+            EnqueueError::Full => NameFailure::QueueFull(name.clone()),
+            EnqueueError::Overtaken => NameFailure::Overtaken(name.clone()),
+            EnqueueError::Closed => match close_reason {
+                Some(CloseReason::NodeStops) => {
+                    CallError::NoPartition(format!("this node left its cluster; nothing was sent to {name}"))
+                        .into()
+                }
+                Some(CloseReason::NameFree | CloseReason::LeftCluster | CloseReason::Regrouped) | None => {
+                    not_registered(name)
+                }
+            },
+        };
+        let reason = match why {
+            EnqueueError::Full => DropReason::MailboxFull,
+            EnqueueError::Overtaken => DropReason::Overtaken,
+            EnqueueError::Closed if close_reason == Some(CloseReason::NodeStops) => DropReason::SenderStopped,
+            EnqueueError::Closed => DropReason::ReceiverEnded,
+        };
+        match self.sender {
+            Sender::Call(to) => drop(to.send(Err(failure))),
+            Sender::Cast(receipt) => receipt.fail(failure, reason),
+        }
+    }
+}
+
+pub(crate) fn not_registered(name: &Name) -> NameFailure {
+    CallError::NoPartition(format!("nothing is registered under {name}")).into()
+}
+
+/// The message has to be sent again.
+#[derive(Debug)]
+pub(crate) struct Retry {
+    pub(crate) why: CallError,
+    pub(crate) maybe_applied: bool,
+}
+
+/// Number of all messages that wait on this node.
+#[derive(Debug, Default)]
+pub(crate) struct QueueUsage {
+    messages: AtomicUsize,
+    casts: AtomicUsize,
+    /// The messages that count against the node's limit.
+    limited: AtomicUsize,
+}
+
+impl QueueUsage {
+    /// Returns whether a cast waits.
+    pub(crate) fn has_casts(&self) -> bool {
+        self.casts.load(Ordering::Relaxed) > 0
+    }
+
+    /// Number of waiting messages.
+    pub(crate) fn messages(&self) -> usize {
+        self.messages.load(Ordering::Relaxed)
+    }
+}
+
+/// The share of one message.
+struct UsageShare {
+    usage: Arc<QueueUsage>,
+    casts: usize,
+    limited: usize,
+}
+
+impl UsageShare {
+    fn acquire(usage: &Arc<QueueUsage>, message: &NameMessage) -> Option<Self> {
+        // A mailbox has limited the casts that return from it. They take no places from other names.
+        let limited = usize::from(!message.keeps_place);
+        let casts = usize::from(message.is_cast());
+        let share = Self { usage: Arc::clone(usage), casts, limited };
+        usage.casts.fetch_add(casts, Ordering::Relaxed);
+        usage.messages.fetch_add(1, Ordering::Relaxed);
+
+        let messages = usage.limited.fetch_add(limited, Ordering::Relaxed);
+        (messages < WAITING_ON_NODE_MAX || message.keeps_place).then_some(share)
+    }
+}
+
+impl Drop for UsageShare {
+    fn drop(&mut self) {
+        self.usage.messages.fetch_sub(1, Ordering::Relaxed);
+        self.usage.casts.fetch_sub(self.casts, Ordering::Relaxed);
+        self.usage.limited.fetch_sub(self.limited, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,159 @@
+//! Sends requests to the directories of names and metadata, from any node.
+//!
+//! ```text
+//!  Request ─▶ Router ─▶ primary of the name's directory ─▶ done at p ─▶ wait until the table of this node has reached p
+//!     ▲                              └─ this node is no member there yet ─┐
+//!     └───────────── this node has left that cluster ◀────────────────────┴─ retried
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::backoff::Backoff;
+use tumen_core::ids::{NodeBoot, PartitionId};
+use tumen_core::names::children::tree;
+use tumen_core::names::registry::directory::Refused;
+use tumen_core::names::registry::request::{DirectoryReply, EntryState, Request};
+use tumen_core::names::{ActorAddress, FencingToken, Name, Reason, directory_of};
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::request::CallError;
+
+use super::directory_worker::{encode_body, request_message};
+use super::pending_reclaims::PendingReclaims;
+use super::table::NameTable;
+use crate::codec;
+use crate::names::failure::NameFailure;
+use crate::partitions::Router;
+use crate::partitions::router::CallOptions;
+
+/// Pauses before a request is retried that the directory refused because its own snapshot does not list this node yet.
+const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
+
+/// Sends requests to directories. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct DirectoryClient {
+    pub(crate) me: NodeBoot,
+    pub(crate) table: NameTable,
+    pub(crate) router: Router,
+    pub(crate) reclaims: Arc<PendingReclaims>,
+}
+
+impl DirectoryClient {
+    /// Sends a request to the name's directory, and waits until this node has applied the result.
+    pub(crate) async fn send(&self, request: &Request, deadline: Instant) -> Result<EntryState, NameFailure> {
+        let directory = directory_of(request.name());
+        let body = encode_body(request);
+
+        let mut pause = RETRY_PAUSES.first;
+        loop {
+            let left_count = self.reclaims.left_count();
+            let position = Mutex::new(LogPosition::ZERO);
+            let within = deadline.saturating_duration_since(Instant::now());
+            let options = CallOptions { within, ..CallOptions::default() };
+            let reply = self
+                .router
+                .call_partition_with_position(directory, request_message(), body.clone(), options, &position)
+                .await;
+            let reply = match reply {
+                // This node has left the cluster in which the request failed. The request is repeated in the new one.
+                Err(error) if self.reclaims.left_count() != left_count && Instant::now() < deadline => {
+                    tracing::debug!(
+                        name = %request.name(), %directory, %error,
+                        "directory request failed in the former cluster, retrying"
+                    );
+                    continue;
+                }
+                reply => reply?,
+            };
+
+            let outcome: DirectoryReply = codec::decode_body(&reply).map_err(|why| {
+                CallError::WorkerFailed(format!("the directory sent a malformed answer: {why}").into())
+            })?;
+            match outcome {
+                Ok(done) => {
+                    let at = *position.lock();
+                    tokio::select! {
+                        biased;
+                        reached = self.wait_for_position(directory, at, deadline) => reached?,
+                        () = self.reclaims.wait_until_left(left_count) => continue,
+                    }
+
+                    // This node has left the cluster in which the directory answered, so the answer is void.
+                    if self.reclaims.left_count() != left_count {
+                        continue;
+                    }
+                    return Ok(done);
+                }
+                // Either the directory's node still has an older snapshot, or this node is about to become a member.
+                Err(Refused::NoMember(node))
+                    if node == self.me
+                        && (self.table.is_member(&node) || !self.reclaims.has_arrived())
+                        && Instant::now() + pause < deadline =>
+                {
+                    tracing::debug!(
+                        name = %request.name(), %directory, retry_in = ?pause,
+                        "directory does not know this node as a member yet, retrying"
+                    );
+                    tokio::time::sleep(pause).await;
+                    pause = RETRY_PAUSES.next(pause);
+                }
+                Err(refused) => return Err(refused.into()),
+            }
+        }
+    }
+
+    /// Waits until this node has applied all that a directory has logged until now.
+    pub(crate) async fn catch_up(
+        &self,
+        directory: PartitionId,
+        deadline: Instant,
+    ) -> Result<(), NameFailure> {
+        // No actor has this number. So the request changes nothing, and primaries of every version answer it.
+        let holder = ActorAddress { node: self.me.clone(), actor: u64::MAX };
+        let name = tree::key_in(directory, String::new());
+        self.send(&Request::Release { name, holder, reason: Reason::Normal }, deadline).await.map(drop)
+    }
+
+    /// Waits until this node has applied a directory's log up to `position`.
+    async fn wait_for_position(
+        &self,
+        directory: PartitionId,
+        position: LogPosition,
+        deadline: Instant,
+    ) -> Result<(), NameFailure> {
+        if self.table.position(directory) >= position {
+            return Ok(());
+        }
+        let Some(mut positions) = self.table.positions(directory) else { return Ok(()) };
+        let reached = positions.wait_for(|known| *known >= position);
+        match tokio::time::timeout_at(deadline, reached).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(NameFailure::NotVisible),
+        }
+    }
+
+    /// Sets the metadata of a key.
+    pub(crate) async fn put_meta(
+        &self,
+        key: &Name,
+        value: Bytes,
+        within: Duration,
+    ) -> Result<FencingToken, NameFailure> {
+        let request = Request::PutMeta { key: key.clone(), value };
+        let EntryState { number } = self.send(&request, Instant::now() + within).await?;
+        Ok(number.unwrap_or_default())
+    }
+
+    /// Removes the metadata of a key. Returns whether there was any.
+    pub(crate) async fn remove_meta(&self, key: &Name, within: Duration) -> Result<bool, NameFailure> {
+        let request = Request::RemoveMeta { key: key.clone() };
+        match self.send(&request, Instant::now() + within).await {
+            Ok(_) => Ok(true),
+            Err(NameFailure::Refused(Refused::NotFound(_))) => Ok(false),
+            Err(failure) => Err(failure),
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Logs the changes of [sets of shards](tumen_core::names::children::shards).
+
+use bytes::Bytes;
+use tumen_core::ids::NodeBoot;
+use tumen_core::names::Name;
+use tumen_core::names::children::shards::{self, Order, Record, Step};
+use tumen_core::names::registry::era::{self, Era};
+use tumen_core::names::registry::request::{DirectoryReply, EntryState};
+use tumen_core::partitions::refusal;
+use tumen_core::partitions::request::CallError;
+
+use super::Primary;
+
+impl Primary {
+    pub(super) fn handle_order(
+        &mut self,
+        set: &Name,
+        order: &Order,
+        from: &NodeBoot,
+    ) -> Result<DirectoryReply, CallError> {
+        let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
+        // After a loss, unknown instances may still run, and a node may still bring the record back.
+        let has_reopened =
+            Era::read(self.directory.meta(&era::key_of(self.id))) >= Era::of(&snapshot, self.id);
+        if !has_reopened && self.context.conflict_handling.is_none() {
+            return Err(CallError::NotReady);
+        }
+        if matches!(order, Order::Resize(_)) && !self.context.lease_guard.mark_relied_on() {
+            return Err(CallError::NotReady);
+        }
+
+        let mapping = Record::read(&self.directory, set).map(|record| record.mapping).unwrap_or_default();
+        let awaits_upgrade = shards::older_member(&snapshot, mapping).is_some();
+        match shards::validate_order(&self.directory, set, order, awaits_upgrade) {
+            Ok(changes) => self.commit_all(&changes, false)?,
+            Err(refused) => return Ok(Err(refused)),
+        }
+        if let Some(record) = Record::read(&self.directory, set) {
+            self.commit_all(&shards::add_guard(&self.directory, &record, from), false)?;
+            for step in shards::next_steps(&self.directory, &record) {
+                self.take_step(step, &record, from)?;
+            }
+        }
+        Ok(Ok(EntryState { number: None }))
+    }
+
+    fn take_step(&mut self, step: Step, record: &Record, from: &NodeBoot) -> Result<(), CallError> {
+        match step {
+            Step::Log(change) => self.commit_all(&[change], false),
+            Step::Add(name) => {
+                // A full directory gets the shard at a later order.
+                let changes = self.directory.validate_keep_running(&name, &record.spec, &Bytes::new(), from);
+                self.commit_all(&changes.unwrap_or_default(), false)
+            }
+            Step::Replace(name, spec) => {
+                let changes = self.directory.replacement(&name, &spec, from);
+                changes.iter().flatten().try_for_each(|change| self.commit(change))
+            }
+        }
+    }
+
+    /// Refuses the termination of a shard, whose keys would have no owner.
+    pub(super) fn check_not_shard(&self, name: &Name) -> Result<(), CallError> {
+        match shards::set_of(name) {
+            Some((set, _)) if Record::read(&self.directory, &set).is_some() => {
+                Err(refusal::invalid(format!(
+                    "{name} is a shard of the set {set}; nothing changed; resize the set instead, to 0 for a pause"
+                )))
+            }
+            None if self.directory.get(name).is_some() && Record::read(&self.directory, name).is_some() => {
+                Err(refusal::invalid(format!(
+                    "{name} is a set of shards; nothing changed; pause or remove the set"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+}

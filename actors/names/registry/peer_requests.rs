@@ -1,0 +1,363 @@
+//! Requests between nodes about names. The receiver holds each of them until it has an answer.
+//!
+//! ```text
+//!  Follow{directory, have}     ─▶ the next steps              for nodes without a replica of a directory; if these steps
+//!         └ and a mark         ─▶ and the next part           are gone, they receive the whole directory in parts
+//!  Reached{directory, at}      ─▶ this node knows that too    to wait until all nodes see a name
+//!  MonitorActor{actor}         ─▶ reason for its end          to monitor an actor of another node
+//!  RollCall{fence, era}        ─▶ Present                     before a directory starts children after a loss
+//!  StopStage                   ─▶ StopStage                   before the last copy goes to the arbiter
+//!  BusyChildren                ─▶ their names                 before a rebalance picks children
+//!  Handed{name, number, from}  ─▶ the next piece              before the start that follows a large handover
+//!  LostHandovers               ─▶ their kinds                 before a rebalance, and after the first move of each kind
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use tumen_core::SortedMap;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::{Boot, ClusterId, NodeBoot, NodeName, PartitionId};
+use tumen_core::names::children::running_children::RunningChildren;
+use tumen_core::names::registry::era::Era;
+use tumen_core::names::{ActorAddress, FencingToken, Name, Reason, directory_of};
+use tumen_core::partitions::fence::Fence;
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::supervision::ActorName;
+
+use super::local_actors::LocalActors;
+use super::partial_directory::{EncodedPart, EncodedStep};
+use super::pending_reclaims::PendingReclaims;
+use super::table::{Mark, NameTable, Progress};
+use crate::cluster::snapshots::Snapshots;
+use crate::codec;
+use crate::names::children::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
+use crate::names::failure::NameFailure;
+use crate::task;
+use crate::transport::{Deadline, IncomingRequest, Serve, Service, Transport};
+use crate::upkeep;
+
+/// Maximum time for which a request waits for an answer.
+const HOLD_MAX: Duration = Duration::from_secs(5);
+/// Delay before the empty answer to a request from another cluster.
+const OTHER_CLUSTER_DELAY: Duration = Duration::from_millis(50);
+/// Maximum wait for an answer.
+const REQUEST_WITHIN: Duration = Duration::from_secs(8);
+/// Pause before a request without an answer is repeated.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// Delay before a member that is not on this node's side is looked up again: it may be about to join.
+const MEMBER_CHECK_AFTER: Duration = Duration::from_millis(500);
+/// Maximum length of an answer. Most are far shorter: see [`Part`](super::table::Part).
+const REPLY_LEN_MAX: usize = 8 << 20;
+/// Maximum length of a request. It has to hold the longest name.
+const REQUEST_LEN_MAX: usize = 4 << 10;
+/// Length of one piece of a handover. On a slow link, the renewals of leases wait behind the pieces that are under way.
+const PIECE_LEN: usize = 32 << 10;
+
+/// A request to another node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum PeerRequest {
+    /// Requests the steps of a directory after `have`. `mark`: the sender knows the directory only up to this mark, and
+    /// needs the next part too.
+    Follow { directory: PartitionId, have: LogPosition, mark: Option<Mark> },
+    /// Asks whether that node knows a directory up to this position.
+    Reached { directory: PartitionId, at: LogPosition },
+    /// Asks whether an actor of this boot of that node still exists.
+    MonitorActor { boot: Boot, actor: u64 },
+    /// Asks whether this boot has ended a directory's instances from before this era. Needs `Feature::Singletons`.
+    RollCall { boot: Boot, fence: Fence, era: Era },
+    /// Asks how far that node's stop has come. Needs `Mark::KeepsCopy`.
+    StopStage,
+    /// Requests the children that have long work under way. Needs `Feature::OptionalMoves`.
+    BusyChildren,
+    /// Requests a piece of the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
+    Handed { name: Name, number: FencingToken, from: usize },
+    /// Requests the kinds of which that node has recently lost a handover. Needs `Feature::OptionalMoves`.
+    LostHandovers,
+}
+
+/// The answer to a request.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum PeerReply {
+    /// Nothing yet; the sender repeats the request.
+    NotYet,
+    /// The steps after the known position.
+    Steps(Vec<EncodedStep>),
+    /// One part of a directory.
+    Part(Box<EncodedPart>),
+    /// The node knows the directory up to this position.
+    Reached,
+    /// The actor has ended. `None`: the reason is no longer known.
+    ActorEnded(Option<Reason>),
+    /// The former instances have ended. `is_vacated`: the node has no others either.
+    Present { is_vacated: bool },
+    /// The progress of the node's stop.
+    StopStage(StopStage),
+    /// The node's busy children.
+    BusyChildren(Vec<Name>),
+    /// A piece of a handover. `None`: the node doesn't have it.
+    Handed(Option<Bytes>),
+    /// The kinds of the handovers that the node has recently lost.
+    LostHandovers(Vec<String>),
+}
+
+/// The bytes of a large [handover](crate::names::children::handovers), on the node of the former instance.
+pub(crate) struct KeptHandover {
+    pub(crate) actor: ActorName,
+    pub(crate) bytes: Bytes,
+}
+
+impl KeptHandover {
+    fn piece(&self, from: usize) -> Option<Bytes> {
+        let len = self.bytes.len();
+        (from < len).then(|| self.bytes.slice(from..len.min(from + PIECE_LEN)))
+    }
+}
+
+/// The progress of a node's stop.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StopStage {
+    /// It has not begun.
+    #[default]
+    Running,
+    /// The application's code on the node may still change names and saved state.
+    Stopping,
+    /// Its children, workers and entities have ended.
+    HooksEnded,
+}
+
+/// Sends requests to other nodes, and answers theirs. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct PeerRequests {
+    pub(crate) me: NodeBoot,
+    pub(crate) table: NameTable,
+    pub(crate) actors: LocalActors,
+    pub(crate) running_children: Arc<Mutex<RunningChildren>>,
+    pub(crate) reclaims: Arc<PendingReclaims>,
+    pub(crate) stop_stage: Arc<Mutex<StopStage>>,
+    pub(crate) link: Arc<SupervisionLink>,
+    /// By the name and the number of their instances.
+    pub(crate) handovers: Arc<Mutex<SortedMap<(Name, FencingToken), KeptHandover>>>,
+    /// Time until which the last lost handover of each kind counts.
+    pub(crate) lost_until: Arc<Mutex<SortedMap<String, Instant>>>,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) transport: Transport,
+    /// True if each side of a network partition keeps serving.
+    pub(crate) each_side_serves: bool,
+}
+
+impl PeerRequests {
+    /// Sends a request to another node once. `None`: it did not answer in time.
+    pub(crate) async fn send(&self, node: &NodeName, request: &PeerRequest) -> Option<PeerReply> {
+        let frame = codec::pack(&(self.snapshots.cluster(), request));
+        let encode = |buffer: &mut bytes::BytesMut| buffer.extend_from_slice(&frame);
+        let deadline = Deadline::after(REQUEST_WITHIN);
+        let reply =
+            self.transport.send_request(node, Service::Directory, deadline, encode).await.ok()?.ok()?;
+        match codec::decode(&reply, REPLY_LEN_MAX) {
+            Ok(decoded) => Some(decoded),
+            Err(error) => {
+                tracing::warn!(from = %node, %error, "malformed reply of a directory dropped");
+                None
+            }
+        }
+    }
+
+    /// As [`Self::send`], but the node may be this one.
+    pub(crate) async fn ask(&self, node: &NodeBoot, request: PeerRequest) -> Option<PeerReply> {
+        if *node == self.me {
+            return Some(self.handle_request(request).await);
+        }
+        self.send(&node.node, &request).await
+    }
+
+    /// Waits until every member has applied all that this node knows about a name now.
+    pub(crate) async fn await_visible(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
+        let directory = directory_of(name);
+        let at = self.table.position(directory);
+        let deadline = Instant::now() + within;
+        let members = self.snapshots.newest().map(|snapshot| snapshot.members.clone()).unwrap_or_default();
+        let others = members.into_iter().filter(|member| *member.id() != self.me);
+        let confirmations = others.filter(|member| member.status.may_serve()).map(|member| async move {
+            let request = PeerRequest::Reached { directory, at };
+            while !matches!(self.send(member.name(), &request).await, Some(PeerReply::Reached)) {
+                // A node that is no longer a member is not waited for.
+                if !self.table.is_member(member.id()) {
+                    return;
+                }
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        });
+        let all = task::join_all(confirmations);
+        tokio::time::timeout_at(deadline, all).await.map(drop).map_err(|_| NameFailure::NotVisible)
+    }
+
+    /// Waits until an actor has ended, on any node, and returns the reason.
+    pub(crate) async fn monitor(&self, holder: &ActorAddress) -> Reason {
+        let unknown_reason =
+            || Reason::Crashed("the actor no longer exists, and its exit reason is unknown".into());
+        if holder.node == self.me {
+            return self.actors.wait_for_exit(holder.actor).await.unwrap_or_else(unknown_reason);
+        }
+
+        let request = PeerRequest::MonitorActor { boot: holder.node.boot, actor: holder.actor };
+        loop {
+            if self.is_gone(&holder.node) {
+                return Reason::NodeDown;
+            }
+            let reply = tokio::select! {
+                biased;
+                reply = self.send(&holder.node.node, &request) => reply,
+                () = self.wait_until_removed(&holder.node) => {
+                    if !self.each_side_serves {
+                        return Reason::NodeDown;
+                    }
+                    // The actor's node may be moving from one side to another, as this node may be.
+                    tokio::time::sleep(MEMBER_CHECK_AFTER).await;
+                    continue;
+                }
+            };
+
+            match reply {
+                Some(PeerReply::ActorEnded(reason)) => return reason.unwrap_or_else(unknown_reason),
+                Some(_) => {}
+                None => tokio::time::sleep(RETRY_AFTER).await,
+            }
+        }
+    }
+
+    /// Returns true if a boot of a node is gone, as far as this node knows.
+    fn is_gone(&self, node: &NodeBoot) -> bool {
+        let may_rejoin = self.each_side_serves && self.has_session(node);
+        !self.table.is_member(node) && !may_rejoin
+    }
+
+    /// Returns true if this node has a session with that boot.
+    pub(crate) fn has_session(&self, node: &NodeBoot) -> bool {
+        self.transport.sessions().iter().any(|session| session.peer == *node)
+    }
+
+    /// Waits until a boot is no longer a member.
+    async fn wait_until_removed(&self, node: &NodeBoot) {
+        let mut snapshots = self.snapshots.subscribe();
+        let is_serving = |snapshot: &Snapshot| {
+            let member = snapshot.member(node.node.as_str());
+            member.is_some_and(|member| member.id() == node && member.status.may_serve())
+        };
+        let is_removed = |snapshot: &Snapshot| !is_serving(snapshot);
+        // The channel closes only when this node stops.
+        drop(snapshots.wait_for(|snapshot| snapshot.as_deref().is_some_and(is_removed)).await);
+    }
+
+    /// Returns the answer as soon as there is one.
+    async fn handle_request(&self, request: PeerRequest) -> PeerReply {
+        match request {
+            PeerRequest::Follow { directory, have, mark: None } => self.next_steps(directory, have).await,
+            PeerRequest::Follow { directory, have, mark: Some(mark) } => {
+                let part = self.table.part(directory, Some(Progress { have, mark: &mark }));
+                PeerReply::Part(Box::new(EncodedPart::of(part)))
+            }
+            PeerRequest::Reached { directory, at } => {
+                if self.reaches_position(directory, at).await {
+                    PeerReply::Reached
+                } else {
+                    PeerReply::NotYet
+                }
+            }
+            PeerRequest::StopStage => PeerReply::StopStage(*self.stop_stage.lock()),
+            PeerRequest::BusyChildren => {
+                let (reply, names) = tokio::sync::oneshot::channel();
+                self.link.supervisor.cast(DistributedSupervisorMsg::ListBusy(reply));
+                PeerReply::BusyChildren(names.await.unwrap_or_default())
+            }
+            PeerRequest::Handed { name, number, from } => PeerReply::Handed(
+                self.handovers.lock().get(&(name, number)).and_then(|kept| kept.piece(from)),
+            ),
+            PeerRequest::LostHandovers => {
+                let mut lost = self.lost_until.lock();
+                lost.retain(|_, until| Instant::now() < *until);
+                PeerReply::LostHandovers(lost.keys().cloned().collect())
+            }
+            PeerRequest::RollCall { boot, .. } if boot != self.me.boot => PeerReply::NotYet,
+            PeerRequest::RollCall { fence, era, .. } => self.answer_roll_call(fence, era),
+            PeerRequest::MonitorActor { boot, .. } if boot != self.me.boot => {
+                PeerReply::ActorEnded(Some(Reason::NodeDown))
+            }
+            PeerRequest::MonitorActor { actor, .. } => {
+                match upkeep::timeout(HOLD_MAX, self.actors.wait_for_exit(actor)).await {
+                    Some(reason) => PeerReply::ActorEnded(reason),
+                    None => PeerReply::NotYet,
+                }
+            }
+        }
+    }
+
+    pub(crate) fn answer_roll_call(&self, fence: Fence, era: Era) -> PeerReply {
+        // The claims are pending before the running children have the era, so they are read afterwards.
+        let answer = self.running_children.lock().handle_roll_call(fence.partition, era, fence.epoch);
+        match answer {
+            Some(is_vacated) if !self.reclaims.has_pending_in(fence.partition) => {
+                PeerReply::Present { is_vacated }
+            }
+            _ => PeerReply::NotYet,
+        }
+    }
+
+    async fn reaches_position(&self, directory: PartitionId, at: LogPosition) -> bool {
+        let Some(mut positions) = self.table.positions(directory) else { return false };
+        let reached = positions.wait_for(|known| *known >= at);
+        matches!(upkeep::timeout(HOLD_MAX, reached).await, Some(Ok(_)))
+    }
+
+    async fn next_steps(&self, directory: PartitionId, have: LogPosition) -> PeerReply {
+        let next = LogPosition::new(have.epoch, have.sequence + 1);
+        if !self.reaches_position(directory, next).await {
+            return PeerReply::NotYet;
+        }
+        match self.table.steps_after(directory, have) {
+            Some(steps) => {
+                PeerReply::Steps(steps.iter().map(|(last, step)| EncodedStep::of(*last, step)).collect())
+            }
+            None => PeerReply::Part(Box::new(EncodedPart::of(self.table.part(directory, None)))),
+        }
+    }
+}
+
+impl Serve for PeerRequests {
+    fn serve(&self, batch: &mut Vec<IncomingRequest>) {
+        for IncomingRequest { body, reply, .. } in batch.drain(..) {
+            let Ok((of, request)) = codec::decode::<(Option<ClusterId>, PeerRequest)>(&body, REQUEST_LEN_MAX)
+            else {
+                tracing::warn!("malformed directory request dropped");
+                continue;
+            };
+
+            let this = self.clone();
+            // The contents of another cluster's directory would be a wrong answer.
+            let watches = matches!(request, PeerRequest::MonitorActor { .. });
+            let fits = move |this: &Self| watches || of == this.snapshots.cluster();
+            // The task ends in bounded time, and the data lane limits the number of open requests.
+            task::spawn(async move {
+                let answer = if fits(&this) {
+                    let answer = this.handle_request(request).await;
+                    if fits(&this) { Some(answer) } else { None }
+                } else {
+                    tokio::time::sleep(OTHER_CLUSTER_DELAY).await;
+                    None
+                };
+                let answer = answer.unwrap_or(PeerReply::NotYet);
+
+                match codec::try_pack(&answer, REPLY_LEN_MAX) {
+                    Ok(frame) => reply.send(&frame),
+                    Err(error) => {
+                        tracing::error!(%error, "directory reply is too long, not sent");
+                    }
+                }
+            });
+        }
+    }
+}

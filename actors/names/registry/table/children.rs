@@ -1,0 +1,70 @@
+//! Reads the children for the mover.
+
+use tumen_core::names::children::planner::ChildFacts;
+use tumen_core::names::children::{handover, shards};
+use tumen_core::names::{ChildStatus, Claim, FencingToken, Name, Specification, directory_of};
+
+use super::{NameEntry, NameTable};
+
+impl NameTable {
+    /// Returns the number and the stage of a child's present instance.
+    pub(crate) fn child_status(&self, name: &Name) -> Option<(FencingToken, ChildStatus)> {
+        self.read(directory_of(name), |shard| {
+            let entry = shard.entries.get(name)?;
+            Some((entry.number, entry.child()?.status.clone()))
+        })?
+    }
+
+    /// Returns the wanted children, in no order.
+    pub(crate) fn child_facts(&self, is_wanted: fn(&Specification) -> bool) -> Vec<ChildFacts> {
+        let mut found = Vec::new();
+        for shard in &self.shared.shards {
+            for (name, entry) in &shard.inner.read().entries {
+                let child = entry.child().filter(|child| is_wanted(&child.spec));
+                found.extend(child.map(|child| ChildFacts::new(name.clone(), entry.number, child)));
+            }
+        }
+        found
+    }
+
+    /// Returns the shards of all sets, without reading other names.
+    pub(crate) fn shard_facts(&self) -> Vec<ChildFacts> {
+        let mut found = Vec::new();
+        for (key, meta) in self.select_meta(shards::KEY_PREFIX.as_bytes(), usize::MAX) {
+            let Some(record) = shards::Record::decode(&key, &meta.value) else { continue };
+            for name in (0..record.count).map(|index| shards::name_of(&record.name, index)) {
+                let Some(claim) = self.claim(&name) else { continue };
+                found.extend(claim.child().map(|child| ChildFacts::new(name, claim.number, child)));
+            }
+        }
+        found
+    }
+
+    /// Returns the children that have run or failed before, and now wait for a node or start.
+    pub(crate) fn restarting_children(&self) -> Vec<(Name, Claim)> {
+        self.select(b"", usize::MAX, |_, entry| {
+            entry.child().is_some_and(|child| {
+                child.restarts > 0
+                    && matches!(child.status, ChildStatus::Waiting | ChildStatus::Starting { .. })
+            })
+        })
+    }
+
+    /// Returns whether the directory of a name has the record of any large handover.
+    pub(crate) fn has_handovers_beside(&self, name: &Name) -> bool {
+        let Ok(prefix) = Name::new(handover::KEY_PREFIX) else { return false };
+        let found = self.read(directory_of(name), |shard| {
+            shard
+                .meta
+                .range(prefix.clone()..)
+                .next()
+                .is_some_and(|(key, _)| key.as_bytes().starts_with(prefix.as_bytes()))
+        });
+        found == Some(true)
+    }
+
+    /// Returns whether any entry is wanted.
+    pub(crate) fn has_entry(&self, is_wanted: impl Fn(&NameEntry) -> bool) -> bool {
+        self.shared.shards.iter().any(|shard| shard.inner.read().entries.values().any(&is_wanted))
+    }
+}

@@ -1,0 +1,95 @@
+//! The table's part in [the arbiter's copy](tumen_core::names::arbiter::kept): which directories await it, and what goes into it.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::atomic::Ordering;
+
+use tumen_core::cluster::arbiter::has_outsiders;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::PartitionId;
+use tumen_core::names::arbiter::kept::{Contents, MARK_PREFIX};
+use tumen_core::names::registry::era::{self, Era};
+use tumen_core::names::{Directory, directories};
+use tumen_core::partitions::identity::LogPosition;
+
+use super::{NameTable, ShardState};
+
+impl NameTable {
+    /// Notes whether an empty directory is one that the copy may still fill.
+    pub(super) fn expect_copy_by(&self, snapshot: &Snapshot) {
+        let is_kept = snapshot.servers().any(|it| it.info.shows(Mark::KeepsCopy)) && !has_outsiders(snapshot);
+        // Otherwise the directory of a primary that restores nothing could stay empty for good.
+        let all_open_with_an_entry = snapshot.all_have(Feature::Singletons);
+        for (directory, shard) in directories().zip(&self.shared.shards) {
+            let primary = snapshot.assignment(directory).and_then(|it| snapshot.primary(it));
+            let restores = primary.is_some_and(|it| it.info.shows(Mark::KeepsCopy));
+            shard.inner.write().expects_copy = is_kept && (restores || all_open_with_an_entry);
+        }
+    }
+
+    /// Returns whether the table may lack children and metadata that the arbiter has kept. Meanwhile the node is not ready, no
+    /// child starts, and no name counts as free.
+    pub fn awaits_copy(&self) -> bool {
+        if self.shared.is_restored.load(Ordering::Relaxed) {
+            return false;
+        }
+        if directories().any(|directory| self.directory_awaits_copy(directory)) {
+            return true;
+        }
+
+        // From now on a directory that loses its replicas holds up only its own names.
+        let expects_copy = self.shared.shards.iter().all(|shard| shard.inner.read().expects_copy);
+        self.shared.is_restored.store(expects_copy, Ordering::Relaxed);
+        false
+    }
+
+    /// Returns whether a directory is empty, outdated or half restored, as far as this node knows it.
+    pub(crate) fn directory_awaits_copy(&self, directory: PartitionId) -> bool {
+        self.read(directory, |shard| shard.awaits_copy(shard.last.0 == 0 || shard.has_mark())) == Some(true)
+    }
+
+    /// Returns the same for the state of a primary, which is ahead of the table.
+    pub(crate) fn primary_awaits_copy(&self, id: PartitionId, directory: &Directory) -> bool {
+        let is_unfilled = directory.last_number().0 == 0 || directory.has_meta_under(MARK_PREFIX);
+        self.read(id, |shard| shard.awaits_copy(is_unfilled)) == Some(true)
+    }
+
+    /// Sets whether the copy has more of a directory than this node, which continues the cluster alone.
+    pub(crate) fn set_outdated(&self, directory: PartitionId, is_outdated: bool) {
+        if let Some(shard) = self.shard(directory) {
+            shard.inner.write().is_outdated = is_outdated;
+        }
+    }
+
+    /// Returns a directory for the copy. `None` during its restore, and while the nodes bring back what it has lost.
+    pub(crate) fn contents(&self, directory: PartitionId, era: Era) -> Option<(LogPosition, Contents)> {
+        let shard = self.shard(directory)?.inner.read();
+        let is_unfilled = shard.is_outdated || shard.last.0 == 0;
+        let has_reopened = Era::read(shard.meta.get(&era::key_of(directory))) >= era;
+        if is_unfilled || !has_reopened || shard.has_mark() {
+            return None;
+        }
+
+        let children = shard.entries.iter().filter(|(_, entry)| entry.child().is_some());
+        let children: Vec<_> = children.map(|(name, entry)| (name.clone(), entry.claim())).collect();
+        let meta = shard.meta.clone();
+        let position = shard.position;
+        drop(shard);
+
+        Some((position, Contents::of(&BTreeMap::from_iter(children), meta)))
+    }
+}
+
+impl ShardState {
+    const fn awaits_copy(&self, is_unfilled: bool) -> bool {
+        self.is_outdated || (self.expects_copy && is_unfilled)
+    }
+
+    fn has_mark(&self) -> bool {
+        let prefix = MARK_PREFIX.as_bytes();
+        let mut following = self.meta.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
+        following.next().is_some_and(|(key, _)| key.as_bytes().starts_with(prefix))
+    }
+}

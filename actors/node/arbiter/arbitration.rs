@@ -1,0 +1,233 @@
+//! Follows the arbiter, if the node has one. [`tumen_core::cluster::arbiter`] makes the decisions.
+//!
+//! ```text
+//!  read ─▶ Watch ─┬─ renew ─▶ permit ─▶ LeaseKeeper, and the peers that borrow it
+//!    │            └─ take over ─▶ recover or found
+//!    └─▶ addresses to dial, health
+//! ```
+
+mod borrowing;
+mod keeping;
+mod losses;
+mod peers;
+mod reports;
+mod sharing;
+mod takeover;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tumen_core::Moment;
+use tumen_core::cluster::arbiter::{self, ADDRESSES_MAX, Action, Obstacle, Own, Record, Role};
+use tumen_core::cluster::membership::bootstrap::FoundingAction;
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+
+pub(crate) use self::keeping::store_last_copy;
+pub(crate) use self::peers::{admits, ignores};
+pub(crate) use self::sharing::{accepts_snapshot, handle_peer_up, may_ask_for_lease};
+pub(crate) use self::takeover::{claim_for_operator, order_founding, release};
+use super::record::{Arbitration, Failure, Store};
+use crate::cluster::lease_keeper::LeaseKeeperMsg;
+use crate::node::parts::NodeParts;
+use crate::node::recovery::recovering;
+use crate::opaque::Opaque;
+use crate::{clock, upkeep};
+
+/// Interval between checks whether anything is due.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// Starts the tasks of a node that has an arbiter.
+pub(crate) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
+    let lifecycle = &parts.lifecycle;
+    lifecycle.spawn_until_stopping(follow(Arc::clone(parts), Arc::clone(arbitration)));
+    lifecycle.spawn_until_stopping(borrowing::follow(Arc::clone(parts), Arc::clone(arbitration)));
+    if !parts.identity.info.is_caller() {
+        lifecycle.spawn_until_stopping(losses::follow(Arc::clone(parts), Arc::clone(arbitration)));
+        keeping::start(parts, arbitration);
+    }
+}
+
+async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
+    let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
+    let mut read_at: Option<Moment> = None;
+    let mut dialled = Vec::new();
+    loop {
+        ticks.tick().await;
+        check_founding(&parts, &arbitration);
+        let own = collect_own(&parts, &arbitration);
+        if read_at.is_some_and(|at| own.now.since(at) < pause(&parts, &arbitration, &own)) {
+            continue;
+        }
+
+        read_at = Some(own.now);
+        let outcome = run_round(&parts, &arbitration).await;
+        match outcome {
+            Ok(Action::TakeOver) => {
+                let taking_over = takeover::take_over(Arc::clone(&parts), Arc::clone(&arbitration));
+                parts.lifecycle.spawn_until_stopping(taking_over);
+            }
+            Ok(Action::Wait(Obstacle::OtherRecord)) => sharing::end_unless_member(&parts),
+            Ok(Action::Leave) => takeover::leave(&parts).await,
+            Ok(Action::Serve | Action::Renew(_) | Action::Wait(_)) | Err(_) => {}
+        }
+        reports::report(&parts, &arbitration, outcome);
+        peers::dial_holder(&parts, &arbitration, &mut dialled);
+    }
+}
+
+/// Without a binding record, the usual rules of founding apply too.
+fn check_founding(parts: &NodeParts, arbitration: &Arbitration) {
+    let Some(founder) = &parts.admission.founder else { return };
+    let is_binding = arbitration.state.lock().watch.known().is_some_and(|it| it.is_binding);
+    let mut may_found = false;
+    if is_binding || parts.raft.knows_its_cluster() {
+        founder.handle_cluster_found();
+    } else {
+        may_found = parts.admission.check_founding(founder, &parts.members, &parts.transport)
+            == FoundingAction::FoundCluster;
+    }
+    arbitration.state.lock().may_found = may_found;
+}
+
+/// Returns the time between the last read and the next one.
+fn pause(parts: &NodeParts, arbitration: &Arbitration, own: &Own) -> Duration {
+    let state = arbitration.state.lock();
+    let is_idle = match parts.identity.info.is_caller() {
+        true => own.role.has_majority(),
+        false => state.watch.decide(own) == Action::Serve,
+    };
+    if is_idle && state.failure.is_none() { arbitration.window / 4 } else { arbitration.retry_delay() }
+}
+
+/// Reads the record, and renews it if that is due.
+async fn run_round(parts: &NodeParts, arbitration: &Arbitration) -> Result<Action, Failure> {
+    let mut store = arbitration.store.lock().await;
+    let (mut own, mut action) = decide(parts, arbitration);
+    // A read would double the time of each renewal, and the swap itself finds out if another node has written.
+    if !store.has_written_last() || !matches!(action, Action::Renew(_)) {
+        arbitration.read(&parts.clock, &mut store).await?;
+        (own, action) = decide(parts, arbitration);
+    }
+
+    let signpost = arbitration.state.lock().watch.signpost(&own);
+    if let Some(record) = signpost
+        && action == Action::Wait(Obstacle::NotExpired)
+    {
+        store.swap(&record).await.inspect_err(|_| arbitration.state.lock().watch.handle_failure())?;
+        arbitration.read(&parts.clock, &mut store).await?;
+    }
+
+    if let Action::Renew(record) = &action
+        && swap(parts, arbitration, &mut store, record).await?
+    {
+        let leads = matches!(own.role, Role::Leader(..));
+        let mut state = arbitration.state.lock();
+        state.admits_outsiders = own.has_outsiders && leads;
+        if leads {
+            state.watch.handle_written_as_leader();
+        }
+    }
+    Ok(action)
+}
+
+fn decide(parts: &NodeParts, arbitration: &Arbitration) -> (Own, Action) {
+    let own = collect_own(parts, arbitration);
+    let action = arbitration.state.lock().watch.decide(&own);
+    let is_refused = matches!(action, Action::Wait(Obstacle::OtherRecord | Obstacle::Cookie));
+    let only_reads = parts.identity.info.is_caller() || parts.runtime.lease_guard.is_leaving();
+    if only_reads && !is_refused {
+        return (own, Action::Serve);
+    }
+    (own, action)
+}
+
+/// Replaces the record that was read last, and takes the permit. Returns false if another node was first.
+async fn swap(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    store: &mut Store,
+    record: &Record,
+) -> Result<bool, Failure> {
+    let stamp = parts.clock.now();
+    let is_written =
+        store.swap(record).await.inspect_err(|_| arbitration.state.lock().watch.handle_failure())?;
+    if is_written {
+        arbitration.state.lock().watch.handle_written(parts.clock.now(), stamp, record.clone());
+        parts
+            .runtime
+            .lease
+            .permit()
+            .handle_renewed(record.holder, stamp + arbitration.window.min(record.window));
+        parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Wake);
+    } else {
+        arbitration.state.lock().watch.handle_outrun();
+    }
+    tumen_core::check!(arbitration.state.lock().watch);
+    Ok(is_written)
+}
+
+/// Collects what this node knows about itself, and notes its outsiders.
+fn collect_own(parts: &NodeParts, arbitration: &Arbitration) -> Own {
+    let now = parts.clock.now();
+    let info = &parts.identity.info;
+    let snapshot = parts.view.snapshots.newest();
+    let snapshot = snapshot.as_deref();
+    let role = find_role(parts, arbitration, snapshot);
+    let permit_end = role.lineage().map_or(now, |ours| parts.runtime.lease.permit().end(ours));
+
+    let may_admit = matches!(role, Role::Leader(..) | Role::Empty { .. });
+    let has_outsiders = snapshot.is_some_and(arbiter::has_outsiders)
+        || (may_admit && peers::reaches_outsider(parts, snapshot));
+    let snapshot_time = snapshot.map(|it| it.computed_at).unwrap_or_default();
+    let bind_after = arbitration.window + parts.runtime.lease.config().length;
+
+    let mut state = arbitration.state.lock();
+    if has_outsiders {
+        state.outsiders_at = now;
+    }
+    state.admits_outsiders &= has_outsiders && may_admit;
+    Own {
+        now,
+        time: parts.clock.unix().max(snapshot_time),
+        snapshot_time,
+        random: clock::random_u64(),
+        role,
+        permit_left: permit_end.since(now),
+        has_outsiders,
+        may_bind: now.since(state.outsiders_at) >= bind_after,
+        has_data: info.shows(Mark::Replicates) || snapshot.is_some_and(|it| it.users().spec.replicated),
+        may_lose_data: arbitration.may_lose_data || state.is_ordered_to_found,
+        addresses: snapshot.map_or_else(|| vec![info.address.clone()], addresses),
+        cookies: arbitration.cookies.digests(),
+        keeps_copy: arbitration.keeps_copy(),
+        may_ignore_cookie: state.is_ordered_to_found,
+        has_newcomer: state.peer_up_at.is_some_and(|at| now.since(at) < arbitration.window / 5),
+    }
+}
+
+fn find_role(parts: &NodeParts, arbitration: &Arbitration, snapshot: Option<&Snapshot>) -> Role {
+    let Some(ours) = recovering::lineage(parts) else {
+        let reaches_member = parts.identity.is_connected_to_members();
+        return Role::Empty { may_found: arbitration.state.lock().may_found, reaches_member };
+    };
+
+    let leadership = parts.raft.consensus().leadership().borrow().clone();
+    let leads = leadership.is_leader && leadership.first_entry_applied;
+    let has_lease = parts.runtime.lease.is_granted(parts.clock.now());
+    // A founder has no lease while it waits for the nodes of its first snapshot.
+    if leads && (has_lease || snapshot.is_none()) {
+        Role::Leader(ours, leadership.term)
+    } else if has_lease {
+        Role::Follower(ours)
+    } else if snapshot.is_some() || parts.runtime.replication.storage().stored_snapshot().is_some() {
+        Role::Survivor(ours)
+    } else {
+        Role::Joining(ours)
+    }
+}
+
+fn addresses(snapshot: &Snapshot) -> Vec<String> {
+    let serving = snapshot.servers().filter(|member| member.status.may_serve());
+    serving.take(ADDRESSES_MAX).map(|member| member.info.address.clone()).collect()
+}

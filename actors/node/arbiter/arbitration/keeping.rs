@@ -1,0 +1,347 @@
+//! Keeps [a copy](ClusterCopy) of the children in the arbiter, so that they outlive all nodes.
+//!
+//! ```text
+//!  table, configuration ─ changed ─▶ read ─ merge ─ swap ─▶ copy ─ takeover ─▶ restoring
+//!                                     ▲               └─▶ the record vouches for it
+//!  ending: all hooks have run ────────┘
+//! ```
+//!
+//! The node that renews the record also stores the copy. It has a task and a store of its own for that, so it delays no renewal.
+
+mod ending;
+mod restoring;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tumen_core::cluster::arbiter::{ArbiterConcern, CopyTrouble, Keeping, has_outsiders};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::membership::member::{NodeInfo, Status};
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
+use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
+use tumen_core::names::directories;
+use tumen_core::names::registry::era::Era;
+
+pub(crate) use self::ending::store_last_copy;
+pub(super) use self::ending::store_late_changes;
+pub(super) use self::restoring::{adopt_copy, amend_claim, holds_back, read_copy};
+use super::{collect_own, swap};
+use crate::cluster::arbiter::CopyStore;
+use crate::node::arbiter::cluster_copy::{CopyFailure, Form, Keeper, Overwrite, Progress, Store, Stored};
+use crate::node::arbiter::record::Arbitration;
+use crate::node::parts::NodeParts;
+use crate::opaque::Opaque;
+use crate::{task, upkeep};
+
+/// The least time between two copies.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The longest one, while the copy fits.
+const PAUSE_MAX: Duration = Duration::from_secs(4);
+/// Between those two, the pause limits the encoding, and any writes of the whole copy, to this many bytes a second.
+const BYTES_PER_SECOND: u32 = 256 << 10;
+/// Pause after a copy that was too large.
+const PAUSE_IF_OUTGROWN: Duration = Duration::from_secs(10);
+
+/// Number of lost races in a row that are no trouble. The winner has stored a copy too, unless the store only reports conflicts.
+const OUTRUN_MAX: u32 = 3;
+
+/// Number of windows after a takeover for which the copy stays whole, so that a release that crashes at once can be rolled back.
+const WHOLE_FOR_WINDOWS: u32 = 2;
+
+/// Most windows between two attempts to erase the copy. A role without the rights for parts fails each of them.
+const ERASE_PAUSE_WINDOWS_MAX: u32 = 30;
+
+/// How a node that stores the copy expects its cluster to go on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outlook {
+    Continues,
+    /// The node stops, and may lack changes that others have.
+    Unknown,
+    /// All nodes have stopped their children, and this one has all changes.
+    Ends,
+}
+
+/// Starts the tasks of a node whose arbiter keeps a copy.
+pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
+    parts.lifecycle.spawn_until_stopping(follow(Arc::clone(parts), Arc::clone(arbitration)));
+    parts.lifecycle.spawn_until_stopping(restoring::follow(Arc::clone(parts), Arc::clone(arbitration)));
+    if let Some(user) = arbitration.unwanted_copy.lock().take() {
+        parts.lifecycle.spawn_until_stopping(erase(Arc::clone(parts), user, arbitration.window));
+    }
+}
+
+/// Stores a copy whenever something has changed, or the store has lost it.
+async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
+    let Some(keeper) = &arbitration.keeper else { return };
+    let mut own: Option<ClusterCopy> = None;
+    let mut stored: Option<Stored> = None;
+    let mut stored_at = parts.clock.now();
+    let mut checked_at = parts.clock.now();
+    let mut pause = PAUSE_MIN;
+    let mut outrun = 0;
+    loop {
+        upkeep::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
+        let Some(ours) = renewed_lineage(&parts) else {
+            own = None;
+            stored_at = parts.clock.now();
+            // During an outage no other node writes the copy, so its age keeps rising here.
+            if parts.runtime.lease_guard.is_open() {
+                *keeper.progress.lock() = None;
+            }
+            continue;
+        };
+
+        // The check also finds a dead connection before a change needs it.
+        if let Some(last) = &stored
+            && parts.clock.now().since(checked_at) >= arbitration.window / 4
+        {
+            checked_at = parts.clock.now();
+            if keeper.store.holds(last).await != Ok(true) {
+                stored = None;
+            }
+        }
+
+        let former = own.take().filter(|it| it.holder == ours).unwrap_or_else(|| ClusterCopy::new(ours));
+        let (current, has_changed) = refresh(&parts, former).await;
+        let current = own.insert(current);
+
+        let keeping = arbitration.keeping();
+        let form = pick_form(&parts, &arbitration, keeper);
+        let is_current = !has_changed && keeping.has_copy && !keeping.is_behind();
+        stored = stored.filter(|it| is_current && it.has_form(form));
+        if let Some(stored) = &stored {
+            stored_at = keeper.note_current(&parts.clock, stored);
+            continue;
+        }
+
+        keeper.progress.lock().get_or_insert(Progress { len: 0, current_at: stored_at });
+        let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
+        let mut outcome = store_copy(&parts, &arbitration, keeper, current, outlook).await;
+        if outcome.is_err() && form == Form::Parts && !keeper.store.takes_parts() {
+            outcome = store_copy(&parts, &arbitration, keeper, current, outlook).await;
+        }
+
+        outrun = if matches!(outcome, Err(CopyFailure::Outrun)) { outrun + 1 } else { 0 };
+        match &outcome {
+            Ok(stored) => {
+                stored_at = keeper.note_current(&parts.clock, stored);
+                let size = u32::try_from(stored.header.len).unwrap_or(u32::MAX);
+                pause = (Duration::from_secs(1) * size / BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
+            }
+            Err(CopyFailure::TooLarge { .. }) => pause = PAUSE_IF_OUTGROWN,
+            Err(CopyFailure::Outrun) if outrun <= OUTRUN_MAX => continue,
+            Err(why) if parts.clock.now().since(stored_at) < arbitration.window / 2 => {
+                tracing::debug!(%why, "copy of the children not stored, retrying");
+                continue;
+            }
+            Err(_) => {}
+        }
+        if record_outcome(&parts, &arbitration, keeper, ours, &outcome).await {
+            stored = outcome.ok();
+        }
+    }
+}
+
+/// Empties the store once all members have the copy turned off. Nothing would restore that copy, and it may contain secrets.
+async fn erase(parts: Arc<Opaque<NodeParts>>, user: CopyStore, window: Duration) {
+    let store = Store::new(user, window);
+    let mut windows = 1;
+    loop {
+        upkeep::pause(window * windows).await;
+        if !is_turned_off(&parts) {
+            continue;
+        }
+        let Err(why) = store.erase(|| is_turned_off(&parts)).await else { return };
+        if windows == 1 {
+            tracing::warn!(%why, "copy of the children not fully erased, retrying");
+        }
+        windows = (windows + 1).min(ERASE_PAUSE_WINDOWS_MAX);
+    }
+}
+
+fn is_turned_off(parts: &NodeParts) -> bool {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+    let mut serving = snapshot.servers().filter(|it| it.status.may_serve());
+    renewed_lineage(parts).is_some() && !serving.any(|it| it.info.shows(Mark::KeepsCopy))
+}
+
+/// Returns this node's generation, if the node serves in it and has lately renewed its record.
+fn renewed_lineage(parts: &NodeParts) -> Option<Lineage> {
+    let snapshot = parts.view.snapshots.newest()?;
+    let ours = Lineage::from(&*snapshot);
+    let has_renewed = parts.runtime.lease.permit().own_end(ours) > parts.clock.now();
+    // A restore that takes long doesn't make the copy fall behind.
+    let is_restored = !parts.runtime.names.table().awaits_copy();
+    (has_renewed && is_restored && serves_in(parts, ours)).then_some(ours)
+}
+
+/// Returns whether this node serves in a generation, under its permit. Then no successor exists.
+fn serves_in(parts: &NodeParts, ours: Lineage) -> bool {
+    let snapshot = parts.view.snapshots.newest();
+    snapshot.is_some_and(|it| Lineage::from(&*it) == ours && !has_outsiders(&it))
+        && parts.runtime.lease_guard.is_open()
+}
+
+/// Adds what this node has of a generation to a copy of it. Also returns whether that has changed its contents.
+async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool) {
+    let ours = copy.holder;
+    let current = || parts.view.snapshots.newest().filter(|it| Lineage::from(&**it) == ours);
+    let Some(snapshot) = current() else { return (copy, false) };
+
+    let table = parts.runtime.names.table().clone();
+    let moved: Vec<_> = directories().filter(|id| table.position(*id) > copy.position(*id)).collect();
+    let mut captured = Vec::new();
+    if !moved.is_empty() {
+        let capture = move |id| Some((id, table.contents(id, Era::of(&snapshot, id))?));
+        let capturing = task::spawn_blocking(move || moved.into_iter().filter_map(capture).collect());
+        captured = capturing.await.unwrap_or_default();
+    }
+
+    // The table may be that of another cluster by now.
+    let configuration = parts.configuration.of(ours.cluster);
+    let Some(snapshot) = current() else { return (copy, false) };
+    let mut has_changed = false;
+    if parts.configuration.is_up_to_date(snapshot.cluster)
+        && let Some(configuration) = configuration
+    {
+        has_changed = copy.update_configuration(&configuration);
+    }
+    for (id, (position, contents)) in captured {
+        has_changed |= copy.update_directory(id, position, Arc::new(contents));
+    }
+    (copy, has_changed)
+}
+
+/// The copy is whole whenever an earlier release may be the next to read it.
+fn pick_form(parts: &NodeParts, arbitration: &Arbitration, keeper: &Keeper) -> Form {
+    let is_older = |node: &NodeInfo| node.shows(Mark::KeepsCopy) && !node.has(Feature::CopyParts);
+    let snapshot = parts.view.snapshots.newest();
+    let has_older_peer = parts.members.sessions().up().iter().any(|it| is_older(&it.info))
+        || snapshot.is_some_and(|it| it.servers().any(|it| it.status != Status::Away && is_older(&it.info)));
+
+    let since_adoption =
+        arbitration.state.lock().watch.known().and_then(|it| it.keeping.since_adoption(it.time));
+    let is_new = since_adoption.is_some_and(|time| time < arbitration.window * WHOLE_FOR_WINDOWS);
+    if has_older_peer || is_new || parts.lifecycle.is_stopping() || !keeper.store.takes_parts() {
+        return Form::Whole;
+    }
+    Form::Parts
+}
+
+/// Brings the stored copy up to `own`.
+async fn store_copy(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    keeper: &Keeper,
+    own: &ClusterCopy,
+    outlook: Outlook,
+) -> Result<Stored, CopyFailure> {
+    if !own.is_complete() {
+        return Err(CopyFailure::Incomplete);
+    }
+
+    let mut found = keeper.store.read().await?;
+    let (mut next, is_news, reason) = match found.copy.take_if(|it| it.holder == own.holder) {
+        Some(mut stored) => {
+            let is_news = stored.merge(own);
+            (stored, is_news, Overwrite::Update)
+        }
+        // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
+        None if serves_in(parts, own.holder) => {
+            // A cluster that has stored no copy yet began without this one, and so has nothing of it.
+            let is_foreign = found.copy.as_ref().is_none_or(|it| it.holder.cluster != own.holder.cluster);
+            if found.exists() && is_foreign && !arbitration.keeping().has_copy {
+                found = keeper.store.set_aside(found).await?;
+            }
+            (own.clone(), true, Overwrite::Replacement)
+        }
+        None => return Err(CopyFailure::Incomplete),
+    };
+
+    let was_final = next.is_final;
+    next.is_final = outlook == Outlook::Ends || (outlook == Outlook::Unknown && was_final);
+    let form = pick_form(parts, arbitration, keeper);
+    if !is_news && next.is_final == was_final && found.stored.has_form(form) {
+        return Ok(found.stored);
+    }
+
+    // The record's time rises from one cluster to the next, whatever the clocks say.
+    let record_time =
+        arbitration.state.lock().watch.known().filter(|it| it.holder == own.holder).map(|it| it.time);
+    let time = record_time.or(found.time()).unwrap_or_default();
+    keeper.store.replace(found, next, time, form, reason).await
+}
+
+/// Returns what health says about the copy. A cluster with disks doesn't depend on it.
+pub(super) fn concern(
+    parts: &NodeParts,
+    keeper: &Keeper,
+    keeping: Keeping,
+) -> Option<(ArbiterConcern, String)> {
+    if parts.runtime.lease_guard.is_open() {
+        *keeper.obstacle.lock() = None;
+    }
+    if let Some(obstacle) = keeper.obstacle() {
+        return Some((ArbiterConcern::Waiting, obstacle));
+    }
+    if !parts.identity.info.shows(Mark::InMemory) {
+        return None;
+    }
+
+    let len_max = keeper.store.len_max;
+    let advice = "keep fewer children or less in them, or use an arbiter with more room";
+    Some(match keeping.trouble? {
+        CopyTrouble::Large => (
+            ArbiterConcern::CopyLarge,
+            format!("the copy of the children takes over 75 % of the arbiter's {len_max} bytes; {advice}"),
+        ),
+        CopyTrouble::Outgrown => (
+            ArbiterConcern::CopyBehind,
+            format!(
+                "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all nodes end; {advice}"
+            ),
+        ),
+        CopyTrouble::Failing => (
+            ArbiterConcern::CopyBehind,
+            "the copy of the children is not stored, so changes are lost if all nodes end; the leader's log has the reason"
+                .to_owned(),
+        ),
+    })
+}
+
+/// Lets the record say how an attempt to store the copy has ended. Returns false if it doesn't yet.
+async fn record_outcome(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    keeper: &Keeper,
+    ours: Lineage,
+    outcome: &Result<Stored, CopyFailure>,
+) -> bool {
+    let trouble = match outcome {
+        Ok(stored) if stored.header.len > keeper.store.len_max / 4 * 3 => Some(CopyTrouble::Large),
+        Ok(_) => None,
+        Err(CopyFailure::TooLarge { .. }) => Some(CopyTrouble::Outgrown),
+        Err(_) => Some(CopyTrouble::Failing),
+    };
+    let after = |before: Keeping| Keeping { has_copy: before.has_copy || outcome.is_ok(), trouble, ..before };
+    let before = arbitration.keeping();
+    if after(before) == before {
+        return true;
+    }
+    if let Err(why) = outcome {
+        tracing::warn!(%why, "copy of the children not stored, changes are lost if all nodes end");
+    }
+
+    let mut store = arbitration.store.lock().await;
+    if arbitration.read(&parts.clock, &mut store).await.is_err() {
+        return false;
+    }
+    let own = collect_own(parts, arbitration);
+    let renewal = arbitration.state.lock().watch.early_renewal(&own);
+    let Some(mut record) = renewal.filter(|it| it.holder == ours && !own.has_outsiders) else {
+        return false;
+    };
+    record.keeping = after(record.keeping);
+    swap(parts, arbitration, &mut store, &record).await == Ok(true)
+}

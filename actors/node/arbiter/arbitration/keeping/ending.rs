@@ -1,0 +1,160 @@
+//! The last copy of a cluster whose nodes all stop.
+//!
+//! ```text
+//!  own hooks ─▶ wait for the hooks of the other nodes ─▶ catch up ─▶ store, as final ─▶ close ─▶ store what came later
+//!                 └ one of them keeps running: it stores the next copy
+//! ```
+//!
+//! Each node does so, because none knows which will be the last. A hook's save needs the other nodes as replicas.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+use tumen_core::cluster::arbiter::has_outsiders;
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::recovery::lost_majority::Lineage;
+use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
+use tumen_core::names::directories;
+
+use super::{Outlook, record_outcome, refresh, store_copy};
+use crate::names::StopStage;
+use crate::node::arbiter::cluster_copy::{CopyFailure, Keeper, Stored};
+use crate::node::arbiter::record::Arbitration;
+use crate::node::parts::NodeParts;
+use crate::task;
+
+/// Interval at which the other nodes are asked.
+const ASK_EVERY: Duration = Duration::from_millis(20);
+/// Time for one answer.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+/// Time for the directories to confirm that this node has all their entries.
+const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
+
+/// Stores the last copy if the cluster ends with this node. Call it once the node's hooks have run, while it still serves.
+pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
+    let Some(arbitration) = &parts.arbitration else { return };
+    let Some(keeper) = &arbitration.keeper else { return };
+    let Some(snapshot) = parts.view.snapshots.newest().filter(|it| !has_outsiders(it)) else { return };
+    let ours = Lineage::from(&*snapshot);
+
+    // Even a late node has to learn whether another one keeps running. Its stop then needs no copy.
+    let for_hooks = (deadline.saturating_duration_since(Instant::now()) * 3 / 4).max(ANSWER_WITHIN);
+    let have_ended = match tokio::time::timeout(for_hooks, wait_for_hooks(parts)).await {
+        Ok(false) => return,
+        Ok(true) => true,
+        Err(_) => false,
+    };
+
+    let answers =
+        task::join_all(directories().map(|id| parts.runtime.names.catch_up(id, CATCH_UP_WITHIN))).await;
+    let (own, _) = refresh(parts, ClusterCopy::new(ours)).await;
+    *keeper.last.lock() = Some(own.clone());
+
+    // Many children may have used up the time of the stop. A late end costs less than their last saves.
+    let deadline = deadline.max(Instant::now() + arbitration.window / 2);
+    let has_all = have_ended && answers.iter().all(Result::is_ok);
+    let outlook = if has_all { Outlook::Ends } else { Outlook::Unknown };
+    let outcome = store_or_fail(parts, arbitration, keeper, &own, outlook, deadline).await;
+    match &outcome {
+        Ok(stored) => {
+            let len = stored.header.len;
+            tracing::info!(children = own.child_count(), len, "copy of the children stored in the arbiter");
+        }
+        // The cluster has continued without this node, or has not finished its restore.
+        Err(CopyFailure::Incomplete) => return,
+        Err(why) => {
+            tracing::error!(%why, "last copy of the children not stored, their latest changes may be lost");
+        }
+    }
+    let _ = timeout_at(deadline, record_outcome(parts, arbitration, keeper, ours, &outcome)).await;
+}
+
+/// Adds the changes that were acknowledged after the last copy. Call it once this node answers nothing more.
+pub(in crate::node::arbiter::arbitration) async fn store_late_changes(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+) {
+    let Some(keeper) = &arbitration.keeper else { return };
+    let Some(last) = keeper.last.lock().take() else { return };
+    let (own, has_changed) = refresh(parts, last).await;
+    let deadline = Instant::now() + arbitration.window;
+    if has_changed
+        && let Err(why) = store_or_fail(parts, arbitration, keeper, &own, Outlook::Unknown, deadline).await
+    {
+        tracing::warn!(%why, "changes during the stop not stored in the arbiter, they may be lost");
+    }
+}
+
+/// Waits until all connected members have run their hooks. Returns false as soon as one of them turns out to keep running.
+async fn wait_for_hooks(parts: &NodeParts) -> bool {
+    loop {
+        let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+        let mut questions = Vec::new();
+        for member in snapshot.servers() {
+            if *member.id() == parts.id || !parts.view.is_connected(member.id()) {
+                continue;
+            }
+            // Such a node can't answer, and its next renewal ends the copy's validity.
+            if !member.info.shows(Mark::KeepsCopy) {
+                return false;
+            }
+            questions.push(parts.runtime.names.stop_stage_of(member.name(), ANSWER_WITHIN));
+        }
+
+        let stages = task::join_all(questions).await;
+        if stages.contains(&Some(StopStage::Running)) {
+            return false;
+        }
+        if stages.iter().all(|stage| *stage == Some(StopStage::HooksEnded)) {
+            return true;
+        }
+        sleep(ASK_EVERY).await;
+    }
+}
+
+/// Stores the copy, or makes the stop fail.
+async fn store_or_fail(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    keeper: &Keeper,
+    own: &ClusterCopy,
+    outlook: Outlook,
+    deadline: Instant,
+) -> Result<Stored, CopyFailure> {
+    let storing = store_until(parts, arbitration, keeper, own, outlook, deadline);
+    if !parts.identity.info.shows(Mark::InMemory) {
+        return storing.await;
+    }
+
+    // The stop may drop this future at its deadline.
+    *keeper.last_failure.lock() = Some(CopyFailure::Timeout(parts.lifecycle.stop_within));
+    let outcome = storing.await;
+    *keeper.last_failure.lock() = outcome.clone().err().filter(|why| *why != CopyFailure::Incomplete);
+    outcome
+}
+
+/// Repeats the attempt for a window at most, while that can help.
+async fn store_until(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    keeper: &Keeper,
+    own: &ClusterCopy,
+    outlook: Outlook,
+    deadline: Instant,
+) -> Result<Stored, CopyFailure> {
+    let begun = Instant::now();
+    let deadline = deadline.min(begun + arbitration.window);
+    loop {
+        let outcome = timeout_at(deadline, store_copy(parts, arbitration, keeper, own, outlook)).await;
+        let outcome = outcome.map_err(|_| CopyFailure::Timeout(begun.elapsed()))?;
+        let pause = match outcome {
+            Err(CopyFailure::Outrun | CopyFailure::Timeout(_)) => ASK_EVERY,
+            Err(CopyFailure::Store(_)) => arbitration.retry_delay(),
+            _ => return outcome,
+        };
+        if Instant::now() + pause >= deadline {
+            return outcome;
+        }
+        sleep(pause).await;
+    }
+}

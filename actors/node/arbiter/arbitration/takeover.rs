@@ -1,0 +1,212 @@
+//! Changes of the record's holder: a node takes over, gives way, or ends its cluster.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tumen_core::cluster::arbiter::{Action, Obstacle, Record};
+use tumen_core::cluster::configuration::Configuration;
+use tumen_core::cluster::membership::member::Status;
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::recovery::lost_majority::{LEAP, Lineage};
+use tumen_core::ids::{PartitionId, Version};
+
+use super::{collect_own, keeping, losses, reports, swap};
+use crate::node::arbiter::cluster_copy::Keeper;
+use crate::node::arbiter::record::{Arbitration, Failure};
+use crate::node::consensus::raft_events;
+use crate::node::membership::bootstrap;
+use crate::node::parts::NodeParts;
+use crate::node::recovery::recovering::{self, NotRecovered};
+use crate::opaque::Opaque;
+use crate::upkeep;
+
+/// Who wants a takeover.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Claimant {
+    Node,
+    Operator,
+}
+
+/// Continues the cluster from this node, or founds a new one, unless another node is first.
+pub(super) async fn take_over(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
+    let Ok(guard) = parts.raft.recovery_lock.try_lock() else { return };
+    let outcome = match recovering::lineage(&parts) {
+        Some(_) => recover(&parts, &arbitration).await,
+        None => found(&parts, &arbitration).await.map(|()| BTreeSet::new()),
+    };
+    drop(guard);
+
+    match outcome {
+        Ok(partitions) => {
+            while !losses::record(&parts, &arbitration, &partitions).await {
+                upkeep::sleep(arbitration.retry_delay()).await;
+            }
+        }
+        Err(why) => tracing::info!(%why, "cluster not taken over"),
+    }
+}
+
+/// Returns the partitions that may have gone back. That is all of them: the lost nodes may have written without this one.
+async fn recover(
+    parts: &Arc<Opaque<NodeParts>>,
+    arbitration: &Arbitration,
+) -> Result<BTreeSet<PartitionId>, NotRecovered> {
+    let (survey, held, mut stored) = recovering::survey_remains(parts, arbitration.window / 10).await?;
+    if survey.better.is_some() {
+        upkeep::sleep(arbitration.window / 10).await;
+    }
+    let (claim, configuration) =
+        claim_record(parts, arbitration, Some(survey.lineage), Claimant::Node).await?;
+    if let Some(configuration) = configuration {
+        stored.state.configuration = Arc::new(configuration);
+    }
+
+    tracing::warn!(missing = ?survey.missing, "arbiter's record has expired, this node takes over with its data");
+    recovering::begin_generation(parts, &survey, &held, stored, Some(&claim)).await?;
+    if recovering::wait_until_serving(parts, claim.holder).await.is_err() {
+        recovering::greet_again(parts);
+    }
+    Ok(survey.remains.iter().map(|one| one.partition).collect())
+}
+
+async fn found(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) -> Result<(), NotRecovered> {
+    let Some(founder) = &parts.admission.founder else { return Ok(()) };
+    let (claim, configuration) = claim_record(parts, arbitration, None, Claimant::Node).await?;
+    if let Some((loss, _)) = claim.loss {
+        let loss = reports::describe_loss(loss, claim.keeping);
+        tracing::warn!(%loss, "former cluster has ended with a loss");
+    }
+
+    // The record decides which cluster stays, so this one must not yield to an older one.
+    let _ = parts.runtime.lease_guard.mark_relied_on();
+    parts.identity.record_founded(claim.holder.cluster, claim.time);
+    for peer in parts.members.sessions().up() {
+        if peer.member_of.is_some() {
+            parts.transport.disconnect(&peer.info.id);
+        }
+    }
+
+    // A former leader may have begun to make this node a voter.
+    let has_votes = parts.raft.consensus().metrics().borrow().running;
+    if has_votes
+        && let Err(error) =
+            raft_events::replace_raft_node(parts, |former| parts.raft.recreate_store(former)).await
+    {
+        parts.lifecycle.spawn_fail(format!("the votes of the former cluster cannot be removed: {error}"));
+        return Err(NotRecovered::Failed(error.to_string()));
+    }
+    parts.view.forget_leader();
+    bootstrap::found(parts, founder, claim.holder.cluster, claim.time, &configuration.unwrap_or_default())
+        .await;
+    Ok(())
+}
+
+/// Swaps the next generation in for an operator's recovery. That needs no permission, but it too waits for the record.
+pub(crate) async fn claim_for_operator(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    ours: Lineage,
+) -> Result<Record, NotRecovered> {
+    Ok(claim_record(parts, arbitration, Some(ours), Claimant::Operator).await?.0)
+}
+
+/// Also returns the configuration of the arbiter's copy, if that is newer than this node's.
+async fn claim_record(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    ours: Option<Lineage>,
+    claimant: Claimant,
+) -> Result<(Record, Option<Configuration>), NotRecovered> {
+    let failed = |why: Failure| NotRecovered::Unable(why.to_string());
+    let is_unchanged = || {
+        recovering::lineage(parts) == ours
+            && !parts.runtime.lease_guard.is_leaving()
+            && !parts.lifecycle.is_stopping()
+    };
+    let found = keeping::read_copy(arbitration, ours).await?;
+    let mut store = arbitration.store.lock().await;
+    arbitration.read(&parts.clock, &mut store).await.map_err(failed)?;
+
+    let own = collect_own(parts, arbitration);
+    let watch = arbitration.state.lock().watch.clone();
+    let is_wanted = claimant == Claimant::Operator || watch.decide(&own) == Action::TakeOver;
+    if is_wanted
+        && is_unchanged()
+        && let Some(claim) = watch.claim(&own)
+        && let Some(claim) = keeping::amend_claim(claim, watch.known(), found.as_ref(), ours.is_none())
+        && swap(parts, arbitration, &mut store, &claim).await.map_err(failed)?
+        && is_unchanged()
+    {
+        drop(store);
+        let configuration = keeping::adopt_copy(parts, arbitration, ours, &claim, found).await?;
+        if is_unchanged() {
+            return Ok((claim, configuration));
+        }
+    }
+    Err(NotRecovered::NotNeeded(format!(
+        "the arbiter's record has not expired, so other nodes may still serve; retry {:?} after they have stopped",
+        arbitration.window * 3 / 2
+    )))
+}
+
+/// Lets an empty node found a cluster although the former one had data. Returns false if it was not waiting for that.
+pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bool {
+    let is_empty = recovering::lineage(parts).is_none();
+    let mut state = arbitration.state.lock();
+    let is_waiting = matches!(state.obstacle, Some(Obstacle::Data | Obstacle::Cookie))
+        || arbitration.keeper.as_ref().is_some_and(Keeper::is_unreadable);
+    state.is_ordered_to_found = is_empty && is_waiting;
+    state.is_ordered_to_found
+}
+
+/// Leaves a cluster that cannot continue. The node then joins the record's holder, as a new node does.
+pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>) {
+    let Ok(_guard) = parts.raft.recovery_lock.try_lock() else { return };
+    let Some(ours) = recovering::lineage(parts) else { return };
+    if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
+        return;
+    }
+
+    tracing::warn!(cluster = %ours.cluster, "cluster has lost the arbiter's record, this node sets its data aside and leaves it");
+    parts.identity.client_writes.force_leaving();
+    parts.view.forget_leader();
+    if let Some(aside) = recovering::set_aside_dir(parts, ours)
+        && let Err(why) = recovering::set_aside(parts, &aside).await
+    {
+        return parts.lifecycle.spawn_fail(format!(
+            "this node's data cannot be set aside in {}: {why}. Nothing of it was changed; make room, and start the node again",
+            aside.display()
+        ));
+    }
+
+    // Another survivor may still take over, and continue this cluster in a later generation.
+    let next_generation = parts.view.snapshots.newest().map_or(0, |it| it.version.0 + LEAP / 2);
+    bootstrap::leave_cluster(parts, ours.cluster).await;
+    parts.view.allow_rejoin(ours.cluster, Version(next_generation));
+    parts.view.forget_leader();
+    recovering::greet_again(parts);
+}
+
+/// Releases the record, if the cluster ends with this node. Call it once the node's actors and its Raft node have stopped.
+pub(crate) async fn release(parts: &NodeParts, was_only_voter: bool) {
+    let Some(arbitration) = &parts.arbitration else { return };
+    keeping::store_late_changes(parts, arbitration).await;
+
+    let Some(snapshot) = parts.raft.consensus().state().borrow().state.snapshot.clone() else { return };
+    let is_last = snapshot.servers().all(|member| {
+        member.info.shows(Mark::InMemory) && (*member.id() == parts.id || member.status == Status::Away)
+    });
+    if !is_last || !was_only_voter || parts.lifecycle.failure().is_some() {
+        return;
+    }
+
+    let mut store = arbitration.store.lock().await;
+    if arbitration.read(&parts.clock, &mut store).await.is_err() {
+        return;
+    }
+    let own = collect_own(parts, arbitration);
+    let Some(released) = arbitration.state.lock().watch.release(&own) else { return };
+    if let Err(why) = store.swap(&released).await {
+        tracing::info!(%why, "arbiter's record not released, the next node waits until it has expired");
+    }
+}

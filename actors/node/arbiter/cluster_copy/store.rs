@@ -1,0 +1,278 @@
+//! Reads and replaces the copy atomically, although it has [several texts](super::text). The swap of the head commits.
+//!
+//! ```text
+//!  read the head ─ read a free place's version ─ give the head a new id ─ swap the part in ─ swap the head
+//! ```
+//!
+//! The new id fails the commit of each writer that has used that place before. A later writer changes the place's version.
+//! So no swap, however late, overwrites a part that the head names.
+
+mod former;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
+use tumen_core::time::UnixMillis;
+
+use super::places::{CopyFailure, HEAD, Overwrite, Places};
+use super::text::{self, Draft, Header, Link, PLAIN_LEN_MAX, Writes, id_of};
+use crate::cluster::arbiter::CopyStore;
+use crate::{clock, codec, task};
+
+const LOG_TARGET: &str = "tumen_actors::node::arbitration::keeping::store";
+
+/// A copy up to this many bytes is always written whole.
+const SMALL_LEN_MAX: usize = 2 << 10;
+/// Number of windows for which the copy is written whole after the store has refused a part.
+const REFUSED_FOR_WINDOWS: u32 = 3;
+
+/// How a copy is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// As one text, which earlier releases read too.
+    Whole,
+    /// In parts, unless it is small.
+    Parts,
+}
+
+/// A copy as it was read or written.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stored {
+    id: Option<u64>,
+    /// A length of zero: there is none.
+    pub(crate) header: Header,
+}
+
+impl Stored {
+    fn of(head: &str) -> Self {
+        match Header::parse(head) {
+            Some(header) => Self { id: id_of(head), header },
+            None => Self { id: None, header: Header { len: head.len(), ..Header::default() } },
+        }
+    }
+
+    pub(crate) fn has_form(&self, form: Form) -> bool {
+        self.header.parts.is_empty() == (form == Form::Whole || self.header.len <= SMALL_LEN_MAX)
+    }
+}
+
+/// The result of a read.
+#[derive(Default)]
+pub(crate) struct Found {
+    version: Option<String>,
+    head: Arc<str>,
+    /// The copy's bytes as each part leaves them.
+    stages: Vec<Vec<u8>>,
+    pub(crate) stored: Stored,
+    /// `None` although one [exists](Self::exists): it is unreadable.
+    pub(crate) copy: Option<ClusterCopy>,
+}
+
+impl Found {
+    pub(crate) fn exists(&self) -> bool {
+        !self.head.is_empty()
+    }
+
+    pub(crate) const fn time(&self) -> Option<UnixMillis> {
+        self.stored.header.time
+    }
+}
+
+/// The user's store of the copy.
+pub(crate) struct Store {
+    places: Places,
+    pub(crate) len_max: usize,
+    window: Duration,
+    /// The last error for a part, with its time.
+    refusal: Mutex<Option<(Instant, String)>>,
+}
+
+impl Store {
+    pub(crate) fn new(user: CopyStore, window: Duration) -> Self {
+        Self {
+            places: Places::new(user.records, window),
+            len_max: user.len_max,
+            window,
+            refusal: Mutex::new(None),
+        }
+    }
+
+    pub(crate) async fn read(&self) -> Result<Found, CopyFailure> {
+        let Some((version, head)) = self.places.read_head().await? else { return Ok(Found::default()) };
+        let found = Found { version: Some(version), stored: Stored::of(&head), head, ..Found::default() };
+        if found.stored.id.is_none() {
+            return Ok(found);
+        }
+
+        let mut texts = Vec::new();
+        for link in &found.stored.header.parts {
+            texts.extend(self.places.read_part(*link).await?);
+        }
+        if texts.len() < found.stored.header.parts.len() {
+            // The part is lost only if the head still names it.
+            let is_current = self.id_at(HEAD).await? == found.stored.id;
+            return if is_current { Ok(found) } else { Err(CopyFailure::Outrun) };
+        }
+
+        texts.push(Arc::clone(&found.head));
+        match task::spawn_blocking(move || text::decode(&texts)).await.map_err(|_| CopyFailure::Panicked)? {
+            Some((copy, stages)) => Ok(Found { copy: Some(copy), stages, ..found }),
+            None => {
+                // An operator may repair the text, which keeps its id.
+                self.places.clear_cache();
+                Ok(found)
+            }
+        }
+    }
+
+    /// Returns whether the store still has all texts of a copy.
+    pub(crate) async fn holds(&self, stored: &Stored) -> Result<bool, CopyFailure> {
+        let mut has_all = self.id_at(HEAD).await? == stored.id;
+        for Link { place, id } in &stored.header.parts {
+            has_all &= self.id_at(*place).await.inspect_err(|why| self.note_refusal(why))? == Some(*id);
+        }
+        Ok(has_all)
+    }
+
+    /// Replaces the copy that was `found`. Only an update builds on that copy's parts.
+    pub(crate) async fn replace(
+        &self,
+        found: Found,
+        copy: ClusterCopy,
+        time: UnixMillis,
+        form: Form,
+        reason: Overwrite,
+    ) -> Result<Stored, CopyFailure> {
+        let form = if reason == Overwrite::Update { form } else { Form::Whole };
+        let mut version = found.version.clone();
+        let found = Arc::new(found);
+        let copy = Arc::new(copy);
+
+        let mut taken = Vec::new();
+        let head = loop {
+            let writes = self.encode(&found, &copy, time, form, taken.clone()).await?;
+            let Some((place, part)) = writes.part else { break writes.head };
+            let free = self.places.peek(place).await.inspect_err(|why| self.note_refusal(why))?;
+            if free.as_ref().is_some_and(|it| text::is_former_copy(&it.text)) {
+                taken.push(place);
+                continue;
+            }
+
+            version = Some(self.renew_id(version.as_deref(), &found.head).await?);
+            let swap = self.places.overwrite(place, free.as_ref().map(|it| &*it.version), &part, reason);
+            swap.await.inspect_err(|why| self.note_refusal(why))?;
+            break writes.head;
+        };
+        self.places.overwrite(HEAD, version.as_deref(), &head, reason).await?;
+        Ok(Stored::of(&head))
+    }
+
+    async fn encode(
+        &self,
+        found: &Arc<Found>,
+        copy: &Arc<ClusterCopy>,
+        time: UnixMillis,
+        form: Form,
+        taken: Vec<usize>,
+    ) -> Result<Writes, CopyFailure> {
+        let found = Arc::clone(found);
+        let copy = Arc::clone(copy);
+        let id = clock::random_u64();
+        let len_max = self.len_max;
+        let encoding = task::spawn_blocking(move || {
+            let too_large =
+                || CopyFailure::TooLarge { len: codec::packed_len(&*copy), len_max: PLAIN_LEN_MAX };
+            plan_writes(&found, &Draft::new(&copy, id, time).ok_or_else(too_large)?, form, len_max, &taken)
+        });
+        encoding.await.map_err(|_| CopyFailure::Panicked)?
+    }
+
+    /// Empties all texts but former copies, if the copy `is_unwanted` after they were read. After an error some may be left.
+    pub(crate) async fn erase(&self, is_unwanted: impl Fn() -> bool) -> Result<(), CopyFailure> {
+        let mut found = vec![(HEAD, self.places.peek(HEAD).await?)];
+        let mut outcome = Ok(());
+        for place in self.places.for_parts() {
+            match self.places.peek(place).await {
+                Ok(record) => found.push((place, record.filter(|it| !text::is_former_copy(&it.text)))),
+                // A role without the rights for parts still erases the head.
+                Err(why) => outcome = Err(why),
+            }
+        }
+        if !is_unwanted() {
+            return Err(CopyFailure::Outrun);
+        }
+
+        for (place, record) in found {
+            if let Some(record) = record.filter(|it| !it.text.is_empty()) {
+                self.places.overwrite(place, Some(&record.version), "", Overwrite::TurnedOff).await?;
+            }
+        }
+        outcome
+    }
+
+    /// Returns whether the store has places for parts, and has not refused one lately.
+    pub(crate) fn takes_parts(&self) -> bool {
+        !self.places.for_parts().is_empty() && self.recent_refusal().is_none()
+    }
+
+    /// Returns the error for a part from a store that answers for the head.
+    pub(crate) async fn find_refusal(&self) -> Option<String> {
+        self.places.peek(HEAD).await.ok()?;
+        for place in self.places.for_parts() {
+            if let Err(CopyFailure::Store(why)) = self.places.peek(place).await {
+                return Some(why);
+            }
+        }
+        self.recent_refusal()
+    }
+
+    fn recent_refusal(&self) -> Option<String> {
+        let (at, why) = self.refusal.lock().clone()?;
+        (at.elapsed() < self.window * REFUSED_FOR_WINDOWS).then_some(why)
+    }
+
+    fn note_refusal(&self, failure: &CopyFailure) {
+        let CopyFailure::Store(why) = failure else { return };
+        if self.refusal.lock().replace((Instant::now(), why.clone())).is_none() {
+            tracing::warn!(target: LOG_TARGET, %why, "part of the copy refused, each change writes the whole copy meanwhile");
+        }
+    }
+
+    /// Gives the head a new id, and returns its new version.
+    async fn renew_id(&self, version: Option<&str>, head: &str) -> Result<String, CopyFailure> {
+        let id = clock::random_u64();
+        self.places.overwrite(HEAD, version, &text::with_id(head, id), Overwrite::Update).await?;
+        let renewed = self.places.peek(HEAD).await?.filter(|it| id_of(&it.text) == Some(id));
+        Ok(renewed.ok_or(CopyFailure::Outrun)?.version)
+    }
+
+    async fn id_at(&self, place: usize) -> Result<Option<u64>, CopyFailure> {
+        Ok(self.places.peek(place).await?.and_then(|it| id_of(&it.text)))
+    }
+}
+
+/// The limit applies to the whole text in both forms, because a stop and a takeover write that.
+fn plan_writes(
+    found: &Found,
+    draft: &Draft,
+    form: Form,
+    len_max: usize,
+    taken: &[usize],
+) -> Result<Writes, CopyFailure> {
+    let whole = draft.whole();
+    let len = whole.len();
+    if len > len_max {
+        return Err(CopyFailure::TooLarge { len, len_max });
+    }
+
+    if form == Form::Parts
+        && len > SMALL_LEN_MAX
+        && let Some(writes) = draft.in_parts(len, &found.stored.header.parts, &found.stages, taken)
+    {
+        return Ok(writes);
+    }
+    Ok(Writes { part: None, head: whole })
+}

@@ -1,0 +1,3 @@
+//! Backup.
+
+pub(crate) mod restores;

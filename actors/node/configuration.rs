@@ -1,0 +1,4 @@
+//! Configuration.
+
+pub(crate) mod cluster_config;
+pub(crate) mod settings;

@@ -1,0 +1,32 @@
+//! Finds rot in the file with this node's votes while the other voters are intact.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::raft_node::CurrentRaftNode;
+use crate::store::StoreError;
+use crate::{task, upkeep};
+
+/// Time from the node's start, which checks the file too, to the first pass.
+const FIRST_AFTER: Duration = Duration::from_secs(60);
+const CHECK_EVERY: Duration = Duration::from_secs(600);
+
+/// Runs for as long as the node does. Damage does not end the node, because a lone one could not start again.
+pub(crate) async fn run(raft: Arc<CurrentRaftNode>) {
+    if raft.data_dir.is_none() {
+        return;
+    }
+    upkeep::sleep(FIRST_AFTER).await;
+    loop {
+        let store = raft.store();
+        match task::spawn_blocking(move || store.verify_file()).await {
+            Ok(Err(StoreError::Damaged { path, reason })) => tracing::error!(
+                file = %path.display(), error = reason,
+                "file with the votes is damaged: run `tumen backup`, then restart this node while the other voters run"
+            ),
+            Ok(Ok(()) | Err(StoreError::Closed)) | Err(_) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "votes not scrubbed, retrying in the next pass"),
+        }
+        upkeep::sleep(CHECK_EVERY).await;
+    }
+}

@@ -1,0 +1,4 @@
+//! Deploys.
+
+pub(crate) mod known_stage;
+pub(crate) mod older_nodes;

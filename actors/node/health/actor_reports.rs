@@ -1,0 +1,82 @@
+//! Checks this node's actors, and collects the reports of the other members.
+//!
+//! ```text
+//!  Watchdog ─▶ TroubleReport ─▶ topic `actors` ─▶ every node ─▶ health, `tumen actors`
+//! ```
+//!
+//! A node without troubles sends nothing. Nodes without `Feature::Supervision` keep the topic's values without reading them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tumen_core::cluster::topics::MESSAGE_LEN_MAX;
+use tumen_core::ids::{NodeBoot, NodeName};
+use tumen_core::supervision::TroubleReport;
+
+use super::retained_report::RetainedReport;
+use crate::clock::Clock;
+use crate::cluster::pubsub::Hub;
+use crate::node::membership::cluster_view::ClusterView;
+use crate::supervision::{Overseer, PauseWatch, Watchdog};
+use crate::upkeep;
+use crate::usage::ThreadMeter;
+
+/// A report whose kinds and numbers stay the same is published again after this time, for its ages and details.
+const REFRESH_EVERY: Duration = Duration::from_secs(3);
+
+/// The handles that the reports about actors need.
+pub(crate) struct ActorTroubles {
+    pub(crate) id: NodeBoot,
+    pub(crate) clock: Clock,
+    pub(crate) hub: Hub,
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) overseer: Overseer,
+    pub(crate) threads: Option<ThreadMeter>,
+}
+
+impl ActorTroubles {
+    /// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
+    pub(crate) async fn follow(mut self, silence_grace: Duration) {
+        let retained = RetainedReport::with_len_max(&self.hub, "actors", MESSAGE_LEN_MAX);
+        let mut watchdog = Watchdog::new(self.overseer.clone());
+        let mut pause_watch = PauseWatch::new(self.overseer.clone(), silence_grace);
+        let mut published_at = self.clock.now();
+
+        loop {
+            upkeep::pause(Watchdog::CHECK_EVERY).await;
+            pause_watch.check();
+            self.overseer.usage().end_round(self.threads.as_mut().map_or(0.0, ThreadMeter::read));
+            self.overseer.usage().set_limits_busy(self.overseer.limits().end_round());
+            let own = watchdog.check();
+
+            let now = self.clock.now();
+            let published = retained.published();
+            let is_outdated = *own != published && now.since(published_at) >= REFRESH_EVERY;
+            if is_outdated || !own.resembles(&published) {
+                match retained.publish(TroubleReport::clone(&own)) {
+                    Ok(()) => published_at = now,
+                    Err(error) => tracing::debug!(%error, "report about actors not published, retrying"),
+                }
+            }
+
+            let mut reports = self.reports_of_others(&retained);
+            if !own.kinds.is_empty() {
+                reports.insert(self.id.node.clone(), own);
+            }
+            self.view.health.report_actors(reports);
+        }
+    }
+
+    fn reports_of_others(
+        &self,
+        retained: &RetainedReport<TroubleReport>,
+    ) -> BTreeMap<NodeName, Arc<TroubleReport>> {
+        let mut reports = BTreeMap::new();
+        let Some(snapshot) = self.view.snapshots.newest() else { return reports };
+        for (publisher, report) in retained.collect(|it| it.node != self.id.node && snapshot.names(it)) {
+            reports.insert(publisher.node, Arc::new(report));
+        }
+        reports
+    }
+}

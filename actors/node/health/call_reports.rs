@@ -1,0 +1,74 @@
+//! Judges this node's calls after each round, and collects the reports of the other members.
+//!
+//! ```text
+//!  CallOutcomes ─▶ Outcomes (core) ─▶ Failures ─▶ topic `calls` ─▶ every node ─▶ health
+//! ```
+//!
+//! A node whose calls succeed sends nothing. A node that doesn't know the topic keeps its values without reading them.
+
+use std::sync::Arc;
+
+use tumen_core::cluster::health::Reason;
+use tumen_core::cluster::health::outcomes::{Failures, Outcomes, ROUND};
+use tumen_core::ids::NodeBoot;
+
+use super::retained_report::RetainedReport;
+use crate::calls::outcomes::CallOutcomes;
+use crate::cluster::pubsub::Hub;
+use crate::node::membership::cluster_view::ClusterView;
+use crate::upkeep;
+
+/// A report whose numbers change is published again after this many rounds.
+const REFRESH_ROUNDS: u32 = 6;
+
+/// The handles that the reports about calls need.
+pub(crate) struct CallReports {
+    pub(crate) id: NodeBoot,
+    pub(crate) hub: Hub,
+    pub(crate) view: Arc<ClusterView>,
+    pub(crate) counts: Arc<CallOutcomes>,
+}
+
+impl CallReports {
+    /// Runs until the node stops. It belongs on the control threads, because its rounds measure the age of calls.
+    pub(crate) async fn follow(self) {
+        let retained = RetainedReport::new(&self.hub, "calls");
+        let mut changes = retained.changes();
+        let mut outcomes = Outcomes::default();
+        let mut own = None;
+        let mut failing_rounds = 0_u32;
+
+        loop {
+            let mut round = std::pin::pin!(upkeep::pause(ROUND));
+            loop {
+                self.view.health.report_calls(self.reason(own.as_ref(), &retained));
+                tokio::select! {
+                    biased;
+                    () = &mut round => break,
+                    Some(_) = changes.recv() => {}
+                }
+            }
+
+            own = self.counts.end_round(&mut outcomes).failures;
+            let is_due = own.is_none() || failing_rounds.is_multiple_of(REFRESH_ROUNDS);
+            if is_due && let Err(error) = retained.replace(own.clone()) {
+                tracing::debug!(%error, "report about calls not published, retrying");
+            }
+            failing_rounds = if own.is_some() { failing_rounds + 1 } else { 0 };
+        }
+    }
+
+    fn reason(&self, own: Option<&Failures>, retained: &RetainedReport<Failures>) -> Option<Reason> {
+        // A node without a session can't take its report back.
+        let connectivity = self.view.connectivity.borrow().clone();
+        let others = retained.collect(|it| it.node != self.id.node && connectivity.reached.contains(it));
+        let reports: Vec<_> = others.chain(own.map(|own| (self.id.clone(), own.clone()))).collect();
+
+        let (caller, most) = reports.iter().max_by_key(|(_, report)| report.failed)?;
+        Some(Reason::CallsFailing {
+            failed: reports.iter().map(|(_, report)| report.failed).fold(0, u64::saturating_add),
+            calls: reports.iter().map(|(_, report)| report.calls).fold(0, u64::saturating_add),
+            worst: format!("from {} to {}", caller.node, most.worst),
+        })
+    }
+}

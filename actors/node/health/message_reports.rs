@@ -1,0 +1,63 @@
+//! Reports between nodes about sent messages that are stuck or dead. A topic retains every node's last report.
+
+use parking_lot::Mutex;
+use tumen_core::UnixMillis;
+use tumen_core::cluster::health::Reason;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::entities::messages::requests::Backlog;
+
+use super::projection_reports::{ProjectionReports, STUCK_AFTER};
+use super::retained_report::RetainedReport;
+use crate::cluster::pubsub::Hub;
+use crate::entities::EntityKinds;
+
+pub(crate) struct LetterReports {
+    kinds: EntityKinds,
+    retained: RetainedReport<Backlog>,
+    /// The sum of the reports of all members.
+    total: Mutex<Backlog>,
+    projections: ProjectionReports,
+}
+
+impl LetterReports {
+    pub(crate) fn new(kinds: EntityKinds, hub: &Hub) -> Self {
+        let projections = ProjectionReports::new(kinds.clone(), hub);
+        Self {
+            kinds,
+            retained: RetainedReport::new(hub, "stuck-messages"),
+            total: Mutex::default(),
+            projections,
+        }
+    }
+
+    /// Publishes this node's report and collects those of the members. Returns true if the reasons have changed.
+    pub(crate) fn refresh(&self, snapshot: &Snapshot, now: UnixMillis) -> bool {
+        self.publish(now);
+        let total: Backlog = self.retained.collect(|it| snapshot.names(it)).map(|(_, backlog)| backlog).sum();
+        let has_changed = std::mem::replace(&mut *self.total.lock(), total) != total;
+        self.projections.refresh(snapshot, now) || has_changed
+    }
+
+    fn publish(&self, now: UnixMillis) {
+        let hosting = &self.kinds.hosting;
+        let mut all = hosting.backlogs.total();
+        all.full += hosting.letter_budget.full_count() as u64;
+        let is_stuck = all.full > 0 || all.age(now) >= STUCK_AFTER;
+        let own = if is_stuck { all } else { Backlog { dead: all.dead, ..Backlog::default() } };
+        if let Err(error) = self.retained.publish(own) {
+            tracing::debug!(%error, "report about sent messages not published, retrying");
+        }
+    }
+
+    /// The reasons for the health monitor.
+    pub(crate) fn reasons(&self, now: UnixMillis) -> impl Iterator<Item = Reason> {
+        let total = *self.total.lock();
+        let Backlog { waiting: messages, full, dead: letters, .. } = total;
+        let stuck = Reason::MessagesStuck { messages, seconds: total.age(now).as_secs(), full };
+        (messages > 0 || full > 0)
+            .then_some(stuck)
+            .into_iter()
+            .chain((letters > 0).then_some(Reason::DeadLetters { letters }))
+            .chain(self.projections.reasons(now))
+    }
+}

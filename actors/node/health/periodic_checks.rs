@@ -1,0 +1,114 @@
+//! Periodic checks of what no event reports: this node's contact with the cluster, and some invariants.
+//!
+//! ```text
+//!  lease, sessions ─ every 100 ms ─▶ Connectivity ─ cut off ─▶ health check, events
+//!                                         └──────────────────▶ every answer about the cluster
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tumen_core::Moment;
+use tumen_core::cluster::membership::local_view::{Connectivity, LeaseWatch};
+use tumen_core::cluster::placement::coordinator::RebalancePolicy;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::Version;
+
+use super::link_reports::LinkReports;
+use crate::cluster::consensus;
+use crate::node::arbiter::outage;
+use crate::node::parts::NodeParts;
+use crate::opaque::Opaque;
+use crate::upkeep;
+
+/// Interval between checks of the lease and the sessions. A node's information about an outage is at most this old.
+const CHECK_CONNECTIVITY_EVERY: Duration = Duration::from_millis(100);
+/// Interval between exchanges of the reports about links.
+const REPORT_LINKS_EVERY: Duration = Duration::from_millis(250);
+/// Interval between checks of the invariants.
+const CHECK_INVARIANTS_EVERY: Duration = Duration::from_secs(5);
+/// Time after the last snapshot at which replicas are expected to match it. It is several times the delay after which a
+/// leader repeats a failed change.
+const AT_REST_AFTER: Duration = Duration::from_secs(30);
+
+/// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
+pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_reports: LinkReports) {
+    let mut lease_watch = LeaseWatch::default();
+    let mut majority_watch = LeaseWatch::default();
+    let mut reported_at = Moment::ZERO;
+    let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
+
+    while !parts.lifecycle.is_stopping() {
+        ticks.tick().await;
+        let snapshot = parts.view.snapshots.newest();
+        if let Some(snapshot) = &snapshot
+            && parts.clock.now().since(reported_at) >= REPORT_LINKS_EVERY
+        {
+            reported_at = parts.clock.now();
+            link_reports.refresh(snapshot);
+        }
+
+        let leased = parts.runtime.lease_guard.is_open()
+            || snapshot.as_deref().is_some_and(|snapshot| receives_snapshots(&parts, snapshot));
+        let is_member = snapshot.as_ref().is_some_and(|snapshot| snapshot.names(&parts.id));
+        let cut_off =
+            lease_watch.check(parts.clock.now(), snapshot.as_ref().map(|snapshot| snapshot.cluster), leased);
+        outage::check(&parts, &mut majority_watch, snapshot.as_deref(), cut_off);
+
+        let sessions = parts.transport.sessions().into_iter().map(|session| session.peer);
+        let reached = sessions.chain([parts.id.clone()]).collect();
+        let now = Connectivity { cut_off, reached };
+
+        let before = parts.view.connectivity.borrow().clone();
+        if *before == now {
+            continue;
+        }
+        parts.view.connectivity.send_replace(Arc::new(now));
+        // While a member reaches a majority, a changed session must persist for a while before it counts for health.
+        if cut_off || before.cut_off || !is_member {
+            parts.view.health.request_check();
+        }
+    }
+}
+
+/// Returns true if this node receives newer snapshots without a lease: it is not a member, and has a session with the
+/// leader.
+fn receives_snapshots(parts: &NodeParts, snapshot: &Snapshot) -> bool {
+    let leader = parts.view.leader();
+    let reaches = |leader| parts.transport.sessions().iter().any(|session| session.peer.node == leader);
+    !snapshot.names(&parts.id) && leader.is_some_and(reaches)
+}
+
+/// Checks those invariants that are not checked at each event, until the node stops.
+pub(crate) async fn check_invariants(parts: Arc<Opaque<NodeParts>>, rebalance: RebalancePolicy) {
+    let mut ticks = upkeep::Ticks::every(CHECK_INVARIANTS_EVERY);
+    let mut known = Version::ZERO;
+    let mut since = Moment::ZERO;
+    loop {
+        ticks.tick().await;
+        parts
+            .runtime
+            .invariant_monitor
+            .record_request_counts(parts.runtime.worker_table.request_counters().counts());
+        let Some(snapshot) = parts.view.snapshots.newest() else { continue };
+        let now = parts.clock.now();
+        if snapshot.version != known {
+            known = snapshot.version;
+            since = now;
+        } else if rebalance == RebalancePolicy::Auto && now.since(since) >= AT_REST_AFTER {
+            parts
+                .runtime
+                .invariant_monitor
+                .record_at_rest(&with_in_sync_updates(&parts.raft.consensus(), snapshot));
+            // Without a new snapshot, the next check follows after the same time.
+            since = now;
+        }
+    }
+}
+
+/// Returns the snapshot with all steps that followed it, if this node has them. Only a voter does.
+pub(crate) fn with_in_sync_updates(consensus: &consensus::Handle, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
+    let updated = consensus.state().borrow().state.snapshot.clone();
+    let same = |other: &Arc<Snapshot>| other.cluster == snapshot.cluster && other.version == snapshot.version;
+    updated.filter(same).unwrap_or(snapshot)
+}

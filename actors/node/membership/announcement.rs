@@ -1,0 +1,44 @@
+//! What this node announces to the others: its kinds, its features, and how it was started.
+
+use tumen_core::cluster::deploys::format::Format;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::membership::member::Announcement;
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::cluster::placement::snapshot::Mode;
+
+use crate::calls::{Kinds, WorkerKind};
+use crate::node::arbiter::record::Arbitration;
+use crate::node::configuration::settings::Settings;
+
+/// Returns the announcement of a node with these kinds of workers.
+pub(crate) fn of(settings: &Settings, kinds: &Kinds, arbitration: Option<&Arbitration>) -> Announcement {
+    let serves = !settings.is_caller;
+    let has_strong_kind = kinds.modes().iter().any(|(_, mode)| *mode == Some(Mode::Strong));
+    let children = &settings.child_kinds;
+    let entities = crate::entities::kinds_in(kinds).all;
+    let marks = [
+        (Mark::InMemory, settings.storage().is_none()),
+        (Mark::Founds, settings.may_found),
+        (Mark::Caller, settings.is_caller),
+        (Mark::Arbiter, serves && settings.arbiter.is_some()),
+        (Mark::KeepsCopy, arbitration.is_some_and(Arbitration::keeps_copy)),
+        (Mark::LimitsStarts, children.iter().any(|kind| children.policy(kind).concurrent_starts().is_some())),
+        (Mark::FoundsOldFormat, settings.coordinator.initial_format < Format::Tables),
+        (Mark::Replicates, serves && kinds.iter().any(WorkerKind::is_replicated)),
+        (Mark::StartsCanFail, serves && kinds.iter().any(|kind| kind.has_start)),
+        (Mark::StrongKind, serves && has_strong_kind),
+        (Mark::Projects, serves && entities.iter().any(|kind| !kind.projections.is_empty())),
+    ];
+
+    Announcement {
+        workers: kinds.iter().map(|kind| kind.name.clone()).collect(),
+        children: children.iter().cloned().collect(),
+        unbalanced: children.iter().filter(|kind| !children.policy(kind).is_rebalanced()).cloned().collect(),
+        entities: entities.iter().map(|kind| kind.name).collect(),
+        features: Feature::ALL.into_iter().filter(|it| Some(*it) != settings.hidden_feature).collect(),
+        marks: marks.into_iter().filter(|(_, holds)| *holds).map(|(mark, _)| mark).collect(),
+        labels: settings.labels.clone(),
+        own_lease: settings.own_lease,
+        loopback: settings.listens_on,
+    }
+}

@@ -1,0 +1,298 @@
+//! Obstacles to founding or joining a cluster: members that it waits for, seeds that refuse it, and another cluster
+//! of the same name.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+use tumen_core::Moment;
+use tumen_core::cluster::membership::bootstrap::members_file::KnownMember;
+use tumen_core::cluster::membership::bootstrap::{FoundingAction, FoundingDecision, Search};
+use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::loopback::Loopback;
+use tumen_core::cluster::membership::member::NodeInfo;
+use tumen_core::cluster::membership::seed_refusals::SeedRefusals;
+use tumen_core::cluster::placement::coordinator::CrashDetection;
+use tumen_core::cluster::placement::snapshot::GroupSpec;
+use tumen_core::ids::{ClusterId, ClusterName, GroupId};
+
+use super::cluster_identity::ClusterIdentity;
+use super::members_store::MembersStore;
+use crate::clock::Clock;
+use crate::cluster::membership::{Members, SEEDS_MAX};
+use crate::transport::Transport;
+
+/// Time after the last refusal for which the other cluster counts as met. Its nodes are dialled about once a second.
+const RIVAL_VALID_FOR: Duration = Duration::from_secs(10);
+
+/// Another cluster of the same name that this node met. Clients may rely on either, so neither is dropped automatically.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RivalCluster {
+    /// This node's cluster.
+    pub ours: ClusterId,
+    /// The other one.
+    pub theirs: ClusterId,
+    /// Address of one of its nodes, as `host:port`. If that node was the caller, the port is not its cluster port.
+    pub address: String,
+}
+
+/// A node's admission to a cluster.
+pub(crate) struct ClusterAdmission {
+    clock: Clock,
+    identity: Arc<ClusterIdentity>,
+    /// State of the founder, if this node may found a cluster.
+    pub(crate) founder: Option<Founder>,
+    /// File that records the other members.
+    pub(crate) members_store: Option<MembersStore>,
+    crash_detection: CrashDetection,
+    /// The loopback interface that this node's dials use.
+    pub(crate) loopback: Option<Loopback>,
+    /// Refusals that this node received from its seeds.
+    seed_refusals: Mutex<SeedRefusals>,
+    /// The other cluster of the same name that this node met last, and the time of the meeting.
+    last_rival: Mutex<Option<(RivalCluster, Moment)>>,
+}
+
+/// State of a node that may found a cluster.
+pub(crate) struct Founder {
+    pub(crate) cluster: ClusterName,
+    pub(crate) groups: Vec<(GroupId, GroupSpec)>,
+    /// True if the cluster begins in the pause of a restore.
+    pub(crate) awaits_restore: bool,
+    /// True if an earlier boot ended while it founded a cluster: it stored Raft data, but committed no cluster.
+    pub(crate) was_interrupted: bool,
+    inner: Mutex<Inner>,
+}
+
+struct Inner {
+    logic: FoundingDecision,
+    /// Addresses without a listener, or with a node of another cluster.
+    vacant_addresses: BTreeSet<String>,
+    /// Addresses whose last dial showed that no other node of this cluster's name is there.
+    vacant_seeds: BTreeSet<String>,
+    /// The last verdict, while this node does not found a cluster.
+    last_action: Option<FoundingAction>,
+}
+
+impl Founder {
+    pub(crate) fn new(
+        cluster: ClusterName,
+        groups: Vec<(GroupId, GroupSpec)>,
+        awaits_restore: bool,
+        was_interrupted: bool,
+        logic: FoundingDecision,
+    ) -> Self {
+        let inner = Inner {
+            logic,
+            vacant_addresses: BTreeSet::new(),
+            vacant_seeds: BTreeSet::new(),
+            last_action: None,
+        };
+        Self { cluster, groups, awaits_restore, was_interrupted, inner: Mutex::new(inner) }
+    }
+
+    /// Records that this node found a cluster, and founds none.
+    pub(crate) fn handle_cluster_found(&self) {
+        self.inner.lock().last_action = None;
+    }
+}
+
+impl ClusterAdmission {
+    /// `seeds` are those whose refusals are final. Refusals by other nodes are not.
+    pub(crate) fn new(
+        clock: Clock,
+        identity: Arc<ClusterIdentity>,
+        founder: Option<Founder>,
+        members_store: Option<MembersStore>,
+        crash_detection: CrashDetection,
+        loopback: Option<Loopback>,
+        seeds: Vec<String>,
+    ) -> Self {
+        let seed_refusals = Mutex::new(SeedRefusals::new(seeds));
+        let last_rival = Mutex::default();
+        Self { clock, identity, founder, members_store, crash_detection, loopback, seed_refusals, last_rival }
+    }
+
+    /// Records that no node of this cluster's name listens at an address. If that proves a crash, the process that listened
+    /// there is gone.
+    pub(crate) fn handle_vacant_address(&self, address: &str) {
+        let Some(founder) = &self.founder else { return };
+        let mut inner = founder.inner.lock();
+        let proves_crash = |member: &KnownMember| {
+            member.address == address && member.is_gone_if_refused(self.crash_detection)
+        };
+        if inner.logic.members().iter().any(proves_crash) {
+            inner.vacant_addresses.insert(address.to_owned());
+        }
+    }
+
+    /// Records the end of a dial that led to no peer. `is_vacant` is false if a member of a cluster may still be there.
+    pub(crate) fn handle_failed_dial(&self, address: &str, is_vacant: bool) {
+        let Some(founder) = &self.founder else { return };
+        let mut inner = founder.inner.lock();
+        if !is_vacant {
+            inner.vacant_seeds.remove(address);
+            return;
+        }
+
+        // Present seeds are dialled again, so only former ones are forgotten for good.
+        if inner.vacant_seeds.len() >= 2 * SEEDS_MAX {
+            inner.vacant_seeds.clear();
+        }
+        inner.vacant_seeds.insert(address.to_owned());
+    }
+
+    /// Returns the reason why this node founds no cluster yet, if it may found one.
+    pub(crate) fn founding_obstacle(&self) -> Option<String> {
+        let founder = self.founder.as_ref()?;
+        let action = founder.inner.lock().last_action.clone()?;
+        let http = self
+            .identity
+            .info
+            .http
+            .as_ref()
+            .map_or_else(String::new, |http| format!(" --http http://{http}"));
+        match action {
+            FoundingAction::WaitForMembers(members) => {
+                let names: Vec<String> = members.iter().map(ToString::to_string).collect();
+                Some(format!(
+                    "members of this node's former cluster do not answer: {}. Start them, then this node rejoins. \
+                     If they are lost for good, `tumen cluster found{http}` founds a new, empty cluster without them",
+                    names.join(", ")
+                ))
+            }
+            FoundingAction::WaitForSeeds(Search::Unfinished) => Some(
+                "this node does not found a cluster until the discovery of its seeds has succeeded"
+                    .to_owned(),
+            ),
+            FoundingAction::WaitForSeeds(Search::Unanswered(seeds)) => Some(format!(
+                "a cluster may run at seeds that have not accepted this node: {}. If none runs there, \
+                 `tumen cluster found{http}` founds a new, empty cluster without them",
+                seeds.join(", ")
+            )),
+            FoundingAction::Listen => Some(
+                "this node waits for members of an existing cluster before it founds a new one".to_owned(),
+            ),
+            FoundingAction::WaitForNodes => {
+                Some("this node waits for other nodes to found a cluster with".to_owned())
+            }
+            FoundingAction::FoundCluster | FoundingAction::Join => None,
+        }
+    }
+
+    /// Stops waiting for silent seeds and for members of a former cluster, on an operator's order. The node then founds a
+    /// new cluster, unless it meets a living one. Returns true if it was waiting.
+    pub(crate) fn ignore_missing_members(&self) -> bool {
+        let Some(founder) = &self.founder else { return false };
+        let mut inner = founder.inner.lock();
+        let waited = matches!(
+            inner.last_action,
+            Some(FoundingAction::WaitForMembers(_) | FoundingAction::WaitForSeeds(_))
+        );
+        if waited {
+            tracing::warn!(
+                members = ?inner.logic.members(),
+                "operator ordered to found a cluster without the unreachable members"
+            );
+            inner.logic.abandon_members();
+        }
+        waited
+    }
+
+    /// Checks once whether this node may found a cluster.
+    pub(crate) fn check_founding(
+        &self,
+        founder: &Founder,
+        members: &Members,
+        transport: &Transport,
+    ) -> FoundingAction {
+        let peers = members.sessions().up();
+        // The transport reports to the founder, so it is not called under the founder's lock.
+        let vacant = founder.inner.lock().vacant_seeds.clone();
+        let search = members.search(transport, &peers, &vacant);
+
+        let mut inner = founder.inner.lock();
+        inner.logic.set_search(search);
+        for address in std::mem::take(&mut inner.vacant_addresses) {
+            let is_data_gone = |member: &KnownMember| {
+                member.durable
+                    && self.members_store.as_ref().is_some_and(|record| record.is_data_gone(member))
+            };
+            let gone =
+                inner.logic.members().iter().find(|member| member.address == address).map(is_data_gone);
+            inner.logic.handle_process_gone(&address, gone == Some(true));
+        }
+        let action = inner.logic.check(&peers);
+        let previous = inner.last_action.replace(action.clone());
+        drop(inner);
+        if let FoundingAction::WaitForMembers(members) = &action
+            && previous.as_ref() != Some(&action)
+        {
+            tracing::warn!(?members, "members of the former cluster do not answer, waiting for them");
+        }
+        action
+    }
+
+    /// Returns true if a refused connection to this node proves that its process has ended.
+    pub(crate) fn proves_crash(&self, node: &NodeInfo) -> bool {
+        self.crash_detection.proves(self.loopback, node)
+    }
+
+    /// Returns true if no proxy can refuse a dial in place of the host at this address.
+    pub(crate) fn dials_directly(&self, address: &str) -> bool {
+        self.crash_detection == CrashDetection::Always || CrashDetection::Loopback.holds_for(address)
+    }
+
+    fn lock_seed_refusals(&self) -> MutexGuard<'_, SeedRefusals> {
+        self.seed_refusals.lock()
+    }
+
+    /// Replaces the seeds, and forgets the refusals of the former ones.
+    pub(crate) fn reset_refusals(&self, seeds: Vec<String>) {
+        *self.lock_seed_refusals() = SeedRefusals::new(seeds);
+    }
+
+    /// Records that a node accepted this one.
+    pub(crate) fn handle_accepted(&self) {
+        self.lock_seed_refusals().handle_accepted();
+    }
+
+    /// Records that a dial to this address ended without a refusal.
+    pub(crate) fn handle_not_refused(&self, address: &str) {
+        self.lock_seed_refusals().handle_not_refused(address);
+    }
+
+    /// Records a refused connection. Returns the reason if no seed will ever admit this node.
+    pub(crate) fn handle_refused(&self, address: &str, refusal: &PeerRefusal) -> Option<String> {
+        let now = self.clock.now();
+        let mut seed_refusals = self.lock_seed_refusals();
+        seed_refusals.handle_refused(now, address, refusal);
+        seed_refusals.hopeless_reason(now)
+    }
+
+    /// Records a refused connection, if the reason is that the nodes belong to two clusters.
+    pub(crate) fn record_rival(&self, address: &str, refusal: &PeerRefusal, by_us: bool) {
+        let PeerRefusal::TwoClusters { ours, theirs, .. } = refusal else { return };
+        // In a refusal, `ours` is the refusing node's cluster.
+        let (ours, theirs) = if by_us { (*ours, *theirs) } else { (*theirs, *ours) };
+        let rival = RivalCluster { ours, theirs, address: address.to_owned() };
+        let is_new = self.rival().is_none_or(|known| known.theirs != theirs);
+        *self.last_rival.lock() = Some((rival, self.clock.now()));
+        if is_new {
+            tracing::error!(
+                %ours, %theirs, %address,
+                "another cluster has the same name, and both may have clients: `tumen doctor` shows how to remove one"
+            );
+        }
+    }
+
+    /// Returns the other cluster of the same name, if this node met it recently and has not joined it since.
+    pub(crate) fn rival(&self) -> Option<RivalCluster> {
+        let last = self.last_rival.lock().clone();
+        let (rival, at) = last?;
+        let is_current = self.clock.now().since(at) < RIVAL_VALID_FOR
+            && self.identity.cluster_summary().is_some_and(|now| now.id == rival.ours);
+        is_current.then_some(rival)
+    }
+}

@@ -1,0 +1,115 @@
+//! Postpones the release of a partition while its stop would interrupt work, unless this node leaves.
+//!
+//! The partition serves as before meanwhile. The leader moves the others, and this one when its release arrives.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tumen_core::cluster::consensus::lease::Release;
+use tumen_core::cluster::membership::departures::Departures;
+use tumen_core::cluster::placement::coordinator::Urgency;
+use tumen_core::cluster::placement::failed_starts::Report;
+use tumen_core::ids::GroupId;
+
+use super::placement_reports::failed_starts;
+use crate::node::parts::NodeParts;
+use crate::opaque::Opaque;
+use crate::partitions::partition_manager::PartitionManagerMsg;
+use crate::partitions::worker_table::{ReleaseRequest, WorkerSlot};
+use crate::task;
+
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+/// A handler that begins after the request counts from this age. A partition under load always runs younger ones.
+const LONG_FROM: Duration = Duration::from_secs(1);
+/// On a full node, ordinary handlers take most of the default deadline of calls, and only a move relieves them.
+const LONG_ON_FULL_NODE_FROM: Duration = Duration::from_secs(5);
+/// Longest wait of a move that is needed.
+const NEEDED_WITHIN: Duration = Duration::from_secs(60);
+/// Longest wait for streams and tasks. A partition has many actors, so it may never be without them.
+const TASKS_WITHIN: Duration = Duration::from_secs(300);
+/// A leader that still wants an optional move has repeated its request by then.
+const REPEATED_WITHIN: Duration = Duration::from_secs(75);
+
+/// The leader requests the release of these partitions.
+pub(crate) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Release>, urgency: Urgency) {
+    let may_wait = !is_leaving(parts);
+    let mut due = Vec::new();
+    let mut postponed = Vec::new();
+    for release in releases {
+        if may_wait
+            && release.partition.group == GroupId::Users
+            && let Some(slot) = parts.runtime.worker_table.slot(release.partition)
+            && slot.fence().epoch == release.epoch
+            && (slot.has_work_since(Duration::ZERO)
+                || (urgency == Urgency::Optional && slot.tasks().have_work()))
+        {
+            // The leader repeats its request, and one wait serves all.
+            if slot.postponed_release().replace(ReleaseRequest { urgency, at: Instant::now() }).is_none() {
+                postponed.push(slot);
+            }
+        } else {
+            due.push(release);
+        }
+    }
+
+    begin(parts, due);
+    if !postponed.is_empty() {
+        task::spawn(release_after_work(Arc::clone(parts), postponed));
+    }
+}
+
+async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<WorkerSlot>>) {
+    let begun = Instant::now();
+    while !slots.is_empty() {
+        sleep(CHECK_EVERY).await;
+        // The node may have joined another cluster, whose epochs are unrelated.
+        slots.retain(|slot| slot.is_open());
+
+        let must_move = is_leaving(&parts);
+        let is_full = parts.runtime.lease_guard.overseer().usage().is_full();
+        let mut due = Vec::new();
+        slots.retain(|slot| {
+            let mut postponed = slot.postponed_release();
+            let Some(ReleaseRequest { urgency, at }) = *postponed else { return false };
+            let is_due = must_move || may_stop(slot, urgency, begun.elapsed(), is_full);
+            if !is_due && at.elapsed() < REPEATED_WITHIN {
+                return true;
+            }
+
+            // The request may be older than the failure, and this partition might not start again either.
+            if is_due && (urgency == Urgency::Needed || must_move || !is_any_worker_down(&parts)) {
+                due.push(Release { partition: slot.fence().partition, epoch: slot.fence().epoch });
+            }
+            *postponed = None;
+            false
+        });
+        begin(&parts, due);
+    }
+}
+
+fn may_stop(slot: &WorkerSlot, urgency: Urgency, waited: Duration, is_full: bool) -> bool {
+    let long_from = if is_full { LONG_ON_FULL_NODE_FROM } else { waited.min(LONG_FROM) };
+    let has_calls = slot.has_work_since(long_from);
+    match urgency {
+        Urgency::Needed => !has_calls || waited >= NEEDED_WITHIN,
+        Urgency::Optional => !has_calls && (is_full || waited >= TASKS_WITHIN || !slot.tasks().have_work()),
+    }
+}
+
+fn is_any_worker_down(parts: &NodeParts) -> bool {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return false };
+    failed_starts(&parts.hub, &snapshot).values().any(Report::has_worker_down)
+}
+
+fn begin(parts: &NodeParts, releases: Vec<Release>) {
+    if !releases.is_empty() {
+        parts.runtime.ports.manager.cast(PartitionManagerMsg::RequestRelease(releases));
+    }
+}
+
+fn is_leaving(parts: &NodeParts) -> bool {
+    let configuration = parts.view.snapshots.cluster().and_then(|cluster| parts.configuration.of(cluster));
+    parts.lifecycle.is_stopping()
+        || configuration.is_some_and(|it| Departures::of(&it).get(&parts.id).is_some())
+}

@@ -1,0 +1,221 @@
+//! Measures this node's room and reports a shortage, and applies the reports of all members to its primaries.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::cluster::replication::capacity::{
+    Budget, ByteSize, CHECK_EVERY, Level, Remedies, Report, Resource, Shortages, TableLens,
+};
+use tumen_core::entities::messages::BudgetUse;
+use tumen_core::ids::{NodeBoot, NodeName};
+use tumen_core::sorting::{CollectOrdered, SharedSort};
+
+use crate::actor_port::ActorPort;
+use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
+use crate::cluster::pubsub::Hub;
+use crate::entities::LetterBudget;
+use crate::node::health::retained_report::RetainedReport;
+use crate::node::membership::cluster_view::ClusterView;
+use crate::overload::capacity::{Meter, Usage};
+use crate::replication::Replication;
+use crate::{task, upkeep};
+
+/// Interval between two measurements while each resource has more slack than `AMPLE`, in bytes.
+const AMPLE_CHECK_EVERY: Duration = Duration::from_secs(1);
+const AMPLE: u64 = 2 << 30;
+/// Maximum size of a node's reports in bytes.
+const REPORTS_LEN_MAX: usize = 1024;
+/// Interval at which the sizes of tables are published and compared while a node is full.
+const TABLES_EVERY: Duration = Duration::from_millis(500);
+/// Maximum number of tables whose size a node publishes, and the length of that message in bytes.
+const TABLES_MAX: usize = 4096;
+const TABLES_LEN_MAX: usize = 32 * TABLES_MAX;
+/// Time for which a full node without slack still takes writes, while the others take over.
+const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
+
+/// Exchanges the reports about room.
+pub(crate) struct CapacityReports {
+    view: Arc<ClusterView>,
+    replication: Replication,
+    letter_budget: Arc<LetterBudget>,
+    coordinator: ActorPort<AssignmentCoordinatorMsg>,
+    shortages: RetainedReport<Vec<Report>>,
+    tables: RetainedReport<TableLens>,
+}
+
+/// The facts by which the node's primaries act.
+struct Applied {
+    snapshot: Arc<Snapshot>,
+    reports: Vec<(NodeName, Report)>,
+    at: Instant,
+    /// Time since which the same nodes are full.
+    full_since: Instant,
+}
+
+impl CapacityReports {
+    pub(crate) fn new(
+        hub: &Hub,
+        view: Arc<ClusterView>,
+        replication: Replication,
+        letter_budget: Arc<LetterBudget>,
+        coordinator: ActorPort<AssignmentCoordinatorMsg>,
+    ) -> Self {
+        let shortages = RetainedReport::with_len_max(hub, "capacity", REPORTS_LEN_MAX);
+        let tables = RetainedReport::with_len_max(hub, "capacity-tables", TABLES_LEN_MAX);
+        Self { view, replication, letter_budget, coordinator, shortages, tables }
+    }
+
+    /// Measures until the node stops.
+    pub(crate) async fn measure(self: Arc<Self>, mut meter: Meter) {
+        let mut tables_due = upkeep::now();
+
+        loop {
+            let replication = self.replication.clone();
+            let begun = Instant::now();
+            let measuring = task::spawn_blocking(move || {
+                let stored = replication.storage().stored();
+                (Usage { budgets: meter.measure(&stored), stored }, meter)
+            });
+            let usage;
+            (usage, meter) = match measuring.await {
+                Ok(measured) => measured,
+                Err(error) => return tracing::debug!(%error, "measuring of disk and memory ended"),
+            };
+
+            log_changes(&self.replication.usage().budgets, &usage.budgets);
+            let reports: Vec<_> =
+                usage.budgets.iter().map(Budget::report).filter(Report::is_needed).collect();
+            let published = self.shortages.published();
+            let is_outdated = reports.len() != published.len()
+                || reports.iter().zip(&published).any(|(new, old)| new.outdates(old));
+            if is_outdated && let Err(error) = self.shortages.publish(reports) {
+                tracing::debug!(%error, "capacity report not published, retrying");
+            }
+
+            if upkeep::now() >= tables_due {
+                tables_due = upkeep::now() + TABLES_EVERY;
+                self.publish_tables(&usage);
+            }
+
+            self.limit_letters(&usage);
+            let is_ample = usage.budgets.iter().all(|budget| budget.slack > AMPLE);
+            self.replication.handle_usage(usage);
+
+            // With many thousands of replicas, measuring takes at most a third of the time.
+            let short = (2 * begun.elapsed()).clamp(CHECK_EVERY, AMPLE_CHECK_EVERY);
+            upkeep::pause(if is_ample { AMPLE_CHECK_EVERY } else { short }).await;
+        }
+    }
+
+    fn limit_letters(&self, usage: &Usage) {
+        let Some(memory) = usage.budgets.iter().find(|it| it.resource == Resource::Memory) else { return };
+        let Some(snapshot) = self.view.snapshots.newest() else { return };
+        let replicas = snapshot.users().spec.replication.min(snapshot.servers().count() as u32);
+        self.letter_budget.set_limit(BudgetUse::limit_for(memory.limit, replicas));
+    }
+
+    /// Follows the reports until the node stops. It is apart from [`Self::measure`], which a stalled disk blocks.
+    pub(crate) async fn follow(self: Arc<Self>) {
+        let mut applied = None::<Applied>;
+        loop {
+            upkeep::pause(CHECK_EVERY).await;
+            let Some(snapshot) = self.view.snapshots.newest() else { continue };
+            let reports = self.collect_reports(&snapshot);
+            if reports.is_empty() && applied.as_ref().is_none_or(|it| it.reports.is_empty()) {
+                continue;
+            }
+            let now = upkeep::now();
+            let is_current = |it: &Applied| {
+                it.reports == reports
+                    && Arc::ptr_eq(&it.snapshot, &snapshot)
+                    && (now < it.at + TABLES_EVERY || full_nodes(&reports).next().is_none())
+            };
+            if !applied.as_ref().is_some_and(is_current) {
+                let same = applied.filter(|it| full_nodes(&it.reports).eq(full_nodes(&reports)));
+                let full_since = same.map_or(now, |it| it.full_since);
+                self.apply(&snapshot, &reports, now >= full_since + HANDOVER_WITHIN);
+                applied = Some(Applied { snapshot, reports, at: now, full_since });
+            }
+            self.replication.capacity().write_gate().refill();
+        }
+    }
+
+    fn apply(&self, snapshot: &Snapshot, reports: &[(NodeName, Report)], is_handover_overdue: bool) {
+        let replication = &self.replication;
+        let tables = &self.collect_tables(snapshot);
+        let stalled = &replication.stalled_disks().nodes();
+        let records = &replication.replicas().led_records();
+        let shortages = Shortages { snapshot, records, reports, tables, stalled, is_handover_overdue };
+        let Remedies { limits, left_out, avoided, reasons } =
+            shortages.remedies(|partition| replication.replicas().table_len(partition));
+        replication.capacity().write_gate().set_limits(limits);
+        replication.stalled_disks().set_left_out(left_out);
+        self.coordinator.cast(AssignmentCoordinatorMsg::FullNodes(avoided));
+        self.view.health.report_shortages(reasons);
+    }
+
+    /// Publishes the sizes of this node's largest tables while it is full, so that the primaries see which ones would shrink.
+    fn publish_tables(&self, usage: &Usage) {
+        let is_full = usage.budgets.iter().any(|budget| budget.level == Level::Full);
+        let largest = if is_full { usage.stored.largest(TABLES_MAX) } else { Vec::new() };
+        let replication = &self.replication;
+        let tables: TableLens =
+            largest.into_iter().map(|(it, _)| (it.index, replication.replicas().table_len(it))).collect_map();
+        if tables == self.tables.published() {
+            return;
+        }
+        if let Err(error) = self.tables.replace(Some(tables)) {
+            tracing::debug!(%error, "sizes of tables not published, retrying");
+        }
+    }
+
+    fn collect_tables(&self, snapshot: &Snapshot) -> BTreeMap<NodeName, TableLens> {
+        self.tables
+            .collect(|it| snapshot.names(it))
+            .map(|(publisher, lens)| (publisher.node, lens))
+            .collect_map()
+    }
+
+    /// The reports of the members that receive writes, this node included.
+    fn collect_reports(&self, snapshot: &Snapshot) -> Vec<(NodeName, Report)> {
+        let may_serve = |id: &NodeBoot| {
+            snapshot.names(id) && snapshot.member(id.node.as_str()).is_some_and(|it| it.status.may_serve())
+        };
+        let mut all = Vec::new();
+        for (publisher, reports) in self.shortages.collect(may_serve) {
+            all.extend(reports.into_iter().map(|report| (publisher.node.clone(), report)));
+        }
+        all.shared_sort_by(|(one, _), (other, _)| one.cmp(other));
+        all
+    }
+}
+
+fn full_nodes(reports: &[(NodeName, Report)]) -> impl Iterator<Item = &NodeName> {
+    reports.iter().filter(|(_, report)| report.level == Level::Full).map(|(node, _)| node)
+}
+
+fn log_changes(former: &[Budget], present: &[Budget]) {
+    for budget in present {
+        let was =
+            former.iter().find(|it| it.resource == budget.resource).map_or(Level::Enough, |it| it.level);
+        let resource = budget.resource.name();
+        let advice = budget.resource.advice();
+        let room = ByteSize(budget.room);
+        let limit = ByteSize(budget.limit);
+        match (was, budget.level) {
+            (Level::Enough | Level::Low, Level::Full) => {
+                tracing::error!(resource, %limit, "node is full, it stores no further data: {advice}");
+            }
+            (Level::Enough, Level::Low) => {
+                tracing::warn!(resource, %room, %limit, "node is almost full: {advice}");
+            }
+            (Level::Full, Level::Enough | Level::Low) | (Level::Low, Level::Enough) => {
+                tracing::info!(resource, %room, %limit, "node has room again");
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Frees this node of replicas that don't count, once that loses nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
+use tumen_core::ids::PartitionId;
+
+use crate::node::parts::NodeParts;
+use crate::opaque::Opaque;
+use crate::replication::Replication;
+use crate::upkeep;
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Number of checks from one question about the replicas that a snapshot still counts to the next. Their replacement may
+/// end without a further snapshot, but it can take long.
+const COUNTED_EVERY: u64 = 40;
+/// Pause after a replica could not be set aside.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Maximum wait for a primary's report.
+const REPORT_WITHIN: Duration = Duration::from_secs(2);
+/// Maximum number of concurrent requests for reports.
+const REQUESTS_MAX: usize = 32;
+
+/// Deletes each unneeded replica once its primary confirms that other replicas have its data.
+pub(crate) async fn delete_replaced(parts: Arc<Opaque<NodeParts>>) {
+    for check in 1_u64.. {
+        upkeep::pause(CHECK_EVERY).await;
+        let includes_counted = check.is_multiple_of(COUNTED_EVERY);
+        let unneeded =
+            stream::iter(parts.runtime.replication.uncounted().unneeded_replicas(includes_counted));
+        unneeded.for_each_concurrent(REQUESTS_MAX, |partition| delete_if_replaced(&parts, partition)).await;
+    }
+}
+
+async fn delete_if_replaced(parts: &NodeParts, partition: PartitionId) {
+    let Some(snapshot) = parts.view.snapshots.newest() else { return };
+    let Some((primary, _)) = snapshot.primary_of(partition) else { return };
+    let request = ClusterRequest::Report { partition };
+    let reply = parts.leader_requests.send_to_node(&primary.node, request, REPORT_WITHIN).await;
+    if let Some(Ok(ClusterReply::Report(Some(report)))) = reply {
+        parts.runtime.replication.uncounted().delete_if_replaced(partition, &report);
+    }
+}
+
+/// Sets each replica aside that has writes which an operator gave up.
+pub(crate) async fn set_given_up_aside(replication: Replication) {
+    loop {
+        upkeep::pause(CHECK_EVERY).await;
+        if let Err(error) = replication.uncounted().set_given_up_aside().await {
+            tracing::error!(
+                %error,
+                "replica with given-up writes cannot be set aside, so it is kept and not used; check this node's disk"
+            );
+            upkeep::sleep(RETRY_DELAY).await;
+        }
+    }
+}

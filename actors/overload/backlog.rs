@@ -1,0 +1,179 @@
+//! Shares one actor's [`Admission`] between its senders and itself. While its handlers are quick, a call only reads a flag here.
+//! The actor notices a slow handler by the times that it reads for its lease anyway.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_core::Moment;
+use tumen_core::call_chain::CallChain;
+use tumen_core::overload::{Admission, Call};
+use tumen_core::partitions::request::{CallError, MessageId};
+
+/// A handler of this length may keep its thread for so long that the replies before it should leave first.
+pub(crate) const LONG_FROM: Duration = Duration::from_millis(2);
+
+/// The calls that wait for one actor.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    is_measured: AtomicBool,
+    /// `None` until it is first needed.
+    state: Mutex<Option<Box<State>>>,
+}
+
+#[derive(Debug)]
+struct State {
+    origin: Instant,
+    admission: Admission,
+    /// Set while the actor waits for a permit.
+    waker: Option<Waker>,
+}
+
+/// One call in a measured backlog. Dropping it takes the call out.
+#[derive(Debug)]
+pub(crate) struct Place {
+    backlog: Arc<Backlog>,
+    call: Call,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Uncounted,
+    Waiting,
+    Running { since: Moment },
+}
+
+impl Backlog {
+    #[inline]
+    pub(crate) fn is_measured(&self) -> bool {
+        self.is_measured.load(Ordering::Relaxed)
+    }
+
+    /// Admits a call that arrives. `sheds` returns whether it may be refused.
+    #[cold]
+    pub(crate) fn enter(
+        self: &Arc<Self>,
+        method: MessageId,
+        deadline: Instant,
+        callers: &CallChain,
+        sheds: &dyn Fn() -> bool,
+    ) -> Result<Box<Place>, CallError> {
+        let mut waker = None;
+        let admitted = self.update(|state, now| {
+            let call = state.call(method, now, deadline, callers);
+            waker = state.waker.take_if(|_| call.depth > 0);
+            state.admission.handle_arrived(call, sheds).then_some(call)
+        });
+        waker.into_iter().for_each(Waker::wake);
+
+        let call = admitted.ok_or(CallError::Overloaded)?;
+        Ok(Box::new(Place { backlog: Arc::clone(self), call, stage: Stage::Waiting }))
+    }
+
+    /// Returns the place of a call that arrived before the backlog was measured.
+    #[cold]
+    pub(crate) fn uncounted(
+        self: &Arc<Self>,
+        method: MessageId,
+        arrived_at: Option<Instant>,
+        deadline: Instant,
+        callers: &CallChain,
+    ) -> Box<Place> {
+        let call = self.update(|state, now| {
+            state.call(method, arrived_at.map_or(now, |at| state.moment_of(at)), deadline, callers)
+        });
+        Box::new(Place { backlog: Arc::clone(self), call, stage: Stage::Uncounted })
+    }
+
+    /// Records the duration of a handler.
+    #[cold]
+    pub(crate) fn record(&self, method: MessageId, took: Duration) {
+        self.update(|state, _| state.admission.handle_measured(method, took));
+    }
+
+    /// A slow cast has ended after `took`, and those that wait need `work` in all.
+    pub(crate) fn record_waiting_casts(&self, took: Duration, work: Duration) {
+        self.update(|state, now| state.admission.handle_waiting_casts(now, took, work));
+    }
+
+    /// Returns the greatest number of permits' holders that wait for one of its calls. A further such call wakes `waker`.
+    pub(crate) fn deepest_holder(&self, waker: &Waker) -> u8 {
+        self.update(|state, _| {
+            state.waker = Some(waker.clone());
+            state.admission.deepest_holder()
+        })
+    }
+
+    fn update<T>(&self, step: impl FnOnce(&mut State, Moment) -> T) -> T {
+        let mut state = self.state.lock();
+        let now = Instant::now();
+        let state = state.get_or_insert_with(|| {
+            Box::new(State { origin: now, admission: Admission::default(), waker: None })
+        });
+
+        let now = state.moment_of(now);
+        let result = step(state, now);
+        self.is_measured.store(state.admission.is_needed(), Ordering::Relaxed);
+        result
+    }
+}
+
+impl State {
+    fn call(&self, method: MessageId, arrived_at: Moment, deadline: Instant, callers: &CallChain) -> Call {
+        let deadline = self.moment_of(deadline);
+        Call { method, arrived_at, deadline, work: callers.work(), depth: callers.holders() }
+    }
+
+    /// The origin lies in the middle of the moments, because calls may have arrived before it.
+    fn moment_of(&self, instant: Instant) -> Moment {
+        let origin = Moment::from_nanos(u64::MAX / 2);
+        origin + instant.saturating_duration_since(self.origin)
+            - self.origin.saturating_duration_since(instant)
+    }
+}
+
+impl Place {
+    /// The call is next. Returns the expected duration of its handler.
+    pub(crate) fn begin(&mut self, sheds: &dyn Fn() -> bool) -> Result<Duration, CallError> {
+        let stage = std::mem::replace(&mut self.stage, Stage::Uncounted);
+        self.backlog.update(|state, now| {
+            if matches!(stage, Stage::Waiting) {
+                state.admission.handle_left(now, self.call);
+            }
+            if !state.admission.handle_turn(now, self.call, sheds) {
+                return Err(CallError::Overloaded);
+            }
+            self.stage = Stage::Running { since: now };
+            Ok(state.admission.cost(self.call.method))
+        })
+    }
+
+    /// Its handler has returned, or a later queue has refused the call.
+    pub(crate) fn end(&mut self, is_refused: bool) {
+        let Stage::Running { since } = self.stage else { return };
+        self.stage = Stage::Uncounted;
+        self.backlog.update(|state, now| {
+            state.admission.handle_ended(now, self.call, since, is_refused);
+            // Refusals would count as capacity.
+            if !is_refused {
+                state.admission.handle_measured(self.call.method, now.since(since));
+            }
+        });
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        match self.stage {
+            Stage::Uncounted => {}
+            Stage::Waiting => self.backlog.update(|state, now| state.admission.handle_left(now, self.call)),
+            Stage::Running { since } => {
+                self.backlog.update(|state, now| state.admission.handle_ended(now, self.call, since, false));
+            }
+        }
+    }
+}

@@ -1,0 +1,302 @@
+//! `tumen backup`: writes all data of a cluster into a directory.
+//!
+//! ```text
+//! GET /backup ─▶ a cut ─▶ partitions in parallel ─▶ lines ─▶ gzip ─▶ one file per kind ─▶ backup.json
+//! ```
+
+mod reading;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Instant, SystemTime};
+
+use clap::Args;
+use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
+use tumen::http::shapes::{BackupContents, BackupSettings, CompleteBackup, LastBackup, UnregisteredKinds};
+
+use self::reading::{Reader, Target};
+pub(crate) use self::reading::{in_parallel, read_records};
+use super::archive::{Archive, FileInfo, INCOMPLETE, Manifest, NewArchive};
+use super::missing::{Missing, missing_text};
+use super::restore::abandoning;
+use crate::commands::client::{CliError, Client, CommonArgs};
+use crate::commands::interrupt::on_interrupt;
+use crate::commands::output::{print_line, table};
+
+/// Number of partitions that a backup reads in parallel, and of pieces that a restore writes in parallel.
+pub(crate) const CONCURRENCY: usize = 4;
+
+/// The subjects of a backup besides the state of workers.
+pub(crate) const SUBJECTS: [&str; 5] = ["config", "meta", "children", KEYS, "names"];
+/// The subject of the idempotency keys.
+pub(crate) const KEYS: &str = "keys";
+
+/// Options of `tumen backup`.
+#[derive(Debug, Args)]
+pub(crate) struct BackupArgs {
+    /// Directory to write to. It must be empty or not exist.
+    #[arg(value_parser = crate::commands::paths::parser())]
+    dir: PathBuf,
+    /// Exclude a kind of worker, or config, meta, children, keys or names. Repeatable.
+    #[arg(long, value_name = "KIND")]
+    without: Vec<String>,
+    /// Check the files of the backup in this directory, and write none. This needs no cluster.
+    #[arg(long, conflicts_with_all = ["without", "record_later", "record"])]
+    check: bool,
+    /// Don't count this as the cluster's last backup yet, because it has to be uploaded first.
+    #[arg(long, conflicts_with = "record")]
+    record_later: bool,
+    /// Count the backup in this directory as the cluster's last one, and write none. Status and metrics then show its age.
+    #[arg(long, conflicts_with = "without")]
+    record: bool,
+    #[command(flatten)]
+    pub(crate) common: CommonArgs,
+}
+
+pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
+    if args.check || args.record {
+        return check(client, args);
+    }
+
+    let contents = contents(client)?;
+    let known: Vec<&str> = contents.kinds.iter().map(|one| &*one.kind).chain(SUBJECTS).collect();
+    check_without(&args.without, &known)?;
+
+    let kinds: Vec<_> = contents.kinds.iter().filter(|one| !args.without.contains(&one.kind)).collect();
+    let unsupported: Vec<&str> = kinds.iter().filter(|one| !one.backs_up).map(|one| &*one.kind).collect();
+    if !unsupported.is_empty() {
+        let without: Vec<String> = unsupported.iter().map(|kind| format!("--without {kind}")).collect();
+        return Err(CliError::Backup(format!(
+            "workers of these kinds have state that cannot be backed up: {}. Nothing was written. Implement tumen::Backup for them and \
+             register them with .backs_up(), or exclude them with {}",
+            unsupported.join(", "),
+            without.join(" ")
+        )));
+    }
+
+    let unregistered = client.get::<UnregisteredKinds>("/backup")?.value.unregistered;
+    for kind in &unregistered {
+        eprintln!(
+            "warning: the cluster keeps data of {kind}, which its program no longer registers; the backup only names it. \
+             `tumen data salvage` saves it from a stopped node"
+        );
+    }
+
+    if let Ok(Some(missing)) = abandoning::missing(client) {
+        eprintln!("warning: after an abandoned restore the cluster lacks {missing}, and so does this backup");
+    }
+
+    let kinds: Vec<&str> = kinds.iter().map(|one| &*one.kind).collect();
+    let settings = client.get::<BackupSettings>("/backup")?.value.settings;
+    let manifest = create(&args.dir, args.common.json, |archive| {
+        Ok(Manifest { unregistered, settings, ..write(client, args, &contents, &kinds, archive)? })
+    })?;
+
+    if !manifest.is_one_moment {
+        eprintln!(
+            "warning: this backup is NOT of one moment, and has no idempotency keys, because the cluster has nodes before 0.1.12 or \
+             an older data format. Stop the writers for a backup, or finish the upgrade"
+        );
+    }
+    if !args.record_later
+        && let Err(why) = record(client, &manifest)
+    {
+        eprintln!("warning: the backup is complete, but status and metrics don't show it: {why}");
+    }
+    Ok(())
+}
+
+/// Checks an existing backup, and with `--record` tells its cluster.
+fn check(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
+    let archive = Archive::open(&args.dir)?;
+    let manifest = &archive.manifest;
+    archive.check_all()?;
+    for file in manifest.files.iter().filter(|file| !file.is_state) {
+        let mut records = 0;
+        archive.each_line(file, |_| {
+            records += 1;
+            Ok(())
+        })?;
+        if records != file.records {
+            return Err(CliError::Backup(format!(
+                "{} has {records} records, and not {}",
+                file.name, file.records
+            )));
+        }
+    }
+    if !manifest.missing.is_empty() {
+        return Err(CliError::Backup(format!(
+            "the backup is INCOMPLETE. It lacks:{}",
+            missing_text(&manifest.missing)
+        )));
+    }
+
+    if args.record {
+        record(client, manifest)?;
+    }
+    if args.common.json {
+        return Ok(print_line(serde_json::to_string(manifest).map_err(io::Error::from)?)?);
+    }
+    let noted = if args.record { ", and the cluster has noted it" } else { "" };
+    print_line(file_table(&manifest.files))?;
+    print_line(manifest.description())?;
+    Ok(print_line(format_args!("{}: all files are whole{noted}", args.dir.display()))?)
+}
+
+/// Tells the cluster that it has this backup. Nodes of older versions keep no such note.
+fn record(client: &Client, manifest: &Manifest) -> Result<(), CliError> {
+    let complete = CompleteBackup::new(manifest.id.clone(), manifest.age().as_millis() as u64);
+    match client.put_order("/backup/last", &complete) {
+        Err(CliError::Rejected(why)) if ["not_found", "method_not_allowed"].contains(&&*why.code) => Ok(()),
+        noted => noted,
+    }
+}
+
+/// Age of the cluster's last complete backup, in milliseconds. Nodes of older versions don't know it.
+pub(crate) fn age_ms(client: &Client) -> Option<u64> {
+    client.get::<LastBackup>("/backup/last").ok()?.value.age_ms
+}
+
+/// Lets `fill` write the files of a new backup, adds the manifest, and prints the result.
+///
+/// # Errors
+/// The backup failed and was removed, or it stays and lacks data.
+pub(crate) fn create(
+    dir: &Path,
+    json: bool,
+    fill: impl FnOnce(&NewArchive) -> Result<Manifest, CliError>,
+) -> Result<Manifest, CliError> {
+    let begun = Instant::now();
+    let begun_at_ms = now_ms();
+    let archive = Arc::new(NewArchive::new(dir)?);
+    let interrupted = Arc::clone(&archive);
+    on_interrupt(move || {
+        interrupted.remove();
+        "interrupted; the incomplete backup was removed".into()
+    });
+
+    let written = fill(&archive).and_then(|manifest| {
+        let manifest = Manifest { begun_at_ms, ended_at_ms: now_ms(), ..manifest }.with_versions();
+        archive.complete(&manifest).map(|()| manifest)
+    });
+    let manifest = written.map_err(|why| {
+        archive.remove();
+        CliError::Backup(format!("{why}; the incomplete backup was removed"))
+    })?;
+
+    let printed = match json {
+        true => print_line(serde_json::to_string(&manifest).map_err(io::Error::from)?),
+        false => print_line(file_table(&manifest.files)),
+    };
+    let dir = dir.display();
+    // This comes first, because a closed stdout counts as success.
+    if !manifest.missing.is_empty() {
+        return Err(CliError::Backup(format!(
+            "the backup is INCOMPLETE. It lacks:{}\nEverything else is saved, and {dir}/{INCOMPLETE} has this list. Keep your older \
+             backups. `tumen restore {dir} --incomplete` restores this one",
+            missing_text(&manifest.missing)
+        )));
+    }
+
+    printed?;
+    if !json {
+        let bytes = HumanBytes(manifest.files.iter().map(|file| file.bytes).sum());
+        print_line(format_args!(
+            "{dir}: backup complete, {bytes} in {:.1} s",
+            begun.elapsed().as_secs_f32()
+        ))?;
+    }
+    Ok(manifest)
+}
+
+/// Returns the kinds and subjects that the cluster can back up. Fails on a node of a version without backups.
+pub(crate) fn contents(client: &Client) -> Result<BackupContents, CliError> {
+    match client.get::<BackupContents>("/backup") {
+        Ok(contents) => Ok(contents.value),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Err(CliError::Backup(format!(
+            "the node at {} runs an older version, which has no backups; update all nodes first",
+            client.base()
+        ))),
+        Err(why) => Err(why),
+    }
+}
+
+/// Rejects unknown names in `--without`, so that a misspelt one is not ignored.
+pub(crate) fn check_without(without: &[String], known: &[&str]) -> Result<(), CliError> {
+    match without.iter().find(|name| !known.contains(&name.as_str())) {
+        None => Ok(()),
+        Some(name) => {
+            let known = known.join(", ");
+            Err(CliError::Backup(format!(
+                "--without {name}: there is no such kind; nothing was done. The kinds are {known}"
+            )))
+        }
+    }
+}
+
+pub(crate) fn file_table(files: &[FileInfo]) -> String {
+    let row = |file: &FileInfo| {
+        let records = HumanCount(file.records).to_string();
+        [file.about().to_owned(), records, HumanBytes(file.bytes).to_string(), file.name.clone()]
+    };
+    table(["CONTENT", "RECORDS", "SIZE", "FILE"], files.iter().map(row))
+}
+
+/// A progress bar, visible only on a terminal.
+pub(crate) fn bar(len: u64, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("the template is well-formed");
+    ProgressBar::new(len).with_style(style)
+}
+
+fn write(
+    client: &Client,
+    args: &BackupArgs,
+    contents: &BackupContents,
+    kinds: &[&str],
+    archive: &NewArchive,
+) -> Result<Manifest, CliError> {
+    let partitions = contents.partitions;
+    let bar =
+        bar(u64::from(partitions) * kinds.len() as u64, "{msg} {bar:30} {pos}/{len} partitions, {elapsed}");
+    let reader = Reader { client, partitions, missing: Missing::new(client, partitions), bar: &bar };
+
+    let mut targets = Vec::new();
+    for name in kinds {
+        targets.push(Target { name, is_kind: true, file: archive.file(&format!("{name}.kind.jsonl.gz"))? });
+    }
+    for name in SUBJECTS.into_iter().filter(|subject| !args.without.iter().any(|name| name == subject)) {
+        targets.push(Target { name, is_kind: false, file: archive.file(&format!("{name}.jsonl.gz"))? });
+    }
+    let is_one_moment = reader.write_all(&targets)?;
+
+    let mut files = Vec::new();
+    for Target { name, is_kind, file } in targets {
+        if name == KEYS && !is_kind && !is_one_moment {
+            // Older versions can restore such a backup, and know no such file.
+            file.remove()?;
+        } else if is_kind {
+            files.push(FileInfo { kind: Some(name.to_owned()), ..file.finish()? });
+        } else {
+            files.push(FileInfo { subject: Some(name.to_owned()), ..file.finish()? });
+        }
+    }
+
+    bar.finish_and_clear();
+    Ok(Manifest {
+        cluster: contents.cluster.clone(),
+        id: contents.id.clone(),
+        partitions,
+        is_one_moment,
+        mode: contents.mode.clone(),
+        without: args.without.clone(),
+        files,
+        missing: reader.missing.list(),
+        ..Manifest::default()
+    })
+}
+
+pub(crate) fn now_ms() -> u64 {
+    let since_1970 = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,130 @@
+//! Collects and reports the data that a backup or an export could not read.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use tumen::http::shapes::{MissingData, PartitionDetail};
+use tumen_core::PartitionId;
+use tumen_core::compat::failure::asks_for_cut;
+use tumen_core::partitions::refusal::CUT_LOST;
+
+use crate::commands::client::{CliError, Client};
+
+/// Codes of the errors that concern one partition, so that others may still be readable.
+const UNAVAILABLE: [&str; 8] =
+    ["lost", "not_ready", "no_primary", "no_quorum", "timeout", "stale", "fenced", "worker_failed"];
+/// Number of gaps that a message lists. Files have all of them.
+const LISTED_MAX: usize = 40;
+
+/// The findings of several reading threads.
+pub(crate) struct Missing<'a> {
+    client: &'a Client,
+    partitions: u32,
+    found: Mutex<Found>,
+}
+
+#[derive(Default)]
+struct Found {
+    data: BTreeSet<MissingData>,
+    /// Partitions that are not asked again, because each request would wait for 30 s.
+    unserved: BTreeSet<PartitionId>,
+}
+
+impl<'a> Missing<'a> {
+    pub(crate) fn new(client: &'a Client, partitions: u32) -> Self {
+        Self { client, partitions, found: Mutex::default() }
+    }
+
+    pub(crate) fn add(&self, data: Vec<MissingData>) {
+        self.found.lock().data.extend(data);
+    }
+
+    /// Reads one kind in a partition, unless that is not served. Only an error that concerns all partitions is returned.
+    pub(crate) fn read(
+        &self,
+        partition: PartitionId,
+        kind: &str,
+        read: impl FnOnce() -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        if self.found.lock().unserved.contains(&partition) {
+            return Ok(());
+        }
+        match read() {
+            Err(why) if is_unavailable(&why) => {
+                self.find_unserved(&why)?;
+                let mut found = self.found.lock();
+                if !found.unserved.contains(&partition) {
+                    found.data.insert(MissingData::new(partition, format!("the rest of {kind}: {why}")));
+                }
+                Ok(())
+            }
+            ended => ended,
+        }
+    }
+
+    /// Gives up the partitions that are not served, after a request has failed.
+    pub(crate) fn find_unserved(&self, failure: &CliError) -> Result<(), CliError> {
+        // Until a request has waited in vain, the next primary may be a moment away.
+        let is_immediate =
+            matches!(failure, CliError::Rejected(why) if ["lost", "worker_failed"].contains(&&*why.code));
+        let hopeless: &[&str] =
+            if is_immediate { &["lost"] } else { &["lost", "unserved", "stalled", "opening", "unknown"] };
+        let mut found = self.found.lock();
+        for partition in (0..self.partitions).map(PartitionId::user) {
+            if found.unserved.contains(&partition) {
+                continue;
+            }
+            let state = self.client.get::<PartitionDetail>(&format!("/partitions/{partition}"))?.value.state;
+            if hopeless.contains(&&*state) {
+                found.unserved.insert(partition);
+                found
+                    .data
+                    .insert(MissingData::new(partition, format!("its data, because its state is {state}")));
+            }
+        }
+        Ok(())
+    }
+
+    /// The partitions that were given up, with commas.
+    pub(crate) fn unserved(&self) -> String {
+        self.found.lock().unserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    pub(crate) fn list(&self) -> Vec<MissingData> {
+        self.found.lock().data.iter().cloned().collect()
+    }
+}
+
+/// Returns whether a request failed because of one partition.
+pub(crate) fn is_unavailable(error: &CliError) -> bool {
+    matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code)) && !needs_new_cut(error)
+}
+
+/// Returns whether a primary lacks the cut. If its predecessor has left the request unanswered, the error only quotes that refusal.
+pub(crate) fn needs_new_cut(error: &CliError) -> bool {
+    let quoted = CUT_LOST.split_once(';').map_or(CUT_LOST, |(reason, _)| reason);
+    matches!(error, CliError::Rejected(why) if asks_for_cut(&why.message) || why.message.contains(quoted))
+}
+
+/// Formats gaps as indented lines, each after a line end.
+pub(crate) fn missing_text(missing: &[MissingData]) -> String {
+    let lines = missing.iter().take(LISTED_MAX).map(|data| format!("\n  {}: {}", data.partition, data.what));
+    let rest = missing.len().saturating_sub(LISTED_MAX);
+    lines.chain((rest > 0).then(|| format!("\n  and {rest} more"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use tumen_core::partitions::refusal::Refusal;
+    use tumen_core::partitions::request::after_doubt;
+
+    use super::*;
+
+    #[test]
+    fn a_cut_that_a_failover_has_lost_is_no_gap() {
+        let message = after_doubt(Refusal::CutLost.error(CUT_LOST)).to_string();
+        let body = serde_json::json!({ "code": "worker_failed", "message": message });
+        let error = CliError::Rejected(serde_json::from_value(body).unwrap());
+        assert!(needs_new_cut(&error) && !is_unavailable(&error), "{error}");
+    }
+}

@@ -1,0 +1,69 @@
+//! Compares the settings of a backup's cluster with those of the cluster that gets it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use tumen::http::shapes::BackupSettings;
+
+use crate::commands::backup::archive::Manifest;
+use crate::commands::backup::create::contents;
+use crate::commands::client::{CliError, Client};
+
+/// The modes, from the weakest.
+const MODES: [&str; 3] = ["async", "sync", "strong"];
+
+/// A setting with two values.
+#[derive(Serialize)]
+pub(super) struct Difference {
+    setting: String,
+    backup: String,
+    cluster: String,
+}
+
+/// Returns the settings that differ. Older backups and nodes name only two.
+pub(super) fn differences(client: &Client, manifest: &Manifest) -> Result<Vec<Difference>, CliError> {
+    // A salvage doesn't know its cluster's settings.
+    if manifest.mode.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut saved = manifest.settings.clone();
+    let mut present = client.get::<BackupSettings>("/backup")?.value.settings;
+    if saved.is_empty() || present.is_empty() {
+        let contents = contents(client)?;
+        saved = known_to_all(&manifest.mode, manifest.partitions);
+        present = known_to_all(&contents.mode, contents.partitions);
+    }
+
+    let names: BTreeSet<&String> = saved.keys().chain(present.keys()).collect();
+    let differing = names.into_iter().filter(|name| saved.get(*name) != present.get(*name));
+    let value_of =
+        |all: &BTreeMap<String, String>, name: &str| all.get(name).map_or("none", String::as_str).to_owned();
+    let difference = |name: &String| Difference {
+        setting: name.clone(),
+        backup: value_of(&saved, name),
+        cluster: value_of(&present, name),
+    };
+    Ok(differing.map(difference).collect())
+}
+
+fn known_to_all(mode: &str, partitions: u32) -> BTreeMap<String, String> {
+    BTreeMap::from([("mode".to_owned(), mode.to_owned()), ("partitions".to_owned(), partitions.to_string())])
+}
+
+/// Refuses a cluster that promises less for its writes than that of the backup.
+pub(super) fn check_mode(differences: &[Difference]) -> Result<(), CliError> {
+    let rank = |mode: &str| MODES.iter().position(|known| *known == mode);
+    match differences.iter().find(|it| it.setting == "mode" && rank(&it.cluster) < rank(&it.backup)) {
+        None => Ok(()),
+        Some(Difference { backup, cluster, .. }) => Err(CliError::Backup(format!(
+            "the backup's cluster had the mode {backup}, and this one has {cluster}, which can lose more writes. Nothing was \
+             changed. Run `tumen cluster set mode {backup}`, or add --weaker-mode"
+        ))),
+    }
+}
+
+impl std::fmt::Display for Difference {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} is {} here, and was {} in the backup", self.setting, self.cluster, self.backup)
+    }
+}

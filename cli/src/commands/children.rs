@@ -1,0 +1,6 @@
+//! Children.
+
+pub(crate) mod actors;
+pub(crate) mod names;
+pub(crate) mod shards;
+pub(crate) mod tree;

@@ -1,0 +1,121 @@
+//! `tumen cluster settings` and `tumen cluster set`: settings that all nodes share and that can be changed at run time.
+
+use clap::Subcommand;
+use tumen::http::shapes::{ClusterLease, ClusterSettingChanged, ClusterSettings, SetClusterSetting};
+use tumen_core::cluster::replication::quorum_floor;
+
+use crate::commands::client::{CliError, Client, CommonArgs, encoded};
+use crate::commands::output::{show, table};
+
+/// Subcommands for the cluster's settings.
+#[derive(Debug, Subcommand)]
+pub(crate) enum SettingsCommand {
+    /// Show the settings in force, and the different values that the contacted node was started with.
+    Settings {
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Change a setting of the running cluster.
+    ///
+    /// mode: `async`, `sync` or `strong`. After this command returns, every acknowledged write has the guarantee of the new
+    /// mode. Each partition pauses briefly, and its clients wait.
+    ///
+    /// replication: number of replicas per partition, 1 to 16. Replicas are created or removed after this command returns.
+    /// `tumen health` shows when all exist.
+    ///
+    /// min-replicas: if nodes fail or stop, a partition stalls instead of acknowledging writes on fewer replicas. 1 to a
+    /// majority of the replicas, or `default`: 2 in `strong` with three or more replicas, otherwise 1. Nodes have no flag for it.
+    ///
+    /// strategy: placement strategy for the replicas.
+    ///
+    /// lease: a time such as `2s`, or `auto`. Other nodes wait about this long before they replace a silent node. With `auto`
+    /// it is 600 ms, and longer while the network needs it. A time is at least twice --election-timeout-max, and below
+    /// --stop-deadline. Requests continue during the change. `tumen status` shows the lease in force.
+    ///
+    /// The new value survives restarts and overrides the flags of the nodes. Change the flags too: a node that was started
+    /// with a stronger mode than the one in force does not become ready. The number of partitions and the partitioner cannot
+    /// be changed.
+    Set {
+        /// Setting to change: mode, replication, min-replicas, strategy or lease.
+        setting: String,
+        /// New value.
+        value: String,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+impl SettingsCommand {
+    pub(crate) const fn common(&self) -> &CommonArgs {
+        match self {
+            Self::Settings { common } | Self::Set { common, .. } => common,
+        }
+    }
+}
+
+/// Runs the subcommand.
+pub(crate) fn run(client: &Client, json: bool, command: &SettingsCommand) -> Result<(), CliError> {
+    match command {
+        SettingsCommand::Settings { .. } => show(&client.get("/cluster/settings")?, json, settings_table),
+        SettingsCommand::Set { setting, value, .. } => {
+            let body = serde_json::to_string(&SetClusterSetting { value: value.as_str().into() });
+            let body = body.map_err(std::io::Error::from)?;
+            let path = format!("/cluster/settings/{}", encoded(setting));
+            match client.put_json(&path, &body, None) {
+                // An older node would only call the setting unknown.
+                Err(CliError::Rejected(mut why)) if setting == "lease" && lacks_lease(client) => {
+                    why.code = "older_nodes".into();
+                    why.message =
+                        "the contacted node runs a version before 0.1.6; upgrade all nodes first".into();
+                    Err(CliError::Rejected(why))
+                }
+                response => show(&response?, json, change_text),
+            }
+        }
+    }
+}
+
+/// The settings whose value differs from the one that the contacted node was started with, each with a remedy. Nodes of
+/// older versions do not report them.
+pub(crate) fn differences(client: &Client) -> Result<Vec<String>, CliError> {
+    match client.get::<ClusterSettings>("/cluster/settings") {
+        Ok(response) => Ok(response.value.settings.into_iter().filter_map(|one| one.advice).collect()),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(Vec::new()),
+        Err(CliError::Unexpected { .. }) => Ok(Vec::new()),
+        Err(why) => Err(why),
+    }
+}
+
+/// The lease in force. Nodes of older versions and nodes without a snapshot do not report it.
+pub(crate) fn lease(client: &Client) -> Result<Option<ClusterLease>, CliError> {
+    match client.get("/cluster/lease") {
+        Ok(response) => Ok(Some(response.value)),
+        Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
+fn lacks_lease(client: &Client) -> bool {
+    matches!(client.get::<ClusterLease>("/cluster/lease"), Err(CliError::Rejected(why)) if why.code == "not_found")
+}
+
+fn settings_table(response: &ClusterSettings) -> String {
+    let rows = response.settings.iter().map(|one| {
+        let own_value = one.started_with.clone().unwrap_or_else(|| "-".into());
+        [one.name.clone(), one.value.clone(), own_value]
+    });
+    let settings = table(["SETTING", "IN FORCE", "THIS NODE WAS STARTED WITH"], rows);
+    let advice = response.settings.iter().filter_map(|one| one.advice.as_deref());
+    [settings.as_str()].into_iter().chain(advice).collect::<Vec<_>>().join("\n")
+}
+
+fn change_text(done: &ClusterSettingChanged) -> String {
+    let ClusterSettingChanged { name, value, version, changed } = done;
+    if *changed && matches!(&*name.replace('_', "-"), quorum_floor::SETTING | "lease") {
+        format!("{name} is {value} from now on")
+    } else if *changed {
+        format!("{name} is {value} since version {version}; start nodes with --{name} {value} from now on")
+    } else {
+        format!("{name} is already {value}; nothing was changed (version {version})")
+    }
+}

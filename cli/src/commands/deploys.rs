@@ -1,0 +1,3 @@
+//! Deploys.
+
+pub(crate) mod upgrade;

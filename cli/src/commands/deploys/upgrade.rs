@@ -1,0 +1,48 @@
+//! `tumen cluster upgrade`: the switch to the newest format of the cluster's data.
+
+use tumen::http::shapes::{ClusterFormat, ClusterUpgraded};
+
+use crate::commands::client::{CliError, Client};
+use crate::commands::output::show;
+
+/// Commits the switch.
+pub(crate) fn run(client: &Client, json: bool) -> Result<(), CliError> {
+    match client.post("/cluster/upgrade", &serde_json::json!({})) {
+        Ok(response) => show(&response, json, upgrade_text),
+        Err(CliError::Rejected(mut why)) if why.code == "not_found" => {
+            why.code = "older_nodes".into();
+            why.message =
+                "the contacted node runs tumen 0.1.1 or older; nothing changed; upgrade all nodes first"
+                    .into();
+            Err(CliError::Rejected(why))
+        }
+        Err(why) => Err(why),
+    }
+}
+
+/// The format of the cluster's data. Nodes of older versions do not report it.
+pub(crate) fn data_format(client: &Client) -> Result<Option<ClusterFormat>, CliError> {
+    match client.get::<ClusterFormat>("/cluster/format") {
+        Ok(response) => Ok(Some(response.value)),
+        Err(CliError::Rejected(why)) if why.code == "not_found" => Ok(None),
+        Err(CliError::Unexpected { .. }) => Ok(None),
+        Err(why) => Err(why),
+    }
+}
+
+/// The format's number, with the next step if there is one. `None` before the first snapshot.
+pub(crate) fn format_text(found: &ClusterFormat) -> Option<String> {
+    let format = found.format?;
+    Some(found.advice.as_ref().map_or_else(|| format.to_string(), |advice| format!("{format}: {advice}")))
+}
+
+fn upgrade_text(done: &ClusterUpgraded) -> String {
+    let ClusterUpgraded { format, version, changed, .. } = done;
+    if *changed {
+        format!(
+            "the data format is {format} since version {version}; nodes of tumen 0.1.1 or older are refused"
+        )
+    } else {
+        format!("the data format is already {format}; nothing was changed (version {version})")
+    }
+}

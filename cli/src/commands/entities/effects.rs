@@ -1,0 +1,153 @@
+//! `tumen effects`: lists, holds and releases the effects of entities.
+
+use clap::Subcommand;
+use serde::Deserialize;
+use tumen::node::PendingEffect;
+
+use tumen::http::shapes::RestoreSupport;
+
+use crate::commands::client::{CliError, Client, CommonArgs, encoded};
+use crate::commands::messages::backlog::{SearchArgs, entity_query, shown, time_until};
+use crate::commands::output::{print_line, table};
+
+const HOLD: &str = "/cluster/effects/hold";
+pub(crate) const HELD: &str = "effects are held until `tumen effects release`";
+
+/// Subcommands of `tumen effects`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum EffectsCommand {
+    /// List the effects that wait or run. `tumen messages retry ID` retries one now, and `skip ID` makes it a dead letter.
+    List(SearchArgs),
+    /// Put all effects on hold. Running attempts finish, and no new one begins, even after a restart or a restore.
+    Hold {
+        /// Hold all work that acts by itself: no schedule, timer or task begins either.
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+    /// Let all that is held run.
+    Release {
+        /// Let only the projections run.
+        #[arg(long)]
+        projections: bool,
+        #[command(flatten)]
+        common: CommonArgs,
+    },
+}
+
+/// Response of `GET /cluster/effects`.
+#[derive(Deserialize)]
+struct Page {
+    effects: Vec<PendingEffect>,
+}
+
+/// Response of `GET /cluster/effects/hold`.
+#[derive(Deserialize)]
+struct Hold {
+    held: bool,
+    #[serde(default)]
+    all: bool,
+    #[serde(default)]
+    projections_released: bool,
+}
+
+impl EffectsCommand {
+    /// Options for the node to contact.
+    pub(crate) const fn common(&self) -> &CommonArgs {
+        match self {
+            Self::List(args) => &args.list.common,
+            Self::Hold { common, .. } | Self::Release { common, .. } => common,
+        }
+    }
+
+    pub(crate) fn run(&self, client: &Client) -> Result<(), CliError> {
+        // An older node would ignore the parameter, and release everything.
+        if matches!(self, Self::Hold { all: true, .. } | Self::Release { projections: true, .. })
+            && !client.get::<RestoreSupport>("/backup")?.value.has_cuts
+        {
+            let why = "this option needs 0.1.12 on all nodes. Nothing was changed. Finish the upgrade first";
+            return Err(CliError::Backup(why.into()));
+        }
+        match self {
+            Self::List(args) => return list(client, args),
+            Self::Hold { all, .. } => hold(client, *all)?,
+            Self::Release { projections, .. } => {
+                client.delete(&format!("{HOLD}?projections={projections}"))?;
+            }
+        }
+
+        let held = held(client)?;
+        if self.common().json {
+            return Ok(print_line(serde_json::json!({ "held": held.is_some() }))?);
+        }
+        Ok(print_line(held.as_deref().unwrap_or("effects are released"))?)
+    }
+}
+
+pub(crate) fn hold(client: &Client, all: bool) -> Result<(), CliError> {
+    client.order("PUT", &format!("{HOLD}?all={all}"))
+}
+
+/// Says what is held, if anything is. Nodes of older versions hold nothing.
+pub(crate) fn held(client: &Client) -> Result<Option<String>, CliError> {
+    let hold = match client.get::<Hold>(HOLD) {
+        Ok(hold) if hold.value.held || hold.value.all => hold.value,
+        Err(CliError::Rejected(why)) if why.code == "not_found" => return Ok(None),
+        Ok(_) | Err(CliError::Unexpected { .. }) => return Ok(None),
+        Err(why) => return Err(why),
+    };
+    let others = if hold.all { "schedules, timers, tasks and " } else { "" };
+    let exempt = if hold.projections_released { "; projections run" } else { "" };
+    Ok(Some(format!("{others}{HELD}{exempt}")))
+}
+
+/// Returns the first effects, of one entity or of all.
+pub(crate) fn read(
+    client: &Client,
+    entity: Option<&str>,
+    limit: usize,
+) -> Result<Vec<PendingEffect>, CliError> {
+    let mut found: Vec<PendingEffect> = Vec::new();
+    while found.len() < limit {
+        let after = encoded(found.last().map_or("", |last| &last.id));
+        let count = (limit - found.len()).min(1000);
+        let path = format!("/cluster/effects?limit={count}&after={after}{}", entity_query(entity));
+        let page = client.get::<Page>(&path)?.value.effects;
+        if page.is_empty() {
+            break;
+        }
+        found.extend(page);
+    }
+    Ok(found)
+}
+
+fn list(client: &Client, args: &SearchArgs) -> Result<(), CliError> {
+    let found = read(client, args.entity.as_deref(), args.list.limit)?;
+    if args.list.common.json {
+        return Ok(found.iter().try_for_each(|effect| print_line(serde_json::json!(effect)))?);
+    }
+
+    if found.is_empty() {
+        print_line("no effect waits or runs")?;
+    } else {
+        print_line(table(["ID", "ENTITY", "EFFECT", "STATE", "ATTEMPTS", "ERROR"], found.iter().map(row)))?;
+    }
+    if found.len() >= args.list.limit {
+        print_line("there may be more; raise --limit")?;
+    }
+    if let Some(held) = held(client)? {
+        print_line(held)?;
+    }
+    Ok(())
+}
+
+fn row(effect: &PendingEffect) -> [String; 6] {
+    let state = match effect.paused_until_unix_ms {
+        Some(until) => format!("pauses for {}", time_until(until)),
+        None if effect.is_running => "runs".to_owned(),
+        None => "waits".to_owned(),
+    };
+    let error = effect.error.as_deref().unwrap_or("-");
+    [effect.id.as_str(), &effect.entity, &effect.name, &state, &effect.attempts.to_string(), error].map(shown)
+}

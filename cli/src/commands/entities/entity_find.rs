@@ -1,0 +1,166 @@
+//! `tumen entity find`: looks entities up in an index.
+
+use std::io;
+use std::num::NonZeroUsize;
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+use tumen::http::shapes;
+use tumen::index::PAGE_LEN_MAX;
+
+use super::entity::printable;
+use crate::commands::client::{CliError, Client, CommonArgs, encoded};
+use crate::commands::output::{print_error, print_line, show};
+
+/// Arguments of `tumen entity find`.
+#[derive(Debug, Args)]
+#[command(allow_negative_numbers = true)]
+pub(crate) struct FindArgs {
+    /// Kind of entity, such as invoice.
+    kind: String,
+    /// Name of the index, such as due. `tumen status` lists them.
+    index: String,
+    /// The value, or the first parts of a tuple, such as ann, Open, -1.5 or 2030-01-31T09:30:00Z. --prefix, --from and --to
+    /// apply to the next part.
+    #[arg(value_name = "VALUE")]
+    values: Vec<String>,
+    /// Only entities in which this optional part is none. Parts count from 0, and the values fill the others.
+    #[arg(long, value_name = "PART")]
+    none: Vec<usize>,
+    /// Only texts that begin with this one.
+    #[arg(long, value_name = "TEXT", conflicts_with_all = ["from", "to"])]
+    prefix: Option<String>,
+    /// Only this value and greater ones.
+    #[arg(long, value_name = "VALUE")]
+    from: Option<String>,
+    /// Only values below this one.
+    #[arg(long, value_name = "VALUE")]
+    to: Option<String>,
+    /// Begin with the greatest value.
+    #[arg(long)]
+    descending: bool,
+    /// Continue an earlier lookup.
+    #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
+    after: Option<String>,
+    /// Maximum number of results.
+    #[arg(long, default_value = "1000")]
+    limit: NonZeroUsize,
+    /// Also run this query of each entity, and print its reply. It needs #[http].
+    #[arg(long, value_name = "NAME")]
+    query: Option<String>,
+    /// The arguments of that query as JSON, such as '{"lines": 2}'.
+    #[arg(long, value_name = "JSON", requires = "query")]
+    arguments: Option<String>,
+    /// Print only the number of results.
+    #[arg(long, conflicts_with_all = ["descending", "after", "limit", "query", "arguments"])]
+    count: bool,
+    #[command(flatten)]
+    pub(crate) common: CommonArgs,
+}
+
+#[derive(Deserialize, Serialize)]
+struct Page {
+    /// Each is a [`Found`]. Replies stay text, because they may be nested more deeply than a JSON value can be parsed.
+    found: Vec<Box<RawValue>>,
+    next: Option<String>,
+    /// Number of entities whose query the application's hook has refused.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    refused: u64,
+}
+
+#[derive(Deserialize)]
+struct Found {
+    key: String,
+    value: Value,
+    reply: Option<Box<RawValue>>,
+    error: Option<shapes::Error>,
+}
+
+#[derive(Deserialize)]
+struct Count {
+    count: u64,
+}
+
+impl FindArgs {
+    pub(crate) fn run(&self, client: &Client) -> Result<(), CliError> {
+        if self.count {
+            return show(&client.get::<Count>(&self.path("/count"))?, self.common.json, |it| {
+                it.count.to_string()
+            });
+        }
+
+        let all = self.read_pages(client)?;
+        if self.common.json {
+            return Ok(print_line(serde_json::to_string(&all).map_err(io::Error::from)?)?);
+        }
+
+        let mut failure = None;
+        for found in &all.found {
+            let Found { key, value, reply, error } =
+                serde_json::from_str(found.get()).map_err(io::Error::from)?;
+            let row = format!("{}\t{}", printable(&key), printable(&value.to_string()));
+            if let Some(error) = error {
+                print_error(&format!("the query of {key:?} failed: {}", printable(&error.message)));
+                failure = Some(error);
+            } else if self.query.is_some() {
+                print_line(format_args!(
+                    "{row}\t{}",
+                    printable(reply.as_deref().map_or("null", RawValue::get))
+                ))?;
+            } else {
+                print_line(row)?;
+            }
+        }
+
+        if all.refused > 0 {
+            print_error(&format!(
+                "the application refused {} queries; use a token with the role read",
+                all.refused
+            ));
+        }
+        if let Some(cursor) = all.next {
+            print_error(&format!("there are more; raise --limit, or continue with --after {cursor}"));
+        }
+        let message = "the entities whose queries failed are missing from the list".into();
+        failure.map_or(Ok(()), |last| {
+            Err(CliError::Rejected(shapes::Error { message, changed: Some(false), ..last }))
+        })
+    }
+
+    fn read_pages(&self, client: &Client) -> Result<Page, CliError> {
+        let ending = self.query.as_ref().map(|name| format!("/query/{}", encoded(name))).unwrap_or_default();
+        let mut all = Page { found: Vec::new(), next: self.after.clone(), refused: 0 };
+        loop {
+            let limit = PAGE_LEN_MAX.min(self.limit.get() - all.found.len());
+            let mut path = format!("{}&limit={limit}&descending={}", self.path(&ending), self.descending);
+            if let Some(cursor) = &all.next {
+                path += &format!("&after={}", encoded(cursor));
+            }
+
+            let page = client.get::<Page>(&path)?.value;
+            all.found.extend(page.found);
+            all.next = page.next;
+            all.refused += page.refused;
+            if all.next.is_none() || all.found.len() >= self.limit.get() {
+                return Ok(all);
+            }
+        }
+    }
+
+    fn path(&self, ending: &str) -> String {
+        let mut query: Vec<_> = self.values.iter().map(|value| format!("value={}", encoded(value))).collect();
+        query.extend(self.none.iter().map(|part| format!("none={part}")));
+        for (name, text) in
+            [("prefix", &self.prefix), ("from", &self.from), ("to", &self.to), ("arguments", &self.arguments)]
+        {
+            query.extend(text.iter().map(|text| format!("{name}={}", encoded(text))));
+        }
+        format!("/indexes/{}/{}{ending}?{}", encoded(&self.kind), encoded(&self.index), query.join("&"))
+    }
+}
+
+const fn is_zero(count: &u64) -> bool {
+    *count == 0
+}

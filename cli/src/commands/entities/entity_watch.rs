@@ -1,0 +1,77 @@
+//! `tumen entity watch`: prints the events of one entity, and continues after the last one if the connection fails.
+
+use clap::Args;
+use tumen::entity::EventId;
+use tumen::http::shapes::ErrorBody;
+
+use super::entity::EntityArgs;
+use crate::commands::client::{CliError, Client, StreamEvent, encoded};
+use crate::commands::health::watch::reconnect;
+use crate::commands::output::{print_error, print_line};
+
+/// Arguments of `tumen entity watch`.
+#[derive(Debug, Args)]
+pub(crate) struct WatchArgs {
+    #[command(flatten)]
+    pub(crate) entity: EntityArgs,
+    /// Begin after the event with this id, or with the oldest one for 0. Default: with the next event.
+    #[arg(long, value_name = "ID")]
+    after: Option<EventId>,
+    /// End after this number of events.
+    #[arg(long, value_name = "N")]
+    count: Option<u64>,
+}
+
+pub(crate) fn run(client: &Client, args: &WatchArgs) -> Result<(), CliError> {
+    let path = |after: Option<&String>| {
+        let query = after.map(|id| format!("?after={}", encoded(id))).unwrap_or_default();
+        format!("{}/events{query}", args.entity.path())
+    };
+
+    let mut last = args.after.map(|id| id.to_string());
+    let mut left = args.count;
+    let mut stream = client.events(&path(last.as_ref()))?;
+    let json = args.entity.common.json;
+
+    while left != Some(0) {
+        let cause = match stream.next() {
+            Some(Ok(StreamEvent { name, data, .. })) if name == "failed" => {
+                let why = serde_json::from_str::<ErrorBody>(&data)
+                    .map_err(|why| client.unexpected(why.to_string()))?
+                    .error;
+                // The node can't read the next event, and another connection wouldn't change that.
+                if why.code == "rejected" {
+                    return Err(CliError::Rejected(why));
+                }
+                why.to_string()
+            }
+            Some(Ok(StreamEvent { id: Some(id), name, data })) => {
+                match name.as_str() {
+                    "" => {
+                        print_line(if json {
+                            format!(r#"{{"id":"{id}","event":{data}}}"#)
+                        } else {
+                            format!("{id} {data}")
+                        })?;
+                        left = left.map(|left| left - 1);
+                    }
+                    "start" => print_error(&format!("watching the events after {id}")),
+                    "missed" if json => print_line(format!(r#"{{"id":"{id}","missed":true}}"#))?,
+                    "missed" => {
+                        print_line(format!("{id} missed: the events up to this one are no longer stored"))?;
+                    }
+                    _ => {}
+                }
+                last = Some(id);
+                continue;
+            }
+            Some(Ok(_)) => continue,
+            Some(Err(why)) => why.to_string(),
+            None => format!("{} ended the stream", client.base()),
+        };
+
+        print_error(&format!("{cause}; reconnecting"));
+        stream = reconnect(client, &path(last.as_ref()))?;
+    }
+    Ok(())
+}

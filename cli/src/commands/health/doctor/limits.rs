@@ -1,0 +1,40 @@
+//! Findings about concurrency limits: a declared one that is full, and a method that needs one.
+
+use tumen::limits::TopLimit;
+use tumen::supervision::{ClusterTop, Trouble};
+
+use super::Finding;
+use crate::commands::client::Client;
+use crate::commands::health::top::printable;
+
+const DECLARE: &str = "Its handlers probably wait for a pool. Declare a limit with the size of that pool (`Builder::limit`), and \
+                       name it on the method with #[limit]. If the service is only slow, give the method a longer deadline.";
+const RESIZE: &str = "`tumen top` shows its heaviest tenants. If what it protects has room, resize it, as in `tumen limits resize NAME 40`. \
+                      If permits are free, a tenant has used its own: add `--per-tenant`. Otherwise send less, or make the handlers faster.";
+
+/// Names the limits that refuse calls, if an overload lasts. A node of an older version has none.
+pub(super) fn findings(client: &Client, found: &[Finding]) -> Vec<Finding> {
+    if !found.iter().any(|finding| finding.code == Trouble::Overloaded.code()) {
+        return Vec::new();
+    }
+    let Ok(top) = client.get::<ClusterTop>("/cluster/top?sort=refused") else { return Vec::new() };
+    top.value.limits.iter().filter(|limit| limit.refused_per_second > 0.0).map(finding).collect()
+}
+
+fn finding(limit: &TopLimit) -> Finding {
+    let TopLimit { node, refused_per_second, .. } = limit;
+    let name = printable(&limit.name);
+    let finding = match &limit.last_resort_for {
+        Some(kind) => {
+            let what = format!(
+                "Calls of {name} (kind {kind}) kept timing out, so {node} limits them as a last resort."
+            );
+            Finding::new("limit_missing", what, DECLARE)
+        }
+        None => {
+            let what = format!("The limit {name} refuses {refused_per_second:.1} calls a second on {node}.");
+            Finding::new("limit_full", what, RESIZE)
+        }
+    };
+    finding.about(node.as_str())
+}

@@ -1,0 +1,74 @@
+//! `tumen ready`: asks a node's `GET /ready`, for health checks and deploy scripts.
+
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use tumen::config::Value;
+use tumen::http::shapes::Ready;
+
+use crate::commands::client::{CliError, Client, CommonArgs};
+use crate::commands::output::{ignore_broken_pipe, print_error, show};
+
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// Interval between two messages about the wait.
+const PRINT_EVERY: Duration = Duration::from_secs(5);
+
+/// Options of `tumen ready`.
+#[derive(Debug, Args)]
+pub(crate) struct ReadyArgs {
+    /// Also require that the node's replicas are complete, as a deploy must before it stops the next node.
+    #[arg(long, value_parser = ["all"])]
+    replicas: Option<String>,
+    /// Also require that the actors of the node's release start. The check may move children to the node.
+    #[arg(long, value_parser = ["tried"])]
+    actors: Option<String>,
+    /// Accept a node that is paused only because the arbiter is unreachable.
+    #[arg(long, value_parser = ["may-fail"])]
+    arbiter: Option<String>,
+    /// Ask again for this long while the node isn't ready or doesn't answer. The last request may add its --timeout.
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = <Duration as Value>::parse_input)]
+    wait: Duration,
+    #[command(flatten)]
+    common: CommonArgs,
+}
+
+impl ReadyArgs {
+    fn path(&self) -> String {
+        let parameters = [("replicas", &self.replicas), ("actors", &self.actors), ("arbiter", &self.arbiter)];
+        let given = parameters.iter().filter_map(|(name, value)| Some(format!("{name}={}", value.as_ref()?)));
+        format!("/ready?{}", given.collect::<Vec<_>>().join("&"))
+    }
+}
+
+/// Succeeds once the node is ready. Meanwhile it prints why it isn't.
+pub(crate) fn run(args: &ReadyArgs) -> Result<ExitCode, CliError> {
+    let client = Client::new(&args.common)?;
+    let begun = Instant::now();
+    let mut printed_at = begun;
+
+    loop {
+        let why = match client.get::<Ready>(&args.path()) {
+            Ok(ready) => {
+                let shown = show(&ready, args.common.json, |_| "ready".to_owned());
+                return ignore_broken_pipe(shown.map(|()| ExitCode::SUCCESS));
+            }
+            Err(why) if may_pass(&why) && begun.elapsed() < args.wait => why,
+            Err(why) => return Err(why),
+        };
+
+        if printed_at.elapsed() >= PRINT_EVERY {
+            print_error(&format!("waiting: {why}"));
+            printed_at = Instant::now();
+        }
+        std::thread::sleep(CHECK_EVERY);
+    }
+}
+
+/// A wrong certificate, or another program on the port, stays wrong.
+fn may_pass(error: &CliError) -> bool {
+    match error {
+        CliError::Rejected(why) => ["not_ready", "stopping", "overloaded"].contains(&why.code.as_str()),
+        other => matches!(other, CliError::Unreachable { .. } | CliError::NoResponse { .. }),
+    }
+}

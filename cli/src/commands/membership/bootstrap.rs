@@ -1,0 +1,115 @@
+//! `tumen cluster found`, `former-copies` and `rejoin`: decisions that a node may not make without an operator.
+
+use clap::Args;
+use tumen::http::shapes::{Cluster, FormerCopies, GivenUp};
+use tumen_actors::transport::tls::format_minute;
+
+use crate::commands::client::{CliError, Client, CommonArgs};
+use crate::commands::confirmation::{self, Consent};
+use crate::commands::output::{print_error, print_line, show, table};
+
+const FORMER_COPIES: &str = "/cluster/arbiter/former-copies";
+const FATE_OF_COPY: &str = "If the arbiter's copy of the children is damaged or has another cookie, the cluster begins empty. \
+                            A Lease or Postgres keeps that copy: see `tumen cluster former-copies`.";
+
+/// Options of `tumen cluster rejoin`.
+#[derive(Debug, Args)]
+pub(crate) struct RejoinArgs {
+    /// Do not ask for confirmation.
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    pub(crate) common: CommonArgs,
+}
+
+/// Options of `tumen cluster found`.
+#[derive(Debug, Args)]
+pub(crate) struct FoundArgs {
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    pub(crate) common: CommonArgs,
+}
+
+/// Options of `tumen cluster former-copies`.
+#[derive(Debug, Args)]
+pub(crate) struct FormerCopiesArgs {
+    /// Permanently delete the copy in this place.
+    #[arg(long, value_name = "PLACE")]
+    delete: Option<usize>,
+    #[command(flatten)]
+    consent: Consent,
+    #[command(flatten)]
+    pub(crate) common: CommonArgs,
+}
+
+/// Makes the contacted node found a cluster without the members that it waits for.
+pub(crate) fn found_cluster(client: &Client, args: &FoundArgs) -> Result<(), CliError> {
+    // Only nodes that have an arbiter and set its copy aside answer this.
+    if client.get::<FormerCopies>(FORMER_COPIES).is_ok() {
+        print_error(&FATE_OF_COPY);
+    }
+    args.consent.ask("The node founds a new cluster without the data of the former one.")?;
+
+    let response = client.post("/cluster/found", &serde_json::json!({}))?;
+    show(&response, args.common.json, |_: &GivenUp| {
+        "the node no longer waits for the missing members; it founds a new cluster, or joins an existing one that it finds".to_owned()
+    })
+}
+
+/// Lists the copies that foundings have set aside, or deletes one.
+pub(crate) fn former_copies(client: &Client, args: &FormerCopiesArgs) -> Result<(), CliError> {
+    let Some(place) = args.delete else {
+        return show(&client.get(FORMER_COPIES)?, args.common.json, copy_table);
+    };
+
+    args.consent.ask(&format!(
+        "This deletes the former cluster's children, saved state and metadata in place {place} for good."
+    ))?;
+    client.delete(&format!("{FORMER_COPIES}/{place}"))?;
+    if args.common.json {
+        return Ok(print_line(serde_json::json!({ "deleted": place }))?);
+    }
+    Ok(print_line(format_args!("the former copy in place {place} was deleted"))?)
+}
+
+fn copy_table(all: &FormerCopies) -> String {
+    if all.copies.is_empty() {
+        return "the arbiter keeps no copy of a former cluster".to_owned();
+    }
+    let rows = all.copies.iter().map(|copy| {
+        let written = copy.written_unix_ms.and_then(|time| format_minute(time / 1000));
+        [copy.place.to_string(), written.unwrap_or_else(|| "unknown".into())]
+    });
+    table(["PLACE", "WRITTEN (UTC)"], rows)
+}
+
+/// Makes the contacted node leave its cluster and join the other one of the same name.
+pub(crate) fn rejoin_cluster(client: &Client, args: &RejoinArgs) -> Result<(), CliError> {
+    if !args.yes {
+        confirm(client)?;
+    }
+    let response = client.post("/cluster/rejoin", &serde_json::json!({}))?;
+    show(&response, args.common.json, |_: &GivenUp| {
+        "the node leaves its cluster and joins the other one".to_owned()
+    })
+}
+
+/// Asks the user to type the id of the cluster that the node leaves.
+fn confirm(client: &Client) -> Result<(), CliError> {
+    confirmation::require_terminal("--yes")?;
+    let id = client.get::<Cluster>("/cluster")?.value.id.unwrap_or_else(|| "yes".into());
+    let found = two_clusters(client)?.unwrap_or_else(|| "The node has detected no other cluster.".into());
+    let prompt = format!(
+        "{found}\nThe contacted node drops its data and moves its files to `set-aside` in its data directory. Type {id} to continue"
+    );
+    confirmation::ask(&prompt, |typed| typed == id)
+}
+
+/// Returns the contacted node's warning about another cluster of the same name, with the remedy. Nodes of older versions do
+/// not report it.
+pub(crate) fn two_clusters(client: &Client) -> Result<Option<String>, CliError> {
+    Ok(crate::commands::health::cluster_health::reasons(client, "two_clusters")?
+        .pop()
+        .map(|reason| reason.message))
+}

@@ -1,0 +1,5 @@
+//! Recovery.
+
+pub(crate) mod data;
+pub(crate) mod recover;
+pub(crate) mod set_aside;

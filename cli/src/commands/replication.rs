@@ -1,0 +1,4 @@
+//! Replication.
+
+pub(crate) mod storage;
+pub(crate) mod transfers;

@@ -1,0 +1,3 @@
+//! Security.
+
+pub(crate) mod certs;

@@ -1,0 +1,3 @@
+//! Backup.
+
+pub mod restore;

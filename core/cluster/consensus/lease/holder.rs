@@ -1,0 +1,330 @@
+//! A node's own lease: the node requests it, counts it from the right moment, and remembers its releases.
+//!
+//! ```text
+//!            grant, applied `newest`
+//!   paused ─────────────────────────────▶ holding ──┐ renewed every L/3
+//!      ▲                                     │  ▲───┘
+//!      └────────────── until ◀───────────────┘
+//! ```
+
+#[cfg(feature = "self-checks")]
+mod invariants;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::{Config, Decision, Origin, Refusal, Release, Reply, Request, Setting, SnapshotId};
+use crate::SortedMap;
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
+use crate::mark;
+use crate::time::Moment;
+
+/// Maximum number of requests that are remembered. At one request every L/30, a whole lease's worth fits.
+const SENT_REQUESTS_MAX: usize = 64;
+
+/// Next action of the node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Effect {
+    /// Send `request`. Its reply comes back through [`Holder::handle_reply`].
+    SendRequest {
+        /// Receiver. `None`: the node that this one takes for the leader, or else any voter.
+        to: Option<NodeName>,
+        /// The request.
+        request: Request,
+    },
+    /// Publish the new end of the lease to the lease guard. Replies may leave strictly before `lease_end`.
+    PublishLeaseEnd {
+        /// The end of the lease.
+        lease_end: Moment,
+    },
+    /// The lease ran out: no reply and no effect may leave the node. Raft, gossip, acknowledgements and seals continue.
+    Pause,
+    /// The lease is back: continue with what still belongs to this node.
+    Resume,
+}
+
+/// The lease of one boot. Every node has one, the leader too, for as long as its process runs.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Holder {
+    me: NodeBoot,
+    /// Its length follows `setting`.
+    config: Config,
+    setting: Setting,
+    /// The leader that the node last learned of.
+    leader: Option<NodeName>,
+    /// Send times of the requests that may still be granted.
+    sent_requests: SortedMap<u64, Moment>,
+    last_number: u64,
+    next_request_at: Moment,
+    /// The newest term of a grant.
+    term: Term,
+    applied_snapshot: SnapshotId,
+    /// Grants that count once the node has applied their snapshot, each with its end.
+    pending_grants: BTreeMap<SnapshotId, Moment>,
+    lease_end: Moment,
+    /// Releases that no snapshot has answered: the newest released epoch of each partition.
+    releases: SortedMap<PartitionId, Epoch>,
+    /// True if some of them were recorded after the last request was sent.
+    has_unsent_releases: bool,
+    returned: bool,
+    paused: bool,
+    refusal: Option<Refusal>,
+}
+
+impl Holder {
+    /// The lease of a node that has just started: it holds none, is paused, and requests one immediately.
+    pub fn new(me: NodeBoot, config: Config) -> Self {
+        Self {
+            me,
+            config,
+            setting: Setting::new(Origin::Inherited, config.length),
+            leader: None,
+            sent_requests: SortedMap::new(),
+            last_number: 0,
+            next_request_at: Moment::ZERO,
+            term: Term::ZERO,
+            applied_snapshot: SnapshotId::ZERO,
+            pending_grants: BTreeMap::new(),
+            lease_end: Moment::ZERO,
+            releases: SortedMap::new(),
+            has_unsent_releases: false,
+            returned: false,
+            paused: true,
+            refusal: None,
+        }
+    }
+
+    /// Call this at the time of [`Self::wake_at`], or at any other.
+    pub fn handle_wake(&mut self, now: Moment) -> Vec<Effect> {
+        let mut effects = self.publish_changes(now, self.lease_end);
+        if now >= self.next_request_at {
+            effects.push(self.send_request(now));
+        }
+        effects
+    }
+
+    /// Another node leads, or the node has a new session with the same leader. It sends a request immediately, unless it
+    /// sent one a moment ago. After a pause that this node's clock did not count, the answer is the first sign that its
+    /// lease is over.
+    pub fn handle_leader(&mut self, now: Moment, leader: NodeName) -> Vec<Effect> {
+        let mut effects = self.publish_changes(now, self.lease_end);
+        let requested_recently = self
+            .sent_requests
+            .last_key_value()
+            .is_some_and(|(_, sent)| now < *sent + self.config.retry_every());
+        if self.leader.as_ref() != Some(&leader) || !requested_recently {
+            self.leader = Some(leader);
+            effects.push(self.send_request(now));
+        }
+        effects
+    }
+
+    /// A reply arrived. A reply to another boot, to an unknown number, or from an older term is ignored.
+    pub fn handle_reply(&mut self, now: Moment, reply: Reply) -> Vec<Effect> {
+        let former_end = self.lease_end;
+        if reply.to == self.me && !self.returned {
+            match reply.decision {
+                Decision::Granted { term, length, newest } => {
+                    self.apply_grant(now, reply.number, term, length, newest);
+                }
+                Decision::Refused(why) => self.apply_refusal(now, reply.number, why),
+            }
+        }
+        self.publish_changes(now, former_end)
+    }
+
+    /// The node has applied `snapshot`, and stopped everything that this snapshot, or any before it, took from it.
+    ///
+    /// Snapshots between the last one and this one may have been missed. Epochs only rise, so a partition that moved away
+    /// and back has another epoch, and its worker of the old epoch must be stopped too.
+    pub fn handle_snapshot_applied(&mut self, now: Moment, snapshot: &Snapshot) -> Vec<Effect> {
+        let former_end = self.lease_end;
+        let applied_snapshot = SnapshotId::from(snapshot);
+        if applied_snapshot > self.applied_snapshot {
+            let same_generation = applied_snapshot.generation == self.applied_snapshot.generation;
+            self.applied_snapshot = applied_snapshot;
+            self.releases.retain(|partition, released| {
+                same_generation && snapshot.assignment(*partition).is_some_and(|now| now.epoch <= *released)
+            });
+
+            let not_yet_applied = self
+                .pending_grants
+                .split_off(&SnapshotId { version: applied_snapshot.version.next(), ..applied_snapshot });
+            let effective = std::mem::replace(&mut self.pending_grants, not_yet_applied);
+            if !self.returned {
+                self.lease_end = effective.into_values().fold(self.lease_end, Moment::max);
+            }
+
+            let former = self.setting;
+            self.setting = former.under(snapshot);
+            self.config.length = self.setting.length;
+            if !self.holds(now) || self.setting != former {
+                // The leader will not refuse again because this snapshot is not applied. A change of the lease may wait for it.
+                self.next_request_at = self.next_request_at.min(now);
+            }
+        }
+
+        self.publish_changes(now, former_end)
+    }
+
+    /// The node has stopped serving these partitions under these epochs, and promises this for good.
+    ///
+    /// Stop first, then call this, and then [`Self::handle_wake`], which sends the release. Another node may serve a moment later.
+    ///
+    /// No worker may start to serve the partition again between the stop and this call. A message to the sender would leave
+    /// a gap in which a restarted worker finds no release and continues to serve.
+    pub fn record_releases(&mut self, now: Moment, released: impl IntoIterator<Item = Release>) {
+        for Release { partition, epoch } in released {
+            let known = self.releases.entry(partition).or_insert(epoch);
+            *known = epoch.max(*known);
+        }
+        self.next_request_at = self.next_request_at.min(now);
+        self.has_unsent_releases = true;
+    }
+
+    /// The node leaves its cluster to join another, with everything stopped. It holds nothing there, and knows none of its
+    /// snapshots. The request numbers continue, so that a late grant of the former leader has no effect.
+    pub fn handle_cluster_left(&mut self, now: Moment) -> Vec<Effect> {
+        let former_end = self.lease_end;
+        let Self { last_number, paused, setting, .. } = *self;
+        *self = Self { last_number, paused, setting, ..Self::new(self.me.clone(), self.config) };
+        let mut effects = self.publish_changes(now, former_end);
+        effects.push(self.send_request(now));
+        effects
+    }
+
+    /// The process is about to end. Everything is stopped, and the lease is returned for good.
+    pub fn handle_stopping(&mut self, now: Moment) -> Vec<Effect> {
+        let former_end = self.lease_end;
+        self.returned = true;
+        self.lease_end = Moment::ZERO;
+        self.pending_grants.clear();
+        let mut effects = self.publish_changes(now, former_end);
+        effects.push(self.send_request(now));
+        effects
+    }
+
+    /// Returns whether the node may answer at `now`. Read the value for the answer first, and check this afterwards.
+    pub fn holds(&self, now: Moment) -> bool {
+        now < self.lease_end
+    }
+
+    /// End of the lease. The node may answer strictly before it. The hot path compares this one number.
+    pub const fn lease_end(&self) -> Moment {
+        self.lease_end
+    }
+
+    /// Time at which [`Self::handle_wake`] should be called next.
+    pub fn wake_at(&self) -> Moment {
+        if self.paused { self.next_request_at } else { self.next_request_at.min(self.lease_end) }
+    }
+
+    /// The settings of leases, with the length in force.
+    pub const fn config(&self) -> Config {
+        self.config
+    }
+
+    /// The snapshot that the node has applied.
+    pub const fn applied_snapshot(&self) -> SnapshotId {
+        self.applied_snapshot
+    }
+
+    /// Reason why the last request was refused, if it was. A node that is not ready shows it.
+    pub const fn refusal(&self) -> Option<&Refusal> {
+        self.refusal.as_ref()
+    }
+
+    /// The releases that no snapshot has answered yet.
+    pub fn releases(&self) -> impl Iterator<Item = Release> {
+        self.releases.iter().map(|(partition, epoch)| Release { partition: *partition, epoch: *epoch })
+    }
+
+    fn apply_grant(&mut self, now: Moment, number: u64, term: Term, length: Duration, newest: SnapshotId) {
+        if term < self.term {
+            mark!("holder: a grant of an older term arrives");
+            return;
+        }
+        let Some(sent) = self.sent_requests.remove(&number) else { return };
+        self.term = term;
+        self.refusal = None;
+        // The lease counts from the sending, because the leader counts from the arrival, which is never earlier.
+        let lease_end = sent + length.min(self.config.length);
+        if newest <= self.applied_snapshot {
+            self.lease_end = self.lease_end.max(lease_end);
+        } else {
+            mark!("holder: a grant waits for a snapshot that is not applied");
+            // The snapshot that is not applied yet may be the one that deposed this node while it was frozen.
+            self.pending_grants.retain(|_, lease_end| now < *lease_end);
+            let known = self.pending_grants.entry(newest).or_insert(lease_end);
+            *known = lease_end.max(*known);
+        }
+        let next = self.next_request_time(now, sent, lease_end);
+        // Releases that were recorded since that request left are sent as soon as the node is woken for them.
+        self.next_request_at = if self.has_unsent_releases { self.next_request_at.min(next) } else { next };
+    }
+
+    fn apply_refusal(&mut self, now: Moment, number: u64, why: Refusal) {
+        if number != self.last_number {
+            return;
+        }
+        match &why {
+            Refusal::NotLeader { leader } => self.leader.clone_from(leader),
+            // The leader counts a lease as ended only after its holder does. If this node still holds it, its clock stood
+            // still, as it does while a hypervisor pauses the machine, or its process was taken for dead by mistake.
+            Refusal::Expired { .. } => {
+                if self.holds(now) {
+                    mark!("holder: the leader has ended a lease that the node still holds");
+                }
+                self.lease_end = Moment::ZERO;
+                self.pending_grants.clear();
+                self.sent_requests.clear();
+            }
+            Refusal::NoQuorum | Refusal::NotReady | Refusal::NotMember | Refusal::Leaving => {}
+        }
+        self.refusal = Some(why);
+        self.next_request_at = self.next_request_at.min(now + self.config.retry_every());
+    }
+
+    fn send_request(&mut self, now: Moment) -> Effect {
+        let length = self.config.length;
+        self.sent_requests.retain(|_, sent| now < *sent + length);
+        while self.sent_requests.len() >= SENT_REQUESTS_MAX {
+            self.sent_requests.pop_first();
+        }
+        self.has_unsent_releases = false;
+        self.last_number += 1;
+        self.sent_requests.insert(self.last_number, now);
+        self.next_request_at = self.next_request_time(now, now, self.lease_end);
+        let request = Request {
+            from: self.me.clone(),
+            number: self.last_number,
+            applied_snapshot: self.applied_snapshot,
+            releases: self.releases().collect(),
+            returned: self.returned,
+        };
+        Effect::SendRequest { to: self.leader.clone(), request }
+    }
+
+    /// With more than half a lease left, the usual interval is short enough.
+    fn next_request_time(&self, now: Moment, sent: Moment, lease_end: Moment) -> Moment {
+        if lease_end.since(now) > self.config.length / 2 {
+            sent + self.config.renew_every()
+        } else {
+            now + self.config.retry_every()
+        }
+    }
+
+    fn publish_changes(&mut self, now: Moment, former_end: Moment) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        if self.lease_end != former_end {
+            effects.push(Effect::PublishLeaseEnd { lease_end: self.lease_end });
+        }
+        let paused = !self.holds(now);
+        if paused != self.paused {
+            self.paused = paused;
+            effects.push(if paused { Effect::Pause } else { Effect::Resume });
+        }
+        effects
+    }
+}

@@ -1,0 +1,7 @@
+//! Deploys.
+
+pub mod format;
+pub mod kinds;
+pub mod programs;
+pub mod release;
+pub mod requirements;

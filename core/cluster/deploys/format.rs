@@ -1,0 +1,86 @@
+//! The format in which a cluster stores and sends its data, and the switch to the newest one.
+//!
+//! ```text
+//!  Open ─ an operator's request, all members have `Feature::Tables` ─▶ Closed ─ all have applied that ─▶ Done
+//!  older nodes may join                                                older nodes are refused          tables are written
+//! ```
+//!
+//! The stage in between keeps an older node from becoming the leader that commits the last step: it would not keep the
+//! record. Each snapshot records the stage.
+
+use std::fmt;
+
+use crate::cluster::feature::Feature;
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::compat::formats::format_of;
+pub use crate::compat::formats::{needs_upgrade, older_members};
+use crate::ids::NodeName;
+
+/// The command that commits the switch.
+pub const UPGRADE_COMMAND: &str = "tumen cluster upgrade";
+
+/// Format of a cluster's log entries, state snapshots and files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Format {
+    /// Format 1: values have no field names.
+    Positional = 1,
+    /// Format 2: values have field names.
+    Named = 2,
+    /// Format 3, after the switch: data is stored as rows of tables.
+    Tables = 3,
+}
+
+impl Format {
+    /// The newest format of this build.
+    pub const NEWEST: Self = Self::Tables;
+
+    /// The number that people, JSON and metrics use.
+    pub const fn number(self) -> u32 {
+        self as u32
+    }
+}
+
+impl fmt::Display for Format {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.number().fmt(f)
+    }
+}
+
+/// Progress of the switch to [`Format::Tables`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SwitchStage {
+    /// Older nodes may join.
+    #[default]
+    Open,
+    /// Older nodes are refused, and the old format is still written. Every leader completes the switch from here.
+    Closed,
+    /// The new format is written. This is final.
+    Done,
+}
+
+impl SwitchStage {
+    /// Returns whether nodes without [`Feature::Tables`] are refused.
+    pub const fn refuses_older_nodes(self) -> bool {
+        !matches!(self, Self::Open)
+    }
+}
+
+impl Snapshot {
+    /// Returns whether the cluster has switched to [`Format::Tables`]. If so, it has in every later snapshot, and all
+    /// members have [`Feature::Tables`].
+    pub fn has_tables(&self) -> bool {
+        self.switch_stage() == SwitchStage::Done
+    }
+
+    /// The format that the cluster writes.
+    pub fn format(&self) -> Format {
+        if self.has_tables() { Format::Tables } else { format_of(self) }
+    }
+
+    /// The members that lack a feature, whatever their status.
+    pub fn members_without(&self, feature: Feature) -> Vec<NodeName> {
+        let older = self.members.iter().filter(|member| !member.info.has(feature));
+        older.map(|member| member.name().clone()).collect()
+    }
+}

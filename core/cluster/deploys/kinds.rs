@@ -1,0 +1,209 @@
+//! The lasting identity of replicated kinds: which kind a number in a log stands for, and when a kind may run.
+//!
+//! ```text
+//!  kinds with which the cluster began, sorted, then the entities ─▶ 0, 1, 2    as older versions number them
+//!  every later kind ──────────────────────────────────────────────▶ its name    in each log entry and state snapshot
+//! ```
+//!
+//! The [`Numbering`] of a cluster never changes, and every snapshot records it. Older versions recorded none, so
+//! [`KnownKinds`] derives it from what their nodes announced.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use crate::SortedMap;
+use crate::cluster::membership::greeting::Greeting;
+use crate::cluster::membership::member::Member;
+use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::snapshot::{Mode, Snapshot};
+use crate::compat::numbering::NEEDS_KIND_NAMES;
+pub use crate::compat::numbering::UnknownNumbering;
+use crate::ids::{ClusterId, GroupId, Kind, KindId, KindIndex, NodeBoot, PartitionId};
+use crate::table::entities::WORKER_KIND;
+
+/// The kinds that log entries and state snapshots of one cluster name by a number.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Numbering {
+    /// The replicated workers, sorted, and then the entities' kind.
+    kinds: Arc<[Kind]>,
+}
+
+impl Numbering {
+    /// Numbers these replicated kinds. The entities have the last number, whether they are among them or not.
+    pub fn new(kinds: impl IntoIterator<Item = Kind>) -> Self {
+        let workers: BTreeSet<Kind> = kinds.into_iter().filter(|kind| kind.as_str() != WORKER_KIND).collect();
+        Self { kinds: workers.into_iter().chain(Kind::new(WORKER_KIND)).collect() }
+    }
+
+    /// The kinds in the order of their numbers.
+    pub fn kinds(&self) -> &[Kind] {
+        &self.kinds
+    }
+
+    /// The kinds without that of the entities.
+    pub fn workers(&self) -> &[Kind] {
+        &self.kinds[..self.kinds.len() - 1]
+    }
+
+    /// Returns how log entries name a kind.
+    pub fn id_of(&self, kind: &Kind) -> KindId {
+        let index = (0..=u16::MAX).zip(self.kinds()).find(|(_, numbered)| *numbered == kind);
+        index.map_or_else(|| KindId::Name(kind.clone()), |(index, _)| KindIndex(index).into())
+    }
+
+    /// Returns the kind that a log entry names. `None`: no kind has this number.
+    #[inline]
+    pub fn kind_of<'a>(&'a self, id: &'a KindId) -> Option<&'a Kind> {
+        match id {
+            KindId::Index(index) => self.kinds.get(usize::from(index.0)),
+            KindId::Name(kind) => Some(kind),
+        }
+    }
+}
+
+impl fmt::Display for Numbering {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names: Vec<&str> = self.workers().iter().map(Kind::as_str).collect();
+        write!(f, "[{}]", names.join(", "))
+    }
+}
+
+/// What one node knows about the kinds of its own program, of its peers and of its cluster.
+#[derive(Clone, Debug, Default)]
+pub struct KnownKinds {
+    pub(crate) own: Program,
+    pub(crate) peers: SortedMap<NodeBoot, PeerKinds>,
+    /// The snapshot that this node found on its disk, if it records no numbering.
+    pub(crate) stored: Option<Arc<Snapshot>>,
+    pub(crate) adopted: Option<Adopted>,
+}
+
+/// The numbering with which a node reads its replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Adopted {
+    /// The cluster to which they belong.
+    pub cluster: ClusterId,
+    /// Its numbering.
+    pub numbering: Numbering,
+}
+
+/// The kinds of workers in one program. `true`: the kind is replicated.
+pub(crate) type Program = SortedMap<Kind, bool>;
+
+/// The kinds in the greeting of a connected node.
+#[derive(Clone, Debug)]
+pub(crate) struct PeerKinds {
+    /// `None` for a witness.
+    pub(crate) program: Option<Program>,
+    pub(crate) replicated: Numbering,
+    pub(crate) adopted: Option<Adopted>,
+}
+
+impl KnownKinds {
+    /// Starts with the kinds of this program. `true`: the kind is replicated.
+    pub fn new(own: impl IntoIterator<Item = (Kind, bool)>) -> Self {
+        Self { own: own.into_iter().collect(), ..Self::default() }
+    }
+
+    /// This snapshot was stored beside the replicas on this node.
+    pub fn handle_stored(&mut self, snapshot: Arc<Snapshot>) {
+        match Numbering::recorded_in(&snapshot) {
+            Some(numbering) => self.adopted = Some(Adopted { cluster: snapshot.cluster, numbering }),
+            None => self.stored = Some(snapshot),
+        }
+    }
+
+    /// A session with a node opened.
+    pub fn handle_peer_up(&mut self, peer: &Greeting) {
+        let replicated = peer.replicated_kinds();
+        let hosted = peer.info.hosted().filter_map(|name| Kind::new(name).ok());
+        let program = hosted.map(|kind| (kind.clone(), replicated.kinds().contains(&kind)));
+        let program = (peer.info.weight > 0).then(|| program.collect());
+        let kinds = PeerKinds { program, replicated, adopted: peer.numbering() };
+        self.peers.insert(peer.info.id.clone(), kinds);
+    }
+
+    /// The session with a node ended.
+    pub fn handle_peer_down(&mut self, peer: &NodeBoot) {
+        self.peers.remove(peer);
+    }
+
+    /// Adopts the numbering of a snapshot's cluster. A numbering that isn't recorded is derived only from a snapshot that
+    /// names this boot, because any other may be outdated.
+    ///
+    /// # Errors
+    /// This node can't use the replicas of the users' partitions.
+    pub fn handle_snapshot(&mut self, snapshot: &Snapshot, me: &NodeBoot) -> Result<(), UnknownNumbering> {
+        self.adopted.take_if(|adopted| adopted.cluster != snapshot.cluster);
+        if Numbering::recorded_in(snapshot).is_none() && !snapshot.names(me) {
+            return Ok(());
+        }
+        let numbering = self.numbering_of(snapshot)?;
+        let adopt = || Adopted { cluster: snapshot.cluster, numbering: numbering.clone() };
+        let ours = &self.adopted.get_or_insert_with(adopt).numbering;
+        if *ours != numbering {
+            return Err(UnknownNumbering::Contradicted { ours: ours.clone(), recorded: numbering });
+        }
+        Ok(())
+    }
+
+    /// This node left its cluster and deleted its replicas.
+    pub fn handle_left(&mut self) {
+        self.stored = None;
+        self.adopted = None;
+    }
+
+    /// The cluster and the numbering with which this node reads its replicas.
+    pub const fn adopted(&self) -> Option<&Adopted> {
+        self.adopted.as_ref()
+    }
+}
+
+impl Snapshot {
+    /// Returns whether the users' partitions have to keep replicated state from now on, because a member brings the first
+    /// replicated kind. An older version without such a kind wouldn't open its partitions.
+    pub fn gets_replicated_state(&self) -> bool {
+        !self.users().spec.replicated
+            && self.members.iter().any(|member| member.info.shows(Mark::Replicates))
+            && self.reads_kind_names()
+    }
+
+    /// Returns whether a partition has a log. Older versions keep one for their replicated kinds even if the group's
+    /// settings don't provide for it.
+    pub fn has_log(&self, partition: PartitionId, numbering: Option<&Numbering>) -> bool {
+        partition.group != GroupId::Users
+            || self.users().spec.replicated
+            || numbering.is_some_and(|numbering| !numbering.workers().is_empty())
+            || self.assignment(partition).is_some_and(|assignment| !assignment.members.is_empty())
+    }
+
+    /// Returns the reason why a replicated kind with this mode of its own must not run in the users' partitions yet.
+    pub fn kind_obstacle(
+        &self,
+        numbering: &Numbering,
+        kind: &Kind,
+        mode: Option<Mode>,
+    ) -> Option<&'static str> {
+        let spec = &self.users().spec;
+        let is_allowed = match numbering.id_of(kind) {
+            KindId::Index(_) => spec.replicated || !numbering.workers().is_empty(),
+            KindId::Name(_) => spec.replicated && self.reads_kind_names(),
+        };
+        if !is_allowed {
+            return Some(NEEDS_KIND_NAMES);
+        }
+        // A replica waits for its disk only if a kind of its own program demands that.
+        let lacks_kind = |member: &Member| {
+            member.status.may_serve()
+                && member.info.weight > 0
+                && member.info.hosted().all(|hosted| hosted != kind.as_str())
+                && !self.leaves_out(member)
+        };
+        (mode == Some(Mode::Strong) && spec.mode != Mode::Strong && self.members.iter().any(lacks_kind))
+            .then_some("its mode `strong` needs all nodes to register it")
+    }
+}
+
+#[cfg(test)]
+mod tests;

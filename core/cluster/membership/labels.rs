@@ -1,0 +1,97 @@
+//! Labels: words by which an operator describes a node, such as `gpu`.
+
+use std::fmt;
+
+use super::member::{NodeInfo, Zone};
+use crate::cluster::feature::Feature;
+use crate::ids::NodeName;
+
+/// The labels of a node, sorted and without repetitions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Labels(pub(crate) Vec<String>);
+
+/// Why labels are refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum InvalidLabels {
+    /// A label is empty or too long, or has a character that is not allowed.
+    #[error(
+        "a label has 1 to {} letters, digits, '.', '_', '-', '@' and ':', unlike {label:?}",
+        Labels::LEN_MAX
+    )]
+    Malformed {
+        /// The label.
+        label: String,
+    },
+    /// There are too many.
+    #[error("there are {count} labels, and the limit is {}", Labels::COUNT_MAX)]
+    TooMany {
+        /// Their number.
+        count: usize,
+    },
+}
+
+impl Labels {
+    /// Maximum number of labels of a node. Gossip limits the size of a node's description.
+    pub const COUNT_MAX: usize = 16;
+    /// Maximum length of a label, in bytes.
+    pub const LEN_MAX: usize = 32;
+
+    /// Checks the labels.
+    ///
+    /// # Errors
+    /// One is malformed, or there are too many.
+    pub fn new(mut labels: Vec<String>) -> Result<Self, InvalidLabels> {
+        let is_malformed = |label: &&String| label.len() > Self::LEN_MAX || NodeName::new(label).is_err();
+        if let Some(label) = labels.iter().find(is_malformed) {
+            return Err(InvalidLabels::Malformed { label: label.clone() });
+        }
+
+        labels.sort();
+        labels.dedup();
+        if labels.len() > Self::COUNT_MAX {
+            return Err(InvalidLabels::TooMany { count: labels.len() });
+        }
+        Ok(Self(labels))
+    }
+
+    /// Returns whether this label is among them. Case matters.
+    pub fn contains(&self, label: &str) -> bool {
+        self.0.iter().any(|it| it == label)
+    }
+
+    /// The labels.
+    pub fn as_slice(&self) -> &[String] {
+        &self.0
+    }
+}
+
+impl fmt::Display for Labels {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&self.0.join(","))
+    }
+}
+
+/// The labels and the zone of a node, as a placement sees them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeTraits {
+    /// Its labels.
+    pub labels: Labels,
+    /// Its zone, if it has one.
+    pub zone: Option<Zone>,
+    /// True if the node's version knows no labels.
+    pub(crate) is_older: bool,
+}
+
+impl NodeTraits {
+    /// Returns whether the node is in this zone.
+    pub fn is_in(&self, zone: &str) -> bool {
+        self.zone.as_ref().is_some_and(|own| *own.0 == *zone)
+    }
+}
+
+impl From<&NodeInfo> for NodeTraits {
+    fn from(info: &NodeInfo) -> Self {
+        Self { labels: info.labels(), zone: info.zone.clone(), is_older: !info.has(Feature::Shards) }
+    }
+}

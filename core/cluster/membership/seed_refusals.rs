@@ -1,0 +1,130 @@
+//! Decides when a node stops trying to join: every configured seed refuses it, for a reason that does not pass by itself.
+
+use std::time::Duration;
+
+use crate::SortedMap;
+use crate::cluster::membership::greeting::PeerRefusal;
+use crate::time::Moment;
+
+/// Time for which every seed must have refused before the node stops trying to join. A name that is taken may belong to this
+/// node's former run, and other nodes hold that run for alive until its lease is over.
+pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
+
+/// Results of the dials to a node's seeds, until one of them accepts the node.
+#[derive(Clone, Debug, Default)]
+pub struct SeedRefusals {
+    seeds: Vec<String>,
+    refusals: SortedMap<String, (Moment, PeerRefusal)>,
+}
+
+impl SeedRefusals {
+    /// Starts with the configured seeds. A node without seeds never stops trying.
+    pub fn new(seeds: Vec<String>) -> Self {
+        Self { seeds, refusals: SortedMap::new() }
+    }
+
+    /// The node at this address refused this node, or was refused by it.
+    pub fn handle_refused(&mut self, now: Moment, address: &str, refusal: &PeerRefusal) {
+        if !is_temporary(refusal) && self.seeds.iter().any(|seed| seed == address) {
+            let since = self.refusals.get(address).map_or(now, |(since, _)| *since);
+            self.refusals.insert(address.to_owned(), (since, refusal.clone()));
+        } else {
+            self.handle_not_refused(address);
+        }
+    }
+
+    /// A dial to this address ended without a refusal.
+    pub fn handle_not_refused(&mut self, address: &str) {
+        self.refusals.remove(address);
+    }
+
+    /// A node accepted this one. From now on it waits for others without a limit.
+    pub fn handle_accepted(&mut self) {
+        *self = Self::default();
+    }
+
+    /// Returns why joining is hopeless, or `None` if it is not.
+    pub fn hopeless_reason(&self, now: Moment) -> Option<String> {
+        let long = |seed: &String| {
+            self.refusals.get(seed).is_some_and(|(since, _)| now.since(*since) >= GIVE_UP_AFTER)
+        };
+        if self.seeds.is_empty() || !self.seeds.iter().all(long) {
+            return None;
+        }
+        let reasons = self.refusals.iter().map(|(address, (_, refusal))| format!("{address}: {refusal}"));
+        Some(format!("all seeds refuse this node: {}", reasons.collect::<Vec<_>>().join("; ")))
+    }
+}
+
+/// Returns whether a refusal may pass by itself, without a changed setting.
+const fn is_temporary(refusal: &PeerRefusal) -> bool {
+    match refusal {
+        PeerRefusal::Protocol { .. }
+        | PeerRefusal::Cookie
+        | PeerRefusal::Cluster { .. }
+        | PeerRefusal::SettingsDiffer(_)
+        | PeerRefusal::NameTaken(_) => false,
+        PeerRefusal::Itself | PeerRefusal::TwoClusters { .. } | PeerRefusal::Stopping | PeerRefusal::Busy => {
+            true
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOON: Duration = Duration::from_secs(1);
+
+    fn refusals() -> SeedRefusals {
+        SeedRefusals::new(vec!["a:1".into(), "b:1".into()])
+    }
+
+    fn at(seconds: u64) -> Moment {
+        Moment::ZERO + SOON * u32::try_from(seconds).unwrap()
+    }
+
+    #[test]
+    fn joining_is_hopeless_only_after_all_seeds_refused_for_long() {
+        let mut refusals = refusals();
+        refusals.handle_refused(at(1), "a:1", &PeerRefusal::Cookie);
+        refusals.handle_refused(at(11), "a:1", &PeerRefusal::Cookie);
+        refusals.handle_refused(at(5), "c:1", &PeerRefusal::Cookie);
+        assert_eq!(refusals.hopeless_reason(at(30)), None, "the other seed may be on its way");
+        refusals.handle_refused(at(30), "b:1", &PeerRefusal::Cookie);
+        assert_eq!(refusals.hopeless_reason(at(39)), None);
+        let why = refusals.hopeless_reason(at(40)).unwrap();
+        assert!(why.contains("a:1: wrong cookie") && why.contains("b:1: wrong cookie"), "{why}");
+    }
+
+    #[test]
+    fn temporary_refusals_are_retried() {
+        for end in [
+            |r: &mut SeedRefusals| r.handle_not_refused("a:1"),
+            |r: &mut SeedRefusals| {
+                r.handle_refused(at(8), "a:1", &PeerRefusal::Stopping);
+            },
+        ] {
+            let mut refusals = refusals();
+            for seed in ["a:1", "b:1"] {
+                refusals.handle_refused(at(1), seed, &PeerRefusal::Cookie);
+            }
+            end(&mut refusals);
+            refusals.handle_refused(at(9), "a:1", &PeerRefusal::Cookie);
+            assert_eq!(refusals.hopeless_reason(at(18)), None, "it began anew");
+            assert!(refusals.hopeless_reason(at(19)).is_some());
+        }
+    }
+
+    #[test]
+    fn a_node_that_was_accepted_or_has_no_seeds_never_gives_up() {
+        let mut refusals = refusals();
+        for seed in ["a:1", "b:1"] {
+            refusals.handle_refused(at(1), seed, &PeerRefusal::Cookie);
+        }
+        refusals.handle_accepted();
+        refusals.handle_refused(at(2), "a:1", &PeerRefusal::Cookie);
+        assert_eq!(refusals.hopeless_reason(at(100)), None);
+        assert_eq!(SeedRefusals::default().hopeless_reason(at(100)), None);
+    }
+}

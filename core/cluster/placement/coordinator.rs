@@ -1,0 +1,585 @@
+//! Decides when the leader makes a new snapshot, and what must be released before it is committed. Only the Raft leader acts
+//! on it.
+//!
+//! ```text
+//!  event ─▶ a member is lost ─▶ promote in-sync replicas immediately ───────────────┐
+//!  event ─▶ members join or leave (a window combines a burst) ─▶ strategy ─┐        ├─▶ commit
+//!                                                                          ▼        │
+//!                ask the present primaries to release the partitions that move ─────┘
+//! ```
+//!
+//! A partition gets a new epoch only after its former primary released it, the primary's lease is surely over, or its
+//! process is proven dead. A snapshot that replaces lost primaries waits for no release. A snapshot for joins, departures
+//! and balance waits for releases, and leaves a partition in place until its release arrives.
+//!
+//! [`Coordinator`] passes events (here), `requests` and `reports` to its parts. Then `drafting` asks them in order. No part
+//! knows the coordinator.
+//!
+//! | Question | Parts |
+//! |---|---|
+//! | May this node decide? | `Leadership` |
+//! | Which nodes are members? | `KnownNodes`, `Probes`, `Silence`, `Window` and `DepartureTracker`, combined in `members` |
+//! | Where do replicas go, and which one leads? | `Strategies`, `further_replicas`, `Primaries`, `RebalanceFollowUp` |
+//! | May a partition move yet? | `FirstMove`, `Grantor`, `PendingDraft`, `LateReleases` |
+//! | What else changes with a snapshot? | `PendingLosses`, `SettingChange`, `LeaseChange`, `FormatSwitch`, `KindRecords` |
+//! | What is being committed? | `Proposals` |
+
+mod ask_error;
+mod config;
+mod departure_tracker;
+mod displaced;
+mod drafting;
+mod failback;
+mod first_move;
+mod fitness;
+mod follow_up;
+mod former_replicas;
+mod further_replicas;
+mod grace;
+#[cfg(feature = "self-checks")]
+mod invariants;
+mod kinds;
+pub(crate) mod known_nodes;
+mod lagging;
+mod late_releases;
+mod leadership;
+mod lease_change;
+mod losses;
+mod members;
+mod pending_draft;
+mod pinned;
+mod primaries;
+mod probing;
+mod proposals;
+mod replica_placement;
+mod reports;
+mod requests;
+mod setting_change;
+mod stalled_disks;
+mod steering;
+mod strategies;
+mod unreadable;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::ask_error::AskError;
+pub use self::config::{Config, CrashDetection, CreatePolicy, RebalancePolicy};
+use self::departure_tracker::DepartureTracker;
+use self::first_move::FirstMove;
+use self::follow_up::RebalanceFollowUp;
+pub(crate) use self::further_replicas::takers;
+use self::kinds::KindRecords;
+pub use self::known_nodes::{Departure, WindowConfig};
+use self::known_nodes::{KnownNodes, Window};
+pub use self::lagging::LaggingReplicas;
+use self::late_releases::LateReleases;
+use self::leadership::Leadership;
+use self::lease_change::LeaseChange;
+pub use self::losses::LossOutcome;
+use self::losses::PendingLosses;
+use self::pending_draft::PendingDraft;
+pub use self::pending_draft::Urgency;
+use self::primaries::Primaries;
+use self::probing::Probes;
+use self::proposals::Proposals;
+pub use self::replica_placement::layout_of;
+use self::setting_change::SettingChange;
+use self::strategies::Strategies;
+pub use self::strategies::{Move, Preview, certify_change};
+pub use self::unreadable::UnreadableReplicas;
+use crate::assignment::Strategy;
+use crate::cluster::configuration::Key;
+use crate::cluster::consensus::control::{Command, ControlState, Outcome};
+use crate::cluster::consensus::lease::{self, Grantor, Release, SnapshotId};
+use crate::cluster::consensus::voters::VOTERS_MAX;
+use crate::cluster::deploys::format::SwitchStage;
+use crate::cluster::deploys::kinds::{KnownKinds, UnknownNumbering};
+use crate::cluster::deploys::requirements::Requirement;
+use crate::cluster::health::PausedFailback;
+use crate::cluster::membership::member::NodeInfo;
+use crate::cluster::placement::pins::Pins;
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::cluster::placement::weights::Weights;
+use crate::compat::format_switch::FormatSwitch;
+use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
+use crate::mark;
+use crate::time::{Moment, UnixMillis};
+
+/// Pause in planning after releases did not arrive, a strategy failed, or a snapshot was too large.
+const PLANNING_PAUSE: Duration = Duration::from_secs(5);
+
+/// The present time, on the steady clock for decisions and on the wall clock for people.
+#[derive(Clone, Copy, Debug)]
+pub struct Now {
+    /// Steady clock, on which decisions are based.
+    pub moment: Moment,
+    /// Wall clock time, which the snapshot contains for people to read.
+    pub unix: UnixMillis,
+}
+
+/// Next action of the leader's actor.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Effect {
+    /// Answer a lease request.
+    SendLeaseReply(lease::Reply),
+    /// Ask a primary to release partitions. It answers with its next lease requests.
+    RequestRelease {
+        /// The primary.
+        to: NodeBoot,
+        /// The partitions and epochs to release.
+        partitions: Vec<Release>,
+        /// Whether they may stay while they have work.
+        urgency: Urgency,
+    },
+    /// Ask a primary to release a partition that is lost. Answered by [`Coordinator::handle_lost_release`].
+    RequestLostRelease {
+        /// The node that should serve it.
+        to: NodeBoot,
+        /// The partition.
+        partition: PartitionId,
+        /// The epoch to release.
+        epoch: Epoch,
+    },
+    /// Dial a node's own address. Answered by [`Coordinator::handle_probed`].
+    Probe {
+        /// The node.
+        node: NodeBoot,
+        /// Its address.
+        address: String,
+    },
+    /// Propose to Raft. Answered by [`Coordinator::handle_snapshot_outcome`], for in-sync updates by
+    /// [`Coordinator::handle_in_sync_outcome`], and for a write to the configuration by
+    /// [`Coordinator::handle_configure_outcome`].
+    Propose(Command),
+    /// Call [`Coordinator::handle_tick`] at this time, or earlier.
+    WakeAt(Moment),
+}
+
+/// Decision logic of the leader. Other nodes run it too, so that they know all nodes when they are elected.
+pub struct Coordinator {
+    me: NodeInfo,
+    config: Config,
+    control: ControlState,
+    leadership: Leadership,
+    grantor: Grantor,
+    known_nodes: KnownNodes,
+    probes: Probes,
+    window: Window,
+    /// Nodes that stop, leave or are drained.
+    departures: DepartureTracker,
+    /// Weights that operators set for running nodes.
+    weights: Weights,
+    /// The nodes that vote, as far as this leader knows them. The name directories follow them.
+    voters: BTreeSet<NodeName>,
+    strategies: Strategies,
+    primaries: Primaries,
+    follow_up: RebalanceFollowUp,
+    first_move: FirstMove,
+    pending_draft: Option<PendingDraft>,
+    late_releases: LateReleases,
+    proposals: Proposals,
+    /// Losses of partitions that an operator accepts.
+    losses: PendingLosses,
+    setting_change: SettingChange,
+    lease_change: LeaseChange,
+    format_switch: FormatSwitch,
+    kinds: KindRecords,
+    /// The requirements for the next snapshot, if they have changed.
+    next_requirements: Option<Vec<Requirement>>,
+    creation_requested: bool,
+    rebalance_requested: bool,
+    /// Planning for balance pauses until then, after a strategy failed or releases did not arrive.
+    planning_paused_until: Moment,
+    /// Last failure of a strategy, until it is logged.
+    strategy_failure: Option<AskError>,
+    /// Reason why no snapshot can be made for lack of the numbering, until it is logged.
+    kinds_failure: Option<UnknownNumbering>,
+}
+
+impl Coordinator {
+    /// Creates a coordinator that knows only its own node. `strategies` are the user's own, in addition to the built-in
+    /// ones.
+    pub fn new(me: NodeInfo, config: Config, strategies: Vec<Box<dyn Strategy>>) -> Self {
+        let mut known_nodes = KnownNodes::default();
+        known_nodes.handle_connected(&me);
+        let grantor = Grantor::new(config.lease);
+        let lease_change = LeaseChange::new(config.lease);
+
+        Self {
+            me,
+            config,
+            control: ControlState::default(),
+            leadership: Leadership::default(),
+            grantor,
+            known_nodes,
+            probes: Probes::default(),
+            window: Window::default(),
+            departures: DepartureTracker::default(),
+            weights: Weights::default(),
+            voters: BTreeSet::new(),
+            strategies: Strategies::new(strategies),
+            primaries: Primaries::default(),
+            follow_up: RebalanceFollowUp::default(),
+            first_move: FirstMove::default(),
+            pending_draft: None,
+            late_releases: LateReleases::default(),
+            proposals: Proposals::new(),
+            losses: PendingLosses::default(),
+            setting_change: SettingChange::default(),
+            lease_change,
+            format_switch: FormatSwitch::default(),
+            kinds: KindRecords::default(),
+            next_requirements: None,
+            creation_requested: false,
+            rebalance_requested: false,
+            planning_paused_until: Moment::ZERO,
+            strategy_failure: None,
+            kinds_failure: None,
+        }
+    }
+
+    /// Makes the first snapshot as soon as one node is present, whatever the configuration requires. Used for a cluster that
+    /// continues a former one, which had these partitions already.
+    pub fn create_with_one_node(&mut self) {
+        self.config.min_nodes = 1;
+        self.config.create = CreatePolicy::Auto;
+    }
+
+    /// Sets what this node knows about kinds. Without it, snapshots record no numbering.
+    pub fn set_known_kinds(&mut self, kinds: Arc<KnownKinds>) {
+        self.kinds = KindRecords::new(kinds);
+    }
+
+    /// Sets the stage with which a side that this node founds begins.
+    pub const fn set_former_stage(&mut self, stage: SwitchStage) {
+        self.format_switch.set_former_stage(stage);
+    }
+
+    /// Sets the lease with which this node greets. It counts where no snapshot records one: after an older leader, and on a
+    /// new side.
+    pub fn set_known_lease(&mut self, known: lease::Setting) {
+        self.lease_change.set_former(known);
+        if let Some(snapshot) = &self.control.snapshot {
+            self.grantor.adopt(known.under(snapshot));
+        }
+    }
+
+    /// Sets the nodes that vote. The set is empty while a new leader doesn't know them.
+    pub fn set_voters(&mut self, now: Moment, voters: BTreeSet<NodeName>) {
+        let members = self.control.snapshot.as_ref().map_or(0, |snapshot| snapshot.members.len());
+        if members > VOTERS_MAX && voters != self.voters {
+            self.follow_up.repeat(now, self.config.rebalance == RebalancePolicy::Auto);
+        }
+        self.voters = voters;
+    }
+
+    /// The cluster's data has these requirements. The node repeats this until a snapshot records them.
+    pub fn handle_requirements(&mut self, now: Now, requirements: Vec<Requirement>) -> Vec<Effect> {
+        let recorded = self.control.snapshot.as_deref().map(Requirement::recorded_in);
+        let is_due = self.leadership.ready_term().is_some() && recorded.as_ref() != Some(&requirements);
+        self.next_requirements = is_due.then_some(requirements);
+        self.decide(now)
+    }
+
+    /// A session with a boot of a node opened.
+    pub fn handle_peer_up(&mut self, now: Now, info: &NodeInfo) -> Vec<Effect> {
+        let older = self.known_nodes.get(info.name()).filter(|seen| seen.info.boot() < info.boot());
+        // A newer boot that listens at the former boot's address proves that the former one no longer listens, if both
+        // listen there themselves. A node closes its listener last.
+        let replaced = older
+            .filter(|seen| {
+                seen.info.address == info.address
+                    && self.config.refusal_proves_crash(&seen.info)
+                    && self.config.refusal_proves_crash(info)
+            })
+            .map(|seen| seen.info.id.clone());
+        // This boot was taken for dead, but its session proves that it lives. A tunnel or a firewall refused the dial.
+        if self.known_nodes.get(info.name()).is_some_and(|seen| seen.last_dead_boot == Some(info.boot())) {
+            mark!("coordinator: a boot that was taken for dead connects");
+            self.known_nodes.mark_alive(&info.id);
+            self.grantor.handle_alive(&info.id);
+        }
+        self.known_nodes.handle_connected(info);
+        if let Some(former) = replaced {
+            mark!("coordinator: a newer boot at the same address proves a death");
+            self.mark_dead(&former);
+        }
+        self.decide(now)
+    }
+
+    /// The session with a boot of a node was closed. This alone proves nothing, but the node gets no grace.
+    pub fn handle_peer_down(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
+        self.known_nodes.handle_disconnected(id, Some(now.moment));
+        self.probes.reset(id);
+        self.decide(now)
+    }
+
+    /// This node ended the session with a boot of a node, because nothing arrived.
+    pub fn handle_peer_silent(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
+        self.known_nodes.handle_disconnected(id, None);
+        self.probes.reset(id);
+        self.decide(now)
+    }
+
+    /// A boot of a node answers on its data lane, but its control lane delivers nothing. It lives, and can't request a lease.
+    pub fn handle_peer_stalled(&mut self, now: Now, id: &NodeBoot) {
+        self.known_nodes.handle_stalled(now.moment, id);
+    }
+
+    /// A node's own address was dialled. `refused` is true if the connection was refused.
+    pub fn handle_probed(&mut self, now: Now, id: &NodeBoot, refused: bool) -> Vec<Effect> {
+        let seen = self.known_nodes.get_boot(id);
+        let proven = seen.is_some_and(|s| !s.connected && self.config.refusal_proves_crash(&s.info));
+        if refused && proven {
+            self.mark_dead(id);
+        }
+        self.decide(now)
+    }
+
+    fn mark_dead(&mut self, id: &NodeBoot) {
+        self.known_nodes.mark_dead(id);
+        self.grantor.handle_crash_proof(id.clone());
+    }
+
+    /// Raft's leadership changed, or the leader's first entry was applied. Pass all replicated state that was applied by
+    /// then to [`Self::handle_control`] first.
+    pub fn handle_leadership(
+        &mut self,
+        now: Now,
+        leader: Option<NodeName>,
+        term: Term,
+        is_ready: bool,
+    ) -> Vec<Effect> {
+        if leader.as_ref() != Some(self.me.name()) {
+            self.leadership.follow(leader.clone());
+            self.grantor.handle_not_leading(leader);
+            self.creation_requested = false;
+            self.abandon_term();
+            return Vec::new();
+        }
+
+        if self.leadership.lead(now.moment, term) {
+            self.abandon_term();
+            self.follow_up.handle_elected(now.moment, self.config.rebalance == RebalancePolicy::Auto);
+            self.late_releases = LateReleases::default();
+            self.probes = Probes::default();
+            self.known_nodes.start_term();
+            let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
+            self.known_nodes.record_statuses(now.moment, members);
+            self.grantor.handle_elected(now.moment, term);
+            self.lease_change.handle_elected(now.moment);
+            // Deaths that were proven earlier count in the new term too.
+            for member in members.iter().filter(|member| self.known_nodes.is_dead(member.id())) {
+                self.grantor.handle_crash_proof(member.id().clone());
+            }
+        }
+
+        if is_ready && self.leadership.become_ready() {
+            let newest = self.control.snapshot.as_deref().map_or(SnapshotId::ZERO, SnapshotId::from);
+            self.grantor.handle_first_entry_applied(term, newest);
+        }
+
+        self.decide(now)
+    }
+
+    /// This node has won `term`, and none of its electors had contact with an earlier leader after `contact`. Call this
+    /// before [`Self::handle_leadership`].
+    pub fn handle_last_contact(&mut self, now: Now, term: Term, contact: Moment) {
+        self.grantor.handle_elected(now.moment, term);
+        self.grantor.handle_last_contact(term, contact);
+    }
+
+    /// Forgets the work that this node began as leader of an earlier term.
+    fn abandon_term(&mut self) {
+        self.first_move = FirstMove::default();
+        self.pending_draft = None;
+        self.proposals.start_term();
+        self.departures.start_term();
+        self.losses.clear();
+        self.setting_change.clear();
+        self.lease_change.forget_request();
+        self.format_switch.forget_request();
+    }
+
+    /// A majority of the voters confirmed this leader at some time after `stamp`.
+    pub fn handle_quorum_ack(&mut self, now: Now, term: Term, stamp: Moment) -> Vec<Effect> {
+        self.leadership.handle_quorum_ack(now.moment, term, stamp, self.grantor.setting().bound);
+        self.grantor.handle_quorum_ack(term, stamp);
+        self.decide(now)
+    }
+
+    /// Replicated state was applied.
+    pub fn handle_control(&mut self, now: Now, control: &ControlState) -> Vec<Effect> {
+        let order = |control: &ControlState| control.snapshot.as_ref().map(|snapshot| snapshot.order());
+        let known_order = order(&self.control);
+        let new_order = order(control);
+        let config_version = |control: &ControlState| control.configuration.version();
+        if (new_order, config_version(control)) < (known_order, config_version(&self.control)) {
+            return Vec::new();
+        }
+
+        if new_order > known_order && control.version() == self.control.version() {
+            self.follow_up.handle_replicas_in_sync(now.moment);
+        }
+        if let Some(next) = &control.snapshot {
+            let previous = self.control.snapshot.as_deref();
+            if let Some(previous) = previous {
+                self.strategies.handle_snapshot(previous, next);
+            }
+            self.primaries.handle_snapshot(now, previous, next, &self.config, &mut self.follow_up);
+        }
+
+        self.control = control.clone();
+        if self.departures.handle_configuration(&control.configuration) {
+            self.weights = Weights::of(&control.configuration);
+        }
+        self.proposals.handle_applied(control.version());
+        if let Some(snapshot) = self.control.snapshot.clone() {
+            self.creation_requested = false;
+            self.known_nodes.record_statuses(now.moment, &snapshot.members);
+            self.known_nodes.forget_non_members(&snapshot.members);
+            if self.primaries.handle_pins(Pins::of(&control.configuration, &snapshot.members)) {
+                self.follow_up.repeat(now.moment, self.config.rebalance == RebalancePolicy::Auto);
+            }
+            self.grantor.handle_applied(&snapshot);
+            self.lease_change.handle_snapshot(now.moment, &snapshot, self.grantor.setting());
+            self.setting_change.handle_snapshot(&snapshot);
+            self.format_switch.handle_snapshot(now.moment, &snapshot);
+        }
+
+        self.decide(now)
+    }
+
+    /// Raft answered a proposal. `None` means that the outcome is unknown. The same snapshot may then be proposed again,
+    /// because it is accepted only after the version that it was made for.
+    pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&Outcome>) -> Vec<Effect> {
+        self.losses.handle_outcome(outcome);
+        self.proposals.handle_snapshot_outcome(now.moment, outcome, &mut self.grantor);
+        self.decide(now)
+    }
+
+    /// Raft answered proposed in-sync updates, or did not answer in time. The requester then reads the present in-sync
+    /// replicas.
+    pub fn handle_in_sync_outcome(&mut self, now: Now) -> Vec<Effect> {
+        self.proposals.handle_in_sync_outcome();
+        self.decide(now)
+    }
+
+    /// Raft answered a write to the configuration. `None` means that the outcome is unknown.
+    pub fn handle_configure_outcome(
+        &mut self,
+        now: Now,
+        key: &Key,
+        outcome: Option<&Outcome>,
+    ) -> Vec<Effect> {
+        self.departures.handle_configure_outcome(key, outcome);
+        if outcome.is_none() {
+            self.proposals.retry_later(now.moment);
+        }
+        self.decide(now)
+    }
+
+    /// The proposal was never sent, because it has `len` bytes and the voters accept at most `max`. The next attempt follows
+    /// after a pause, because members may have left by then. Also returns the error for the requester.
+    pub fn handle_proposal_too_large(&mut self, now: Now, len: usize, max: usize) -> (Vec<Effect>, AskError) {
+        let error = AskError::PlanTooLong { len, max };
+        self.proposals.withdraw(&mut self.grantor);
+        self.creation_requested = false;
+        self.rebalance_requested = false;
+        self.losses.clear();
+        self.setting_change.clear();
+        self.lease_change.forget_request();
+        self.format_switch.forget_request();
+        self.proposals.pause_until(now.moment + PLANNING_PAUSE);
+        self.proposals.record_error(error.to_string());
+        (self.decide(now), error)
+    }
+
+    /// A node requests its lease. If it is not a member yet, it thereby asks to become one.
+    pub fn handle_lease_request(&mut self, now: Now, request: &lease::Request) -> Vec<Effect> {
+        self.known_nodes.handle_lease_request(now.moment, request);
+        let snapshot = self.control.snapshot.clone();
+        let answered = match snapshot.as_deref().filter(|plan| self.has_left(plan, &request.from)) {
+            Some(plan) => self.grantor.handle_last_request(request, plan),
+            None => self.grantor.handle_request(now.moment, request, snapshot.as_deref()),
+        };
+        let mut effects = vec![Effect::SendLeaseReply(answered.reply)];
+        effects.extend(self.decide(now));
+        effects
+    }
+
+    /// A node needs a lease of this length. Its next request follows, so nothing is decided here.
+    pub fn handle_lease_need(&mut self, from: &NodeBoot, need: Duration) {
+        self.lease_change.handle_need(self.control.snapshot.as_deref(), from, need);
+    }
+
+    /// Returns whether this node leads, and `boot` is a leaving member that has handed everything over. Such a member gets
+    /// no further lease, and is removed only once its last one is over.
+    fn has_left(&self, snapshot: &Snapshot, boot: &NodeBoot) -> bool {
+        let member = snapshot.member(boot.node.as_str()).filter(|member| member.id() == boot);
+        self.leadership.ready_term().is_some()
+            && member.is_some_and(|member| self.departures.has_handed_over(snapshot, member))
+    }
+
+    /// Time has passed.
+    pub fn handle_tick(&mut self, now: Now) -> Vec<Effect> {
+        self.decide(now)
+    }
+
+    /// Returns whether the current snapshot is the wanted one, so that nothing is being planned, waited for or committed.
+    pub fn is_settled(&self) -> bool {
+        let snapshot = self.control.snapshot.as_deref();
+        let is_moving = self.late_releases.awaits_second_attempt()
+            || snapshot.is_some_and(|it| self.first_move.is_progressing(it, &self.late_releases));
+        self.are_needed_moves_done() && (!is_moving || self.primaries.is_any_worker_down())
+    }
+
+    /// As [`Self::is_settled`], but optional moves may still follow.
+    fn are_needed_moves_done(&self) -> bool {
+        let idle = self.is_idle() && !self.is_updating_in_sync();
+        let replicas_in_sync = self.control.snapshot.as_ref().is_none_or(|s| self.follow_up.is_settled(s));
+        idle && replicas_in_sync && !self.rebalance_requested && !self.window.is_open()
+    }
+
+    /// Returns whether no snapshot is being made, and every requested departure was handled as far as possible.
+    fn is_idle(&self) -> bool {
+        self.pending_draft.is_none() && !self.proposals.awaits_snapshot() && self.departures.is_settled()
+    }
+
+    /// Returns whether in-sync updates are waiting or were proposed.
+    pub fn is_updating_in_sync(&self) -> bool {
+        self.proposals.is_updating_in_sync()
+    }
+
+    /// Returns the members that this leader keeps from becoming primaries. Empty on other nodes.
+    pub fn paused_failbacks(&self, now: Moment) -> Vec<PausedFailback> {
+        let is_deciding = self.leadership.is_leader() && self.config.rebalance == RebalancePolicy::Auto;
+        if is_deciding && let Some(snapshot) = &self.control.snapshot {
+            self.primaries.failbacks().describe_pauses(now, snapshot)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Reason why the last planning failed, if it did.
+    pub fn last_error(&self) -> Option<&str> {
+        self.proposals.last_error()
+    }
+
+    /// Returns the last failure of a strategy, once.
+    pub fn take_strategy_failure(&mut self) -> Option<AskError> {
+        self.strategy_failure.take()
+    }
+
+    /// Returns the reason why the cluster's numbering is unknown, once.
+    pub const fn take_kinds_failure(&mut self) -> Option<UnknownNumbering> {
+        self.kinds_failure.take()
+    }
+
+    /// The replicated state, as last applied on this node.
+    pub const fn control(&self) -> &ControlState {
+        &self.control
+    }
+}

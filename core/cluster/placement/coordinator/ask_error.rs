@@ -1,0 +1,104 @@
+//! The reasons why the leader refuses a request.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::configuration::settings::InvalidSetting;
+use crate::ids::{NodeName, PartitionId};
+
+/// Why the coordinator did not carry out a request. Nothing changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum AskError {
+    /// Another node leads.
+    #[error(
+        "this node is not the leader; nothing changed; {}",
+        .leader.as_ref().map_or_else(|| "retry later".to_owned(), |l| format!("ask {l}"))
+    )]
+    NotLeader {
+        /// The leader, if it is known.
+        leader: Option<NodeName>,
+    },
+    /// Fewer nodes are present than `--min-nodes` requires.
+    #[error(
+        "{present} of {wanted} required nodes are present (--min-nodes {wanted}); nothing changed; start {} more",
+        .wanted - .present
+    )]
+    TooFewNodes {
+        /// Number of present nodes.
+        present: usize,
+        /// Required number of nodes.
+        wanted: usize,
+    },
+    /// There are no partitions yet.
+    #[error("no partitions exist yet; nothing changed; create them first")]
+    NoPlan,
+    /// No member has this name.
+    #[error("no member is named {0}")]
+    NoSuchNode(NodeName),
+    /// The snapshot has no such partition.
+    #[error("the cluster has no {0}")]
+    NoSuchPartition(PartitionId),
+    /// The partition is not lost, so none of its data is abandoned.
+    #[error("the loss of {partition} was not accepted: {why}; nothing changed")]
+    NotLost {
+        /// The partition.
+        partition: PartitionId,
+        /// Reason why it is not lost.
+        why: String,
+    },
+    /// No node may serve the partition.
+    #[error("no present node can serve {0}; nothing changed; start a node that can, then retry")]
+    Unserved(PartitionId),
+    /// The node that should serve the partition did not report its state.
+    #[error("{node} did not report the remaining replicas of {partition} in time; nothing changed; retry")]
+    Unanswered {
+        /// The partition.
+        partition: PartitionId,
+        /// The node.
+        node: NodeName,
+    },
+    /// The partition has another primary or other replicas by now.
+    #[error("{0} has another primary by now; nothing changed; retry if it is still lost")]
+    Overtaken(PartitionId),
+    /// Too many losses are being accepted already.
+    #[error("the loss of {0} other partitions is being accepted; nothing changed; retry in a moment")]
+    TooManyLosses(usize),
+    /// The snapshot is too large to be committed.
+    #[error(
+        "the snapshot has {len} bytes, and the voters can commit at most {max}; nothing changed; use fewer \
+         partitions, replicas or members"
+    )]
+    PlanTooLong {
+        /// Its size in bytes.
+        len: usize,
+        /// Maximum size in bytes.
+        max: usize,
+    },
+    /// The strategy failed, or its layout was rejected.
+    #[error("strategy {strategy:?} returned no valid layout: {why}; nothing changed")]
+    Strategy {
+        /// The strategy's name.
+        strategy: String,
+        /// Reason.
+        why: String,
+    },
+    /// Members run a version that does not support the request.
+    #[error(
+        "{} run an older version of tumen, which does not support this request; nothing changed; \
+         upgrade them first", .0.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    OlderNodes(Vec<NodeName>),
+    /// The setting does not exist, is fixed, or cannot have this value.
+    #[error("{0}; nothing changed")]
+    Setting(#[from] InvalidSetting),
+    /// Another setting is being changed. Settings change one by one.
+    #[error("another setting is being changed; this request changed nothing; retry in a moment")]
+    SettingChanging,
+    /// A primary did not release a partition that was to start in the new mode.
+    #[error("{node} did not stop serving {partition} in time; the setting was not changed; retry")]
+    NotReleased {
+        /// The partition.
+        partition: PartitionId,
+        /// Its primary.
+        node: NodeName,
+    },
+}

@@ -1,0 +1,162 @@
+//! Settings of the coordinator: when partitions are created and moved, what proves a crash, and time limits.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::known_nodes::WindowConfig;
+use crate::cluster::consensus::lease;
+use crate::cluster::deploys::format::Format;
+use crate::cluster::membership::loopback::Loopback;
+use crate::cluster::membership::member::NodeInfo;
+
+/// When partitions are created.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CreatePolicy {
+    /// As soon as enough nodes are present.
+    #[default]
+    Auto,
+    /// On request, if enough nodes are present.
+    Manual,
+}
+
+/// When partitions move for the sake of balance.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RebalancePolicy {
+    /// Whenever members join or leave.
+    #[default]
+    Auto,
+    /// On request. Lost primaries and replicas are always replaced, but nothing else moves.
+    Manual,
+}
+
+/// Addresses for which a refused dial proves that the node's process is gone.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum CrashDetection {
+    /// Loopback addresses, if the node announces that it listens there itself, on the loopback interface that the dialling
+    /// process uses. Elsewhere a firewall, a tunnel, or a service without endpoints can refuse connections for a live node.
+    #[default]
+    Loopback,
+    /// All addresses. Use this only if nothing but the node itself can answer at its address.
+    Always,
+    /// None: the cluster waits until a crashed node's lease is over.
+    Never,
+}
+
+impl CrashDetection {
+    /// Returns whether a refused dial of `node`'s address proves that the node's process is gone. `from` is the loopback
+    /// interface that the dialling process uses.
+    pub fn proves(self, from: Option<Loopback>, node: &NodeInfo) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Never => false,
+            Self::Loopback => from.is_some() && node.listens_on() == from && self.holds_for(&node.address),
+        }
+    }
+
+    /// Returns whether a refused dial of `address` (`host:port`) can prove anything. [`Self::proves`] decides for a given
+    /// node.
+    pub fn holds_for(self, address: &str) -> bool {
+        match self {
+            Self::Always => true,
+            Self::Never => false,
+            Self::Loopback => {
+                let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+                let host = host.trim_start_matches('[').trim_end_matches(']');
+                host == "localhost" || host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+            }
+        }
+    }
+}
+
+/// Settings of the coordinator.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Number of nodes that must be present before partitions are created. Default 1.
+    pub min_nodes: usize,
+    /// Newest format that a cluster may begin with if this node is among its first members. The node announces an older
+    /// one by a [`Mark`](crate::cluster::membership::start_marks::Mark).
+    pub initial_format: Format,
+    /// When partitions are created.
+    pub create: CreatePolicy,
+    /// When partitions move for the sake of balance.
+    pub rebalance: RebalancePolicy,
+    /// Addresses for which a refused dial proves a crash.
+    pub crash_proof: CrashDetection,
+    /// The loopback interface that this node's dials use. `None` if it is unknown.
+    pub loopback: Option<Loopback>,
+    /// Window that combines a burst of joins into one change.
+    pub window: WindowConfig,
+    /// Silence for which a member keeps its names, its children, and partitions without replicated state. Default 3 s.
+    pub silence_grace: Duration,
+    /// Time before a lost node's replicas are rebuilt elsewhere. Default 30 s.
+    pub rebuild_after: Duration,
+    /// Time for which a node gets no primaries after its second failure in a row. It doubles with each further one. Default
+    /// 10 s.
+    pub failback_pause: Duration,
+    /// Time limit for a primary to release partitions on request. Default 2 s; after that, the snapshot is made without them.
+    pub release_within: Duration,
+    /// Lease settings.
+    pub lease: lease::Config,
+}
+
+impl Config {
+    /// Returns whether a refused dial of this node's address would prove that its process is gone.
+    pub(super) fn refusal_proves_crash(&self, node: &NodeInfo) -> bool {
+        self.crash_proof.proves(self.loopback, node)
+    }
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            min_nodes: 1,
+            initial_format: Format::NEWEST,
+            create: CreatePolicy::Auto,
+            rebalance: RebalancePolicy::Auto,
+            crash_proof: CrashDetection::Loopback,
+            loopback: None,
+            window: WindowConfig::default(),
+            silence_grace: Duration::from_secs(3),
+            rebuild_after: Duration::from_secs(30),
+            failback_pause: Duration::from_secs(10),
+            release_within: Duration::from_secs(2),
+            lease: lease::Config::default(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::{Boot, NodeBoot, NodeName};
+
+    #[test]
+    fn a_refused_dial_proves_a_crash_only_where_the_node_listens_itself_on_the_same_interface() {
+        let here = Loopback::new("machine", "net:[1]");
+        let node = |address: &str, listens_on: Option<Loopback>| NodeInfo {
+            id: NodeBoot::new(NodeName::new("a").unwrap(), Boot::ZERO),
+            address: address.into(),
+            http: None,
+            zone: None,
+            weight: 1,
+            services: listens_on.map(Loopback::service).into_iter().collect(),
+            protocol: 1,
+        };
+        let own = node("127.0.0.1:1", Some(here));
+        let silent = node("127.0.0.1:1", None);
+        let elsewhere = node("127.0.0.1:1", Some(Loopback::new("machine", "net:[2]")));
+        let public = node("192.0.2.1:1", Some(here));
+        assert!(CrashDetection::Loopback.proves(Some(here), &own));
+        assert!(!CrashDetection::Loopback.proves(None, &own));
+        for other in [&silent, &elsewhere, &public] {
+            assert!(!CrashDetection::Loopback.proves(Some(here), other));
+            assert!(!CrashDetection::Loopback.proves(None, other));
+            assert!(CrashDetection::Always.proves(None, other), "an operator knows better");
+        }
+        assert!(!CrashDetection::Never.proves(Some(here), &own));
+    }
+}

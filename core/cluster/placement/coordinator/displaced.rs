@@ -1,0 +1,180 @@
+//! The users' partitions that the last failover has moved. A rebalance moves these before others, because a move empties
+//! workers without replicated state.
+//!
+//! ```text
+//!  A has its own p, and q from the failed node       the strategy: p to B, q stays       instead: p stays, q to B
+//! ```
+//!
+//! An exchange keeps the layout as balanced as it was, and moves no stored data.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::SortedMap;
+use crate::cluster::membership::member::Member;
+use crate::cluster::placement::draft::{Row, put_first};
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::ids::NodeName;
+use crate::time::Moment;
+
+/// Time for which a failed node or its replacement is expected.
+const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+/// Maximum number of rows that one search looks at.
+const SEARCH_MAX: usize = 256;
+
+/// Every voter derives this from the snapshots that it applies.
+#[derive(Debug, Default)]
+pub(super) struct Displaced {
+    partitions: BTreeSet<usize>,
+    forget_at: Moment,
+    /// True once a node has joined or returned. The next failover then replaces the set.
+    has_heir: bool,
+}
+
+impl Displaced {
+    pub(super) fn handle_snapshot(&mut self, now: Moment, previous: &Snapshot, next: &Snapshot) {
+        let failed: Vec<&NodeName> =
+            next.members.iter().filter(|it| next.has_failed(it)).map(Member::name).collect();
+        for (at, (was, is)) in previous.users().assignments.iter().zip(&next.users().assignments).enumerate()
+        {
+            if was.epoch != is.epoch && previous.primary(was).is_some_and(|it| failed.contains(&it.name())) {
+                if std::mem::take(&mut self.has_heir) {
+                    self.partitions.clear();
+                }
+                self.partitions.insert(at);
+                self.forget_at = now + REMEMBERED_FOR;
+            }
+        }
+
+        let was_absent =
+            |it: &Member| previous.member(it.name().as_str()).is_none_or(|was| previous.has_failed(was));
+        self.has_heir |= next.servers().any(|it| !next.has_failed(it) && was_absent(it));
+    }
+
+    pub(super) fn advance(&mut self, now: Moment) {
+        if now >= self.forget_at {
+            self.partitions.clear();
+        }
+    }
+
+    /// Leaves each other partition with its primary, as far as displaced ones can move in its place.
+    pub(super) fn move_first(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
+        if self.partitions.is_empty() || rows.iter().any(Vec::is_empty) {
+            return;
+        }
+
+        let homes = (snapshot.users().assignments.iter().enumerate())
+            .map(|(at, assignment)| snapshot.primary(assignment).filter(|_| !self.partitions.contains(&at)))
+            .map(|primary| primary.map(Member::name))
+            .collect();
+        let mut exchange = Exchange { rows, snapshot, homes, shares: SortedMap::new() };
+        (0..exchange.rows.len()).for_each(|at| exchange.count(at));
+        (0..exchange.rows.len()).for_each(|at| exchange.keep_at_home(at, members));
+    }
+}
+
+/// The rows of a draft, while their primaries are exchanged.
+struct Exchange<'a> {
+    rows: &'a mut [Row],
+    snapshot: &'a Snapshot,
+    /// The present primary of each partition that is not displaced.
+    homes: Vec<Option<&'a NodeName>>,
+    shares: SortedMap<NodeName, Share>,
+}
+
+/// The partitions that one node leads in the draft.
+#[derive(Default)]
+struct Share {
+    all: BTreeSet<usize>,
+    /// Those that are displaced, or that move anyway.
+    movable: BTreeSet<usize>,
+}
+
+impl Exchange<'_> {
+    fn keep_at_home(&mut self, at: usize, members: &[Member]) {
+        let Some(home) = self.homes[at].filter(|home| self.rows[at][0] != **home) else { return };
+        let Some(weight) = members.iter().find(|it| it.name() == home).map(|it| it.info.weight) else {
+            return;
+        };
+        let share = self.share_len(home);
+        if share == 0 || self.exchange(at, home, home) {
+            return;
+        }
+
+        // If the partitions don't divide evenly, any of the nodes with the same weight may lead one more.
+        for giver in members.iter().filter(|it| it.info.weight == weight).map(Member::name) {
+            if self.share_len(giver) == share + 1 && self.exchange(at, home, giver) {
+                return;
+            }
+        }
+    }
+
+    /// Leaves a partition at its home, and moves one of `giver` in its place. Returns whether that was possible.
+    fn exchange(&mut self, at: usize, home: &NodeName, giver: &NodeName) -> bool {
+        let taker = self.rows[at][0].clone();
+        let Share { all, movable } = &self.shares[giver];
+        let fitting = movable.iter().copied().take(SEARCH_MAX).find(|other| self.can_lead(*other, &taker));
+        if let Some(other) = fitting
+            && self.can_lead(at, home)
+        {
+            self.set_primary(other, &taker);
+            self.set_primary(at, home);
+            return true;
+        }
+        if self.snapshot.users().spec.replicated {
+            return false;
+        }
+
+        // Without replicated state the other nodes of a row hold nothing, so partitions can exchange whole rows.
+        let with_home = all.iter().copied().take(SEARCH_MAX).find(|row| self.can_lead(*row, home));
+        let Some((other, with_home)) = movable.first().copied().zip(with_home) else { return false };
+        if giver != home {
+            self.rows.swap(other, with_home);
+        }
+        self.uncount(at);
+        self.uncount(other);
+        self.rows.swap(at, other);
+        self.count(other);
+        self.set_primary(at, home);
+        true
+    }
+
+    fn can_lead(&self, at: usize, node: &NodeName) -> bool {
+        let users = self.snapshot.users();
+        let has_replica = self.rows[at].contains(node);
+        if users.spec.replicated {
+            has_replica && users.assignments[at].is_in_sync(node)
+        } else {
+            has_replica || users.spec.replication == 1
+        }
+    }
+
+    fn set_primary(&mut self, at: usize, node: &NodeName) {
+        self.uncount(at);
+        if !self.rows[at].contains(node) {
+            self.rows[at].remove(0);
+        }
+        put_first(&mut self.rows[at], node.clone());
+        self.count(at);
+    }
+
+    fn share_len(&self, node: &NodeName) -> usize {
+        self.shares.get(node).map_or(0, |share| share.all.len())
+    }
+
+    fn count(&mut self, at: usize) {
+        let primary = &self.rows[at][0];
+        let share = self.shares.entry(primary.clone()).or_default();
+        share.all.insert(at);
+        if self.homes[at] != Some(primary) {
+            share.movable.insert(at);
+        }
+    }
+
+    fn uncount(&mut self, at: usize) {
+        if let Some(share) = self.shares.get_mut(&self.rows[at][0]) {
+            share.all.remove(&at);
+            share.movable.remove(&at);
+        }
+    }
+}

@@ -1,0 +1,518 @@
+//! Decides what the leader does after an event: the order in which the parts are asked, from a draft to its proposal.
+
+use std::time::Duration;
+
+use super::ask_error::AskError;
+use super::config::{CreatePolicy, RebalancePolicy};
+use super::further_replicas::add_further_replicas;
+use super::grace::Silence;
+use super::members::{
+    have_same_servers, joining_nodes, next_members, obsolete_weights, with_changed_presence,
+};
+use super::pending_draft::{PendingDraft, released_partitions, still_serving};
+use super::replica_placement::replace_replicas;
+use super::{Coordinator, Effect, Now, PLANNING_PAUSE};
+use crate::cluster::consensus::control::{Command, Founding};
+use crate::cluster::consensus::lease::{Setting, SnapshotId};
+use crate::cluster::deploys::requirements::Requirement;
+use crate::cluster::feature::Feature;
+use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::membership::silent_members::Presence;
+use crate::cluster::placement::draft::Draft;
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::cluster::recovery::accepted_losses::AcceptedLosses;
+use crate::ids::{NodeBoot, Term, Version};
+use crate::mark;
+use crate::time::{Moment, UnixMillis};
+
+/// Pause in proposals while the kinds in the data are unknown. A node that knows them may connect meanwhile.
+const UNKNOWN_KINDS_PAUSE: Duration = Duration::from_millis(500);
+
+impl Coordinator {
+    /// The only function that starts planning. Every event handler calls it.
+    pub(super) fn decide(&mut self, now: Now) -> Vec<Effect> {
+        let Some(term) = self.leadership.ready_term() else { return Vec::new() };
+        self.primaries.advance(now.moment, &self.config, &mut self.follow_up);
+        self.first_move.advance(now.moment, &mut self.follow_up);
+        self.retry_late_releases(now.moment);
+
+        let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
+        let mut effects =
+            self.probes.dial_silent(now.moment, members, self.me.name(), &self.known_nodes, &self.config);
+
+        if let Some(snapshot) = self.control.snapshot.clone()
+            && now.moment >= self.proposals.paused_until()
+        {
+            self.departures.schedule_removals(now.moment, &self.config, &snapshot, &self.known_nodes);
+            let obsolete = obsolete_weights(&self.known_nodes, &self.weights);
+            effects.extend(self.departures.propose(now.moment, term, &self.control.configuration, obsolete));
+        }
+
+        if !self.proposals.awaits_snapshot() && now.moment >= self.proposals.paused_until() {
+            match self.control.snapshot.clone() {
+                None => effects.extend(self.create_partitions(now, term)),
+                // A leader without its majority cannot commit. It must not mark members as lost, because it may be the one
+                // that is cut off.
+                Some(_) if !self.leadership.has_quorum(now.moment, self.patience()) => {}
+                Some(snapshot) => {
+                    effects.extend(self.losses.propose(
+                        now,
+                        term,
+                        self.me.name(),
+                        &snapshot,
+                        &mut self.grantor,
+                        &mut self.proposals,
+                    ));
+                    if !self.proposals.awaits_snapshot() {
+                        effects.extend(self.draft_next(now, term, &snapshot));
+                    }
+                }
+            }
+        }
+
+        effects.extend(self.proposals.propose_in_sync_updates());
+        effects.extend(self.next_wake(now.moment).map(Effect::WakeAt));
+        effects
+    }
+
+    /// Time for which a confirmation or a request counts as recent. It exceeds a short automatic lease, so that a leader whose
+    /// round trips don't fit that lease can commit a longer one.
+    fn patience(&self) -> Duration {
+        self.grantor.setting().of_older_nodes()
+    }
+
+    /// Plans again if an attempt is due.
+    fn retry_late_releases(&mut self, now: Moment) {
+        if self.control.snapshot.as_ref().is_some_and(|it| self.late_releases.end_pause_if_arrived(now, it)) {
+            // All have arrived, so the next join or departure need not wait.
+            self.planning_paused_until = now;
+        }
+        self.late_releases.repeat_if_due(now, &mut self.follow_up);
+    }
+
+    fn create_partitions(&mut self, now: Now, term: Term) -> Vec<Effect> {
+        let Some(founding) = self.control.founding.clone() else { return Vec::new() };
+        let wanted = self.config.create == CreatePolicy::Auto || self.creation_requested;
+        let present = self.known_nodes.present_members();
+        if !wanted || present.len() < self.config.min_nodes || now.moment < self.planning_paused_until {
+            return Vec::new();
+        }
+
+        let snapshot = match self.first_snapshot(&founding, present, term, now.unix) {
+            Ok(snapshot) => snapshot,
+            Err(error) => return self.pause_planning(now.moment, &error),
+        };
+        let outline = self.proposals.begin_first(snapshot);
+        vec![Effect::Propose(Command::Publish { based_on: self.control.version(), outline })]
+    }
+
+    pub(super) fn first_snapshot(
+        &self,
+        founding: &Founding,
+        mut members: Vec<Member>,
+        term: Term,
+        unix: UnixMillis,
+    ) -> Result<Snapshot, AskError> {
+        self.format_switch.record_first(founding, &mut members);
+        self.kinds.record_first(&mut members);
+        self.lease_change.record_first(founding, &mut members);
+
+        let mut snapshot = Snapshot {
+            cluster: founding.id,
+            name: founding.name.clone(),
+            generation: founding.generation,
+            version: Version::ZERO.next(),
+            term,
+            leader: self.me.name().clone(),
+            members,
+            groups: Vec::new(),
+            steps: 0,
+            // An arbiter's floor for fencing tokens can be ahead of this node's clock.
+            computed_at: unix.max(founding.founded_at),
+            hash: 0,
+        };
+
+        self.strategies.assign_first(&mut snapshot, founding, &self.departures, &self.primaries)?;
+        Ok(snapshot.sealed())
+    }
+
+    fn pause_planning(&mut self, now: Moment, error: &AskError) -> Vec<Effect> {
+        self.proposals.record_error(error.to_string());
+        self.strategy_failure = Some(error.clone());
+        self.planning_paused_until = now + PLANNING_PAUSE;
+        Vec::new()
+    }
+
+    fn draft_next(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
+        let changed = with_changed_presence(snapshot, &self.departures, |member| {
+            self.presence_of(now.moment, snapshot, member)
+        });
+        if let Some(members) = changed {
+            // The partitions of lost members do not wait for releases of others.
+            let was_moving = self.pending_draft.take().is_some();
+            if was_moving {
+                mark!("coordinator: a change of presence interrupts a draft that waits for releases");
+            }
+            if was_moving && have_same_servers(&snapshot.members, &members) {
+                // No later change would repeat the moves that a caller or a silent member has interrupted.
+                self.follow_up.repeat(now.moment, false);
+            }
+            return self.repair_primaries(now, term, snapshot, members);
+        }
+
+        if self.pending_draft.is_some() {
+            // The voters would refuse the snapshot, and its released partitions would start and stop once more.
+            if self.proposals.awaits_in_sync_updates() {
+                mark!("coordinator: a draft waits for the outcome of in-sync updates");
+                return Vec::new();
+            }
+            return self.advance_draft(now, term, snapshot);
+        }
+
+        let effects = self.draft_change(now, term, snapshot);
+        if !effects.is_empty() || self.pending_draft.is_some() {
+            return effects;
+        }
+
+        if now.moment >= self.planning_paused_until
+            && let Some(draft) = self.primaries.replace_impaired(snapshot)
+        {
+            let effects = self.await_releases(now, term, snapshot, draft);
+            if !effects.is_empty() || self.pending_draft.is_some() {
+                return effects;
+            }
+        }
+
+        let stage = self.format_switch.next_stage(now.moment, snapshot, &snapshot.members, &self.known_nodes);
+        let switches = stage != snapshot.switch_stage();
+        let lease =
+            self.lease_change.next(now.moment, &self.grantor, snapshot, &snapshot.members, &self.known_nodes);
+        let changes_lease = lease != self.grantor.setting() || Setting::recorded_in(snapshot).is_none();
+
+        // A primary that released a partition for an abandoned draft serves it again under a new epoch.
+        if released_partitions(snapshot, &self.grantor, &self.losses).is_empty()
+            && !self.kinds.are_missing_in(snapshot)
+            && !switches
+            && !changes_lease
+            && self.next_requirements.is_none()
+        {
+            return Vec::new();
+        }
+        self.repair_primaries(now, term, snapshot, snapshot.members.clone())
+    }
+
+    /// A member is gone if it is proven dead, or if its lease and its grace are surely over and it requests no other lease.
+    fn presence_of(&self, now: Moment, snapshot: &Snapshot, member: &Member) -> Presence {
+        if *member.id() == self.me.id {
+            return Presence::Present;
+        }
+        if self.known_nodes.is_dead(member.id()) {
+            return Presence::Gone;
+        }
+
+        let seen = self.known_nodes.get_boot(member.id());
+        if self.grantor.is_lease_over(now, member.id()) {
+            if self.departures.is_stopping(member) {
+                return Presence::Gone;
+            }
+            let last_request = seen.and_then(|seen| seen.last_lease_request);
+            let lease = self.grantor.setting().bound;
+            if let Some(silence) = self.leadership.proven_silence(now, member.name(), last_request, lease) {
+                return if self.has_grace(now, snapshot, member, silence) {
+                    Presence::Silent
+                } else {
+                    Presence::Gone
+                };
+            }
+        }
+
+        // A silent member must see its mark, which tells it that its replicas have missed writes.
+        let is_current = seen.is_some_and(|seen| seen.applied_snapshot >= SnapshotId::from(snapshot));
+        if !is_current && member.presence() == Presence::Silent {
+            Presence::Silent
+        } else {
+            Presence::Present
+        }
+    }
+
+    fn has_grace(&self, now: Moment, snapshot: &Snapshot, member: &Member, silence: Silence) -> bool {
+        // A boot that a newer one has followed does not return.
+        let Some(seen) = self.known_nodes.get_boot(member.id()) else { return false };
+        let stays = member.status == Status::Up && self.departures.get(member.id()).is_none();
+        let lease = self.grantor.setting().bound;
+        let silence = silence.after_stall(seen.stalled_at, lease);
+        let end = silence.grace_end(seen.closed_at, self.config.silence_grace, lease);
+
+        // The writes of an older primary would wait for a silent replica.
+        stays && now < end && !member.info.is_caller() && snapshot.all_have(Feature::Grace)
+    }
+
+    /// Plans for joins, returns, departures, expiries and balance, if there is cause to.
+    fn draft_change(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
+        if self.config.rebalance == RebalancePolicy::Manual
+            && !self.rebalance_requested
+            && !self.first_move.holds_others()
+            && !self.primaries.lagging().any_lags(&snapshot.members)
+        {
+            self.follow_up.end_once_settled(snapshot);
+        }
+        self.setting_change.advance(snapshot, &self.known_nodes);
+
+        let mut joining = joining_nodes(
+            now.moment,
+            snapshot,
+            &self.me.id,
+            &self.known_nodes,
+            &self.departures,
+            &self.kinds,
+            self.patience(),
+        );
+        joining.retain(|info| self.lease_change.admits(now.moment, info));
+        let ids: Vec<NodeBoot> = joining.iter().map(|info| info.id.clone()).collect();
+        let closes_at = self.window.observe(now.moment, ids, &self.config.window);
+
+        if now.moment < self.planning_paused_until {
+            return Vec::new();
+        }
+
+        let admitted = if closes_at.is_some_and(|at| at <= now.moment) { joining } else { Vec::new() };
+        let node_returned =
+            admitted.iter().any(|info| !info.is_caller() && self.departures.has_gone(info.name()));
+        let members = next_members(
+            now.moment,
+            snapshot,
+            admitted,
+            &self.known_nodes,
+            &self.departures,
+            &self.weights,
+            &self.config,
+        );
+        if members.iter().all(|member| member.info.is_caller()) {
+            // The members record the format. After a restart of all nodes they can expire before the new boots are admitted.
+            return Vec::new();
+        }
+
+        // Callers come and go without a move.
+        let changed = !have_same_servers(&snapshot.members, &members);
+        let follow_up_due = self.follow_up.is_due(now.moment, snapshot);
+        let places_replicas =
+            self.rebalance_requested || follow_up_due || self.setting_change.places_replicas();
+        let balancing = self.rebalance_requested
+            || self.setting_change.places_replicas()
+            || (follow_up_due && self.follow_up.balances())
+            || (changed && self.config.rebalance == RebalancePolicy::Auto);
+        if members == snapshot.members && !places_replicas && !self.setting_change.is_due() {
+            return Vec::new();
+        }
+
+        // A snapshot that changes a mode moves neither replicas nor primaries, and does not affect the rebalance follow-up.
+        if changed || places_replicas {
+            self.follow_up.schedule(balancing);
+        }
+
+        let mut draft = if balancing {
+            match self.draft_balanced(snapshot, members) {
+                Ok(draft) => draft,
+                Err(error) => {
+                    self.rebalance_requested = false;
+                    self.setting_change.abandon(error.clone());
+                    return self.pause_planning(now.moment, &error);
+                }
+            }
+        } else {
+            let mut draft = self.setting_change.draft(snapshot, members);
+            if changed || places_replicas {
+                replace_replicas(&self.departures, &self.voters, &mut draft, snapshot, node_returned);
+                self.primaries.apply_pins(&mut draft, snapshot);
+            }
+            self.primaries.promote(&mut draft, snapshot, |_| true);
+            draft
+        };
+
+        if balancing || places_replicas {
+            let optional = self.primaries.optional_moves(&draft, snapshot);
+            self.first_move.hold_back(now.moment, &mut draft, optional, snapshot, &self.late_releases);
+            if self.first_move.holds_others() {
+                // The end of the wait checks the primaries again, and must not add a move whose release wasn't requested.
+                self.primaries.promote(&mut draft, snapshot, |_| true);
+            }
+        }
+        add_further_replicas(
+            &mut draft,
+            snapshot,
+            &self.control.configuration,
+            &self.departures,
+            &self.primaries,
+        );
+        if draft.matches(snapshot) {
+            self.rebalance_requested = false;
+            return Vec::new();
+        }
+        self.await_releases(now, term, snapshot, draft)
+    }
+
+    /// Requests the releases that a draft needs. If it needs none, it is proposed at once.
+    fn await_releases(&mut self, now: Now, term: Term, snapshot: &Snapshot, draft: Draft) -> Vec<Effect> {
+        let within = self.config.release_within;
+        let pending = PendingDraft::new(now.moment, draft, snapshot, &self.grantor, &self.primaries, within);
+        let mut effects = self.pending_draft.insert(pending).request_releases();
+        effects.extend(self.advance_draft(now, term, snapshot));
+        effects
+    }
+
+    /// Returns the draft that the strategies compute for these members.
+    pub(super) fn draft_balanced(
+        &self,
+        snapshot: &Snapshot,
+        members: Vec<Member>,
+    ) -> Result<Draft, AskError> {
+        let draft = self.setting_change.draft(snapshot, members);
+        self.strategies.balance(snapshot, draft, &self.departures, &self.voters, &self.primaries)
+    }
+
+    /// Commits the waiting draft once the releases have arrived, or will not arrive.
+    fn advance_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
+        let Some(mut pending) = self.pending_draft.take() else { return Vec::new() };
+        pending.collect_releases(now.moment, &self.grantor);
+        let is_any_stopping =
+            snapshot.members.iter().any(|it| it.status.may_serve() && self.departures.is_stopping(it));
+        if is_any_stopping {
+            pending.hurry();
+        }
+        if pending.waits(now.moment) {
+            let interim =
+                pending.interim_draft(now.moment, snapshot, &self.grantor, &self.losses, &self.primaries);
+            self.pending_draft = Some(pending);
+            return interim.map_or_else(Vec::new, |draft| self.propose_draft(now, term, snapshot, draft));
+        }
+
+        let are_optional = pending.lacks_only_optional_releases();
+        let late = pending.end_wait(snapshot, &self.primaries, &mut self.setting_change);
+        self.late_releases.record(now.moment, &late, self.follow_up.balances(), are_optional);
+        if !late.is_empty() {
+            // Without the pause, the next draft could request other partitions in place of those that are slow to stop.
+            // But a node that stops has no time for it.
+            let is_in_hurry = is_any_stopping || !self.departures.is_settled();
+            if !(are_optional && is_in_hurry) {
+                self.planning_paused_until = now.moment + PLANNING_PAUSE;
+            }
+            if pending.wait_again(now.moment, snapshot, &self.grantor, self.config.release_within) {
+                mark!("coordinator: a draft waits again for a node that departs");
+                // A departing node must release its partitions, and one that cannot loses its lease in time.
+                return self.pending_draft.insert(pending).request_releases();
+            }
+        }
+
+        let all_released = late.is_empty();
+        self.window.close(now.moment);
+        // A busy partition may stay for good. An open request would repeat the attempt, and its pause, without a break.
+        if are_optional || self.late_releases.is_lasting() {
+            self.rebalance_requested = false;
+        }
+        if !all_released
+            && pending.matches(snapshot)
+            && released_partitions(snapshot, &self.grantor, &self.losses).is_empty()
+        {
+            return Vec::new();
+        }
+        self.propose_draft(now, term, snapshot, pending.finish(now.moment))
+    }
+
+    /// Promotes replicas of lost primaries, and starts new epochs for released partitions. Waits for no release.
+    fn repair_primaries(
+        &mut self,
+        now: Now,
+        term: Term,
+        snapshot: &Snapshot,
+        members: Vec<Member>,
+    ) -> Vec<Effect> {
+        let mut draft = Draft::new(snapshot, members);
+        self.late_releases.add_moves(
+            &mut draft,
+            snapshot,
+            released_partitions(snapshot, &self.grantor, &self.losses),
+        );
+
+        let waits = self.primaries.failbacks().waiting_filter(&draft.members);
+        let continuing = move |member: &Member| {
+            !waits(member) && snapshot.member(member.name().as_str()).is_some_and(|m| m.id() == member.id())
+        };
+        self.primaries.promote(&mut draft, snapshot, continuing);
+
+        let blocked = still_serving(now.moment, &self.grantor, draft.handovers(snapshot));
+        blocked.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
+        self.propose_draft(now, term, snapshot, draft)
+    }
+
+    fn propose_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot, mut draft: Draft) -> Vec<Effect> {
+        // A lost member, or a partition that was left as it was, must not delay a stopping node's copies.
+        add_further_replicas(
+            &mut draft,
+            snapshot,
+            &self.control.configuration,
+            &self.departures,
+            &self.primaries,
+        );
+
+        let released = released_partitions(snapshot, &self.grantor, &self.losses);
+        let mut next = Snapshot {
+            version: snapshot.version.next(),
+            term,
+            leader: self.me.name().clone(),
+            members: draft.members.clone(),
+            groups: draft.groups(snapshot, &released),
+            computed_at: snapshot.next_time(now.unix),
+            ..snapshot.clone()
+        };
+
+        if let Err(why) = self.kinds.record(snapshot, &mut next) {
+            if self.proposals.record_error(why.to_string()) {
+                self.kinds_failure = Some(why);
+            }
+            self.proposals.pause_until(now.moment + UNKNOWN_KINDS_PAUSE);
+            return Vec::new();
+        }
+
+        let stage = self.format_switch.next_stage(now.moment, snapshot, &next.members, &self.known_nodes);
+        stage.record_in(&mut next.members);
+        let lease =
+            self.lease_change.next(now.moment, &self.grantor, snapshot, &next.members, &self.known_nodes);
+        lease.record_in(&mut next.members);
+        AcceptedLosses::recorded_in(snapshot).record_in(&mut next.members);
+        let requirements =
+            self.next_requirements.take().unwrap_or_else(|| Requirement::recorded_in(snapshot));
+        Requirement::record_in(&requirements, &mut next.members);
+
+        let Some(outline) = self.proposals.begin(now.moment, &mut self.grantor, snapshot, next.sealed())
+        else {
+            return Vec::new();
+        };
+        vec![Effect::Propose(Command::Publish { based_on: self.control.version(), outline })]
+    }
+
+    fn next_wake(&self, now: Moment) -> Option<Moment> {
+        let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
+        let lease_ends = members.iter().filter(|m| m.status.may_serve());
+        let lease_ends = lease_ends.filter_map(|member| self.grantor.lease_end(member.id()));
+        let expiries = members
+            .iter()
+            .filter_map(|member| self.departures.expiry(member, &self.known_nodes, &self.config));
+        let probes = self.probes.next_dials(members, self.me.name(), &self.known_nodes, &self.config);
+        let pauses = [self.proposals.paused_until(), self.planning_paused_until];
+
+        (lease_ends
+            .chain(expiries)
+            .chain(probes)
+            .chain(self.pending_draft.iter().flat_map(PendingDraft::due_at))
+            .chain(self.losses.deadlines())
+            .chain(self.departures.due_at())
+            .chain(self.follow_up.due_at())
+            .chain(self.first_move.due_at())
+            .chain(self.primaries.due_at())
+            .chain(self.late_releases.due_at())
+            .chain(pauses)
+            .chain(self.window.closes_at(&self.config.window)))
+        .filter(|at| *at > now)
+        .min()
+    }
+}

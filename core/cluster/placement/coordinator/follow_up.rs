@@ -1,0 +1,100 @@
+//! The rebalance follow-up, the second step of a rebalance. It moves primaries to new replicas once these are in sync.
+//!
+//! ```text
+//!  snapshot ─▶ replicas are built ─▶ steps: they are in sync ─┬─ all of them ───────▶ follow-up ─▶ primaries move
+//!                                                             └─ some, for a while ─▶ follow-up
+//! ```
+//!
+//! The follow-up balances if the first snapshot did. Otherwise it only completes the replacements of the first one.
+
+use std::time::Duration;
+
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::time::Moment;
+
+/// Time that the first in-sync replicas wait for the others, so that one snapshot moves many primaries.
+const BATCH_DELAY: Duration = Duration::from_secs(1);
+
+/// State of the rebalance follow-up: whether it is needed, and since when some new replicas are in sync.
+#[derive(Debug, Default)]
+pub(super) struct RebalanceFollowUp {
+    is_needed: bool,
+    /// True if the follow-up balances.
+    balances: bool,
+    in_sync_since: Option<Moment>,
+}
+
+impl RebalanceFollowUp {
+    /// A snapshot that places replicas is being made, and needs a follow-up.
+    pub(super) const fn schedule(&mut self, balancing: bool) {
+        self.is_needed = true;
+        self.balances |= balancing;
+        self.in_sync_since = None;
+    }
+
+    /// A move that had to wait may be possible now.
+    pub(super) fn repeat(&mut self, now: Moment, balancing: bool) {
+        self.is_needed = true;
+        self.balances |= balancing;
+        self.handle_replicas_in_sync(now);
+    }
+
+    /// A node that was full or had a stalled disk receives its share again.
+    pub(super) fn handle_recovery(&mut self, now: Moment) {
+        self.schedule(true);
+        self.handle_replicas_in_sync(now);
+    }
+
+    /// New replicas are in sync, or a new leader checks for itself.
+    pub(super) fn handle_replicas_in_sync(&mut self, now: Moment) {
+        self.in_sync_since = self.in_sync_since.or(Some(now));
+    }
+
+    /// A new leader continues the follow-up of the former one.
+    pub(super) fn handle_elected(&mut self, now: Moment, balances: bool) {
+        *self = Self { is_needed: true, balances, in_sync_since: Some(now) };
+    }
+
+    /// A rebalance was requested once. When all replicas of its snapshot are in sync, replicas that become so later cause no
+    /// follow-up.
+    pub(super) fn end_once_settled(&mut self, snapshot: &Snapshot) {
+        self.is_needed = !self.is_settled(snapshot);
+        self.balances &= self.is_needed;
+    }
+
+    /// Returns whether the follow-up balances.
+    pub(super) const fn balances(&self) -> bool {
+        self.balances
+    }
+
+    /// Returns whether the follow-up is due.
+    pub(super) fn is_due(&self, now: Moment, snapshot: &Snapshot) -> bool {
+        self.is_needed
+            && self.in_sync_since.is_some_and(|since| now >= since + BATCH_DELAY || is_complete(snapshot))
+    }
+
+    /// Returns whether no follow-up is pending.
+    pub(super) fn is_settled(&self, snapshot: &Snapshot) -> bool {
+        !self.is_needed || (self.in_sync_since.is_none() && is_complete(snapshot))
+    }
+
+    /// Time at which the follow-up is due, if no event comes first.
+    pub(super) fn due_at(&self) -> Option<Moment> {
+        if !self.is_needed {
+            return None;
+        }
+        self.in_sync_since.map(|since| since + BATCH_DELAY)
+    }
+}
+
+/// Returns whether every planned replica on a present member is in sync.
+fn is_complete(snapshot: &Snapshot) -> bool {
+    snapshot.groups.iter().filter(|group| group.spec.replicated).all(|group| {
+        group.assignments.iter().all(|assignment| {
+            let wanted = assignment.copies.iter().map(|at| &snapshot.members[*at as usize]);
+            wanted
+                .filter(|member| member.status.may_serve())
+                .all(|member| assignment.is_in_sync(member.name()))
+        })
+    })
+}

@@ -1,0 +1,241 @@
+//! Decides which [lease setting](Setting) each snapshot records.
+//!
+//! The length comes from an operator's request, else from a restart of all members with another lease, else from the
+//! [`Tuner`]. Nothing changes while a node without [`Feature::LeaseSetting`] takes part, because it can't follow.
+
+use std::time::Duration;
+
+use super::ask_error::AskError;
+use super::known_nodes::KnownNodes;
+use crate::cluster::configuration::settings::InvalidSetting;
+use crate::cluster::consensus::control::Founding;
+use crate::cluster::consensus::lease::{Config, FORMER_DEFAULT, Grantor, Origin, Setting, SnapshotId, Tuner};
+use crate::cluster::feature::Feature;
+use crate::cluster::membership::member::{Member, NodeInfo};
+use crate::cluster::membership::start_marks::Mark;
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::ids::{Generation, NodeBoot, NodeName};
+use crate::time::Moment;
+
+/// The longest lease that an operator can request.
+const REQUESTED_MAX: Duration = Duration::from_secs(60);
+/// A request doesn't wait for the end of former leases that are longer than this.
+const AWAITED_MAX: Duration = Duration::from_secs(5);
+/// Time in which the sessions end that older nodes opened with a former lease.
+const SESSIONS_END_WITHIN: Duration = Duration::from_secs(1);
+
+/// The leader's part of a change of the lease.
+#[derive(Debug, Default)]
+pub(super) struct LeaseChange {
+    config: Config,
+    requested: Option<Requested>,
+    tuner: Tuner,
+    /// The setting in force, once there is a snapshot.
+    present: Option<Setting>,
+    /// The first snapshot in which this node saw it.
+    since: SnapshotId,
+    admits_older_at: Moment,
+    /// The setting with which a side that this node founds begins.
+    former: Option<Setting>,
+}
+
+/// An operator's request that is not answered yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Requested {
+    Automatic,
+    Length(Duration),
+}
+
+impl Requested {
+    fn has_begun(self, setting: Setting) -> bool {
+        match self {
+            Self::Automatic => setting.origin == Origin::Automatic,
+            Self::Length(length) => setting.origin == Origin::Set && setting.target == length,
+        }
+    }
+}
+
+impl LeaseChange {
+    pub(super) fn new(config: Config) -> Self {
+        Self { config, ..Self::default() }
+    }
+
+    pub(super) const fn set_former(&mut self, setting: Setting) {
+        self.former = Some(setting);
+    }
+
+    pub(super) fn handle_elected(&mut self, now: Moment) {
+        self.tuner = Tuner::new(now);
+    }
+
+    pub(super) const fn forget_request(&mut self) {
+        self.requested = None;
+    }
+
+    /// This snapshot was applied, and `setting` is in force under it.
+    pub(super) fn handle_snapshot(&mut self, now: Moment, snapshot: &Snapshot, setting: Setting) {
+        let before = self.present.replace(setting);
+        if before != Some(setting) {
+            self.since = snapshot.into();
+        }
+        if before.map_or(self.config.length, Setting::of_older_nodes) != setting.of_older_nodes() {
+            self.admits_older_at = now + SESSIONS_END_WITHIN;
+        }
+        if before.is_some_and(|before| before.origin != setting.origin) {
+            self.tuner = Tuner::new(now);
+        }
+    }
+
+    /// A node needs a lease of this length. One that serves nothing can't slow failovers beyond the former default.
+    pub(super) fn handle_need(&mut self, snapshot: Option<&Snapshot>, from: &NodeBoot, need: Duration) {
+        let serves = snapshot.is_some_and(|it| it.servers().any(|member| *member.name() == from.node));
+        self.tuner.handle_need(if serves { need } else { need.min(FORMER_DEFAULT) });
+    }
+
+    /// Accepts an operator's request. `None` lets the cluster choose.
+    pub(super) fn request(
+        &mut self,
+        length: Option<Duration>,
+        snapshot: &Snapshot,
+        nodes: &KnownNodes,
+    ) -> Result<(), AskError> {
+        let shortest = self.config.election_timeout_max * 2;
+        if let Some(length) = length.filter(|length| !(shortest..=REQUESTED_MAX).contains(length)) {
+            let why =
+                format!("expected {shortest:?} (twice election_timeout_max) to {REQUESTED_MAX:?}, or `auto`");
+            return Err(
+                InvalidSetting::Value { setting: "lease".into(), value: format!("{length:?}"), why }.into()
+            );
+        }
+        check_versions(snapshot, nodes)?;
+        let requested = length.map_or(Requested::Automatic, Requested::Length);
+        if *self.requested.get_or_insert(requested) == requested {
+            Ok(())
+        } else {
+            Err(AskError::SettingChanging)
+        }
+    }
+
+    /// Returns the result of the request, once. Call this only while no snapshot is being committed.
+    pub(super) fn take_outcome(
+        &mut self,
+        snapshot: &Snapshot,
+        nodes: &KnownNodes,
+    ) -> Option<Result<(), AskError>> {
+        let setting = self.present?;
+        let outcome = if self.requested?.has_begun(setting) {
+            let is_done =
+                !setting.is_changing() || (setting.length == setting.target && setting.bound > AWAITED_MAX);
+            (is_done && nodes.all_applied(snapshot, self.since)).then_some(Ok(()))?
+        } else {
+            Err(check_versions(snapshot, nodes).err()?)
+        };
+        self.requested = None;
+        Some(outcome)
+    }
+
+    /// Returns whether a node may become a member now.
+    pub(super) fn admits(&self, now: Moment, node: &NodeInfo) -> bool {
+        now >= self.admits_older_at || node.has(Feature::LeaseSetting)
+    }
+
+    /// Completes the members of a cluster's first snapshot.
+    pub(super) fn record_first(&self, founding: &Founding, members: &mut [Member]) {
+        let started_with = longest_own_lease(members);
+        let inherited = Setting::new(Origin::Inherited, self.config.length);
+        let setting = if let Some(former) = self.former
+            && founding.generation != Generation::ZERO
+        {
+            former
+        } else if !all_follow(members) {
+            inherited
+        } else if let Some(length) = started_with {
+            Setting { started_with, ..Setting::new(Origin::Set, length) }
+        } else if self.config.length != FORMER_DEFAULT.max(self.config.election_timeout_max * 2)
+            || members.iter().any(|it| it.info.shows(Mark::FoundsOldFormat))
+        {
+            inherited
+        } else {
+            Setting::new(Origin::Automatic, Tuner::shortest(&self.config, members.len()))
+        };
+        setting.record_in(members);
+    }
+
+    /// Returns the setting of the snapshot that follows `previous` with these members.
+    pub(super) fn next(
+        &mut self,
+        now: Moment,
+        grantor: &Grantor,
+        previous: &Snapshot,
+        members: &[Member],
+        nodes: &KnownNodes,
+    ) -> Setting {
+        let present = grantor.setting();
+        let begun = self.first_step(now, present, members);
+        if begun.is_none() && !present.is_changing() {
+            return present;
+        }
+        if !all_follow(members) || check_versions(previous, nodes).is_err() {
+            return present;
+        }
+        // A voter that is rolled back must be refused before leases are longer than its wait.
+        let outlasts_older = present.target > Setting::new(present.origin, present.length).of_older_nodes();
+        let may_complete = !outlasts_older || nodes.all_applied(previous, self.since);
+        match begun {
+            Some(first_step) => first_step,
+            None if may_complete => grantor.next_step(now).unwrap_or(present),
+            None => present,
+        }
+    }
+
+    /// Returns the first step of a change, if one is wanted.
+    fn first_step(&mut self, now: Moment, present: Setting, members: &[Member]) -> Option<Setting> {
+        let shortest = Tuner::shortest(&self.config, members.len());
+        let restarted = || common_own_lease(members).filter(|own| Some(*own) != present.started_with);
+        let chosen = match self.requested {
+            Some(requested) => Some(requested).filter(|it| !it.has_begun(present)),
+            None => restarted().map(Requested::Length),
+        };
+        let begun = match chosen {
+            Some(Requested::Length(length)) => present.begin(Origin::Set, length),
+            Some(Requested::Automatic) => {
+                present.begin(Origin::Automatic, self.tuner.choose(now, shortest, shortest))
+            }
+            None => {
+                // The tuner also follows a lease that it doesn't choose, so that it forgets old needs.
+                let target = self.tuner.choose(now, present.target, shortest);
+                let is_wanted = present.origin == Origin::Automatic && target != present.target;
+                return is_wanted.then(|| present.begin(Origin::Automatic, target));
+            }
+        };
+        Some(Setting { started_with: longest_own_lease(members), ..begun })
+    }
+}
+
+fn all_follow(members: &[Member]) -> bool {
+    members.iter().all(|member| member.info.has(Feature::LeaseSetting))
+}
+
+/// Checks that no member is older, and no node that is about to become one.
+fn check_versions(snapshot: &Snapshot, nodes: &KnownNodes) -> Result<(), AskError> {
+    let all =
+        snapshot.members.iter().map(|member| &member.info).chain(nodes.present().map(|seen| &seen.info));
+    let mut older: Vec<NodeName> =
+        all.filter(|it| !it.has(Feature::LeaseSetting)).map(|it| it.name().clone()).collect();
+    older.sort();
+    older.dedup();
+    if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older)) }
+}
+
+fn own_leases(members: &[Member]) -> impl Iterator<Item = Option<Duration>> {
+    members.iter().filter(|member| !member.info.is_caller()).map(|member| member.info.own_lease())
+}
+
+fn longest_own_lease(members: &[Member]) -> Option<Duration> {
+    own_leases(members).flatten().max()
+}
+
+fn common_own_lease(members: &[Member]) -> Option<Duration> {
+    let mut leases = own_leases(members);
+    leases.next()?.filter(|first| leases.all(|own| own == Some(*first)))
+}

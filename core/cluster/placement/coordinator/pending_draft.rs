@@ -1,0 +1,228 @@
+//! A draft that waits until the present primaries have released the partitions that it moves.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Effect;
+use super::losses::PendingLosses;
+use super::primaries::Primaries;
+use super::setting_change::SettingChange;
+use crate::SortedMap;
+use crate::cluster::consensus::lease::{Grantor, Release};
+use crate::cluster::feature::Feature;
+use crate::cluster::membership::member::{Member, Status};
+use crate::cluster::placement::draft::{Draft, Handover};
+use crate::cluster::placement::snapshot::Snapshot;
+use crate::ids::{NodeBoot, PartitionId};
+use crate::mark;
+use crate::sorting::CollectOrdered;
+use crate::time::Moment;
+
+/// If no further release arrives for this long, the remaining partitions are busy.
+const RELEASES_GAP: Duration = Duration::from_millis(50);
+
+/// Longest wait for optional releases while a node stops. Its time to hand over is short.
+const OPTIONAL_IN_STOP_WITHIN: Duration = Duration::from_millis(250);
+
+/// Why the leader requests a release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    /// A node leaves or is impaired, a setting changes, or an operator has ordered the move.
+    Needed,
+    /// Only the balance depends on it.
+    Optional,
+}
+
+/// A draft that waits for releases.
+#[derive(Debug)]
+pub(super) struct PendingDraft {
+    draft: Draft,
+    /// Handovers whose former primary has not released the partition yet.
+    unreleased: Vec<Handover>,
+    /// The partitions that move only for the balance, as far as their primaries can take that into account.
+    optional: BTreeSet<PartitionId>,
+    /// Time at which the partitions that are released by then move without the others.
+    interim_at: Option<Moment>,
+    requested_at: Moment,
+    deadline: Moment,
+}
+
+impl PendingDraft {
+    pub(super) fn new(
+        now: Moment,
+        draft: Draft,
+        snapshot: &Snapshot,
+        grantor: &Grantor,
+        primaries: &Primaries,
+        within: Duration,
+    ) -> Self {
+        let unreleased = still_serving(now, grantor, draft.handovers(snapshot));
+        let knows_urgency = |it: &Handover| {
+            snapshot.member(it.from.node.as_str()).is_some_and(|from| from.info.has(Feature::OptionalMoves))
+        };
+        let optional = primaries.optional_moves(&draft, snapshot);
+        let optional = optional.into_iter().filter(knows_urgency).map(|it| it.partition).collect_set();
+        Self { draft, unreleased, optional, interim_at: None, requested_at: now, deadline: now + within }
+    }
+
+    /// Returns one request for each primary and urgency that has partitions to release.
+    pub(super) fn request_releases(&self) -> Vec<Effect> {
+        let mut requests: SortedMap<(&NodeBoot, Urgency), Vec<Release>> = SortedMap::new();
+        for Handover { partition, from, epoch, .. } in &self.unreleased {
+            let urgency = if self.optional.contains(partition) { Urgency::Optional } else { Urgency::Needed };
+            requests
+                .entry((from, urgency))
+                .or_default()
+                .push(Release { partition: *partition, epoch: *epoch });
+        }
+        (requests.into_iter())
+            .map(|((to, urgency), partitions)| Effect::RequestRelease { to: to.clone(), partitions, urgency })
+            .collect()
+    }
+
+    /// Stops waiting for the releases that have arrived.
+    pub(super) fn collect_releases(&mut self, now: Moment, grantor: &Grantor) {
+        let awaited = self.unreleased.len();
+        self.unreleased = still_serving(now, grantor, std::mem::take(&mut self.unreleased));
+        if self.waits(now) && self.unreleased.len() < awaited {
+            self.interim_at = Some(now + RELEASES_GAP);
+        }
+    }
+
+    /// Returns whether the wait for releases continues.
+    pub(super) fn waits(&self, now: Moment) -> bool {
+        !self.unreleased.is_empty() && now < self.deadline
+    }
+
+    /// A node stops, so the draft no longer waits long for optional releases.
+    pub(super) fn hurry(&mut self) {
+        if self.lacks_only_optional_releases() {
+            self.deadline = self.deadline.min(self.requested_at + OPTIONAL_IN_STOP_WITHIN);
+        }
+    }
+
+    /// Returns whether each missing release is optional.
+    pub(super) fn lacks_only_optional_releases(&self) -> bool {
+        self.unreleased.iter().all(|it| self.optional.contains(&it.partition))
+    }
+
+    /// Returns the part of a waiting draft that is possible now, once its releases have stopped arriving. No node serves a
+    /// released partition, and the handler of a busy one may be calling it.
+    pub(super) fn interim_draft(
+        &mut self,
+        now: Moment,
+        snapshot: &Snapshot,
+        grantor: &Grantor,
+        losses: &PendingLosses,
+        primaries: &Primaries,
+    ) -> Option<Draft> {
+        self.interim_at.take_if(|at| *at <= now)?;
+        // A new mode begins in all partitions or in none.
+        if !self.draft.renewed_groups.is_empty() || released_partitions(snapshot, grantor, losses).is_empty()
+        {
+            return None;
+        }
+        mark!("coordinator: released partitions move before the busy ones");
+        primaries.promote(&mut self.draft, snapshot, |_| true);
+        let mut draft = self.draft.clone();
+        self.unreleased.iter().for_each(|handover| draft.keep_partition(snapshot, handover.partition));
+        still_serving(now, grantor, draft.handovers(snapshot)).is_empty().then_some(draft)
+    }
+
+    /// Ends the wait, and leaves the unreleased partitions in place. Returns their handovers.
+    pub(super) fn end_wait(
+        &mut self,
+        snapshot: &Snapshot,
+        primaries: &Primaries,
+        setting_change: &mut SettingChange,
+    ) -> Vec<Handover> {
+        // During the wait, in-sync replicas may have changed, so the chosen primary may no longer be in sync. The
+        // former primary of a partition that was released meanwhile then continues, under another epoch.
+        primaries.promote(&mut self.draft, snapshot, |_| true);
+        let late = std::mem::take(&mut self.unreleased);
+        setting_change.abandon_unreleased(&mut self.draft, snapshot, &late);
+        for Handover { partition, .. } in &late {
+            if self.optional.contains(partition) && self.lacks_replicas(snapshot, *partition) {
+                // It may stay for good, so the repair of its replicas doesn't wait.
+                self.draft.keep_primary(snapshot, *partition);
+            } else {
+                self.draft.keep_partition(snapshot, *partition);
+            }
+        }
+        late
+    }
+
+    /// Returns whether one of the users' partitions has too few replicas on nodes that keep them.
+    fn lacks_replicas(&self, snapshot: &Snapshot, partition: PartitionId) -> bool {
+        let Some(assignment) = snapshot.assignment(partition) else { return false };
+        let keeps_replica = |at: &u32| {
+            let member = self.draft.member(snapshot.members[*at as usize].name().as_str());
+            member.is_some_and(|it| it.status == Status::Up && it.info.weight > 0)
+        };
+        assignment.copies.len() < snapshot.users().spec.replication as usize
+            || !assignment.copies.iter().all(keeps_replica)
+    }
+
+    /// Begins another wait for the partitions that can't stay in place. Returns whether there are any.
+    pub(super) fn wait_again(
+        &mut self,
+        now: Moment,
+        snapshot: &Snapshot,
+        grantor: &Grantor,
+        within: Duration,
+    ) -> bool {
+        self.unreleased = still_serving(now, grantor, self.draft.handovers(snapshot));
+        self.deadline = now + within;
+        !self.unreleased.is_empty()
+    }
+
+    /// Returns whether a release is missing.
+    #[cfg(feature = "self-checks")]
+    pub(super) const fn lacks_releases(&self) -> bool {
+        !self.unreleased.is_empty()
+    }
+
+    /// Returns whether the draft changes nothing in the snapshot.
+    pub(super) fn matches(&self, snapshot: &Snapshot) -> bool {
+        self.draft.matches(snapshot)
+    }
+
+    /// Times at which the draft advances without a further release.
+    pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
+        self.interim_at.into_iter().chain([self.deadline])
+    }
+
+    pub(super) fn finish(self, now: Moment) -> Draft {
+        let waited = now.since(self.requested_at);
+        debug_assert!(waited <= Duration::from_secs(3600), "a plan waits for releases, not for ever");
+        self.draft
+    }
+}
+
+/// Keeps only the handovers whose former primary may still be serving.
+pub(super) fn still_serving(now: Moment, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
+    let free = |h: &Handover| grantor.allows_new_epoch(now, &h.from, h.partition, h.epoch);
+    handovers.into_iter().filter(|handover| !free(handover)).collect()
+}
+
+/// Returns the partitions that their primaries have released, and that need a new epoch.
+pub(super) fn released_partitions(
+    snapshot: &Snapshot,
+    grantor: &Grantor,
+    losses: &PendingLosses,
+) -> BTreeSet<PartitionId> {
+    let releases: BTreeSet<(&NodeBoot, Release)> = grantor.unanswered_releases().collect();
+    if releases.is_empty() {
+        return BTreeSet::new();
+    }
+
+    (snapshot.partitions())
+        .filter(|(partition, assignment)| {
+            let primary = snapshot.primary(assignment).map(Member::id);
+            let epoch = assignment.epoch;
+            primary.is_some_and(|id| releases.contains(&(id, Release { partition: *partition, epoch })))
+                && !losses.contains(*partition, epoch)
+        })
+        .map(|(partition, _)| partition)
+        .collect()
+}

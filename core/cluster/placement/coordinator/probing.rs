@@ -1,0 +1,97 @@
+//! Crash detection: which members are silent, when they are dialled, and what a refused dial proves.
+//!
+//! ```text
+//!  session ends ─▶ dial ─ not refused ─▶ dial again, at growing intervals
+//!                   └──── refused ─────▶ its lease is over: the process is gone
+//!  session with the same boot again ────▶ it lives: it returns once it has applied the snapshot that deposed it
+//! ```
+
+use std::time::Duration;
+
+use super::Effect;
+use super::config::Config;
+use super::known_nodes::{KnownNode, KnownNodes};
+use crate::SortedMap;
+use crate::backoff::Backoff;
+use crate::cluster::membership::member::{Member, Status};
+use crate::ids::{NodeBoot, NodeName};
+use crate::time::Moment;
+
+/// Delay before a member is dialled again whose session ended and which did not refuse the first dial. A dying process
+/// closes its listener last, a little after its sessions, so the first dial often comes too early. The delay doubles up to a
+/// third of the lease.
+const PROBE_RETRY_DELAY: Duration = Duration::from_micros(500);
+
+/// The schedule of dials to silent members.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    last: SortedMap<NodeBoot, LastProbe>,
+}
+
+/// Time of the last dial of a silent member, and the delay before the next one.
+#[derive(Clone, Copy, Debug)]
+struct LastProbe {
+    at: Moment,
+    wait: Duration,
+}
+
+impl Probes {
+    /// Dials the silent members for which that is due.
+    pub(super) fn dial_silent(
+        &mut self,
+        now: Moment,
+        members: &[Member],
+        me: &NodeName,
+        nodes: &KnownNodes,
+        config: &Config,
+    ) -> Vec<Effect> {
+        self.last.retain(|node, _| members.iter().any(|member| member.id() == node));
+        let silent = members.iter().filter(|member| needs_probe(member, me, nodes, config));
+        silent.filter_map(|member| self.dial(now, member, config.lease.length)).collect()
+    }
+
+    /// Times at which silent members are dialled again.
+    pub(super) fn next_dials(
+        &self,
+        members: &[Member],
+        me: &NodeName,
+        nodes: &KnownNodes,
+        config: &Config,
+    ) -> impl Iterator<Item = Moment> {
+        let silent = members.iter().filter(move |member| needs_probe(member, me, nodes, config));
+        silent.filter_map(move |member| self.due_at(member.id()))
+    }
+
+    /// Dials a silent member, if that is due.
+    fn dial(&mut self, now: Moment, member: &Member, lease: Duration) -> Option<Effect> {
+        if self.due_at(member.id()).is_some_and(|due| now < due) {
+            return None;
+        }
+        let backoff = Backoff::new(PROBE_RETRY_DELAY, lease / 3);
+        let wait = self.last.get(member.id()).map_or(backoff.after(1), |last| backoff.next(last.wait));
+        self.last.insert(member.id().clone(), LastProbe { at: now, wait });
+        Some(Effect::Probe { node: member.id().clone(), address: member.info.address.clone() })
+    }
+
+    /// Time of the next dial of a node that was dialled before.
+    fn due_at(&self, node: &NodeBoot) -> Option<Moment> {
+        self.last.get(node).map(|last| last.at + last.wait)
+    }
+
+    /// Makes the next dial of this node due at once.
+    pub(super) fn reset(&mut self, node: &NodeBoot) {
+        self.last.remove(node);
+    }
+}
+
+/// Returns whether a member may be gone, and a refused dial would prove its death.
+fn needs_probe(member: &Member, me: &NodeName, nodes: &KnownNodes, config: &Config) -> bool {
+    let is_silent = |seen: &KnownNode| {
+        let is_connected = seen.connected && seen.info.id == *member.id();
+        !is_connected && !seen.is_dead(member.info.boot())
+    };
+    member.status != Status::Lost
+        && member.name() != me
+        && nodes.get(member.name()).is_some_and(is_silent)
+        && config.refusal_proves_crash(&member.info)
+}

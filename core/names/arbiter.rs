@@ -1,0 +1,4 @@
+//! Arbiter.
+
+pub mod cluster_copy;
+pub mod kept;

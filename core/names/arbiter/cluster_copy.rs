@@ -1,0 +1,199 @@
+//! The copy that the arbiter keeps of a cluster's children, metadata and configuration.
+//!
+//! ```text
+//!  generation 1   a node's table ─ merge, by log position ─▶ copy
+//!  takeover                                                   └─ adopt ─▶ copy of generation 2, at position zero ─▶ restore
+//! ```
+//!
+//! The record vouches for the copy with a key that older versions drop. So a copy is not restored after such a version has run.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::kept::Contents;
+use crate::cluster::arbiter::{Keeping, Loss, Record};
+use crate::cluster::backup::restore::Restore;
+use crate::cluster::configuration::reserved_keys::is_reserved;
+use crate::cluster::configuration::{Configuration, Entry, Inherited, Key};
+use crate::cluster::recovery::lost_majority::Lineage;
+use crate::ids::{ConfigVersion, LogPosition, PartitionId};
+use crate::names::directories;
+use crate::time::UnixMillis;
+
+/// The content of the copy. This is stored data: it never changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterCopy {
+    /// The generation whose positions these are.
+    pub holder: Lineage,
+    /// True if the cluster has stopped in good order, and the copy has all that it acknowledged.
+    pub is_final: bool,
+    /// Version of the configuration from which the values come. `None`: they don't come from the holder.
+    config_version: Option<ConfigVersion>,
+    config: Vec<(Key, Entry)>,
+    /// One for each directory, by its index.
+    directories: Vec<DirectoryCopy>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct DirectoryCopy {
+    /// Zero: the contents don't come from the holder.
+    position: LogPosition,
+    contents: Arc<Contents>,
+}
+
+impl ClusterCopy {
+    /// Creates a copy that has nothing of its generation yet.
+    pub fn new(holder: Lineage) -> Self {
+        let directories = directories().map(|_| DirectoryCopy::default()).collect();
+        Self { holder, is_final: false, config_version: None, config: Vec::new(), directories }
+    }
+
+    /// Returns whether the configuration and all directories come from the holder.
+    pub fn is_complete(&self) -> bool {
+        self.config_version.is_some() && self.directories.iter().all(|it| it.position > LogPosition::ZERO)
+    }
+
+    /// Returns the position of a directory's contents.
+    pub fn position(&self, directory: PartitionId) -> LogPosition {
+        self.directories.get(directory.index as usize).map_or(LogPosition::ZERO, |it| it.position)
+    }
+
+    /// Number of children.
+    pub fn child_count(&self) -> usize {
+        self.directories.iter().map(|it| it.contents.child_count()).sum()
+    }
+
+    /// Takes the holder's directory, if it is at a later position. Returns whether the copy has to be stored again.
+    pub fn update_directory(
+        &mut self,
+        id: PartitionId,
+        position: LogPosition,
+        contents: Arc<Contents>,
+    ) -> bool {
+        let Some(present) = self.directories.get_mut(id.index as usize) else { return false };
+        if position <= present.position {
+            return false;
+        }
+
+        let is_news = present.position == LogPosition::ZERO || present.contents != contents;
+        *present = DirectoryCopy { position, contents };
+        is_news
+    }
+
+    /// Does the same with the holder's configuration. Of the reserved keys only an unfinished `tumen restore` outlives a cluster.
+    pub fn update_configuration(&mut self, configuration: &Configuration) -> bool {
+        let version = Some(configuration.version());
+        if version <= self.config_version {
+            return false;
+        }
+
+        let kept = configuration.under("").filter(|(key, _)| is_kept(key));
+        self.update_config(version, kept.map(|(key, entry)| (key.clone(), entry.clone())).collect())
+    }
+
+    fn update_config(&mut self, version: Option<ConfigVersion>, config: Vec<(Key, Entry)>) -> bool {
+        let is_news = self.config_version.is_none() || self.config != config;
+        self.config_version = version;
+        self.config = config;
+        is_news
+    }
+
+    /// Takes all that is newer in another copy of the same generation. So nothing goes back, however stale that is.
+    /// Returns whether this copy has to be stored again.
+    pub fn merge(&mut self, other: &Self) -> bool {
+        if other.holder != self.holder {
+            return false;
+        }
+
+        let mut is_news = false;
+        for (id, theirs) in directories().zip(&other.directories) {
+            is_news |= self.update_directory(id, theirs.position, Arc::clone(&theirs.contents));
+        }
+        if other.config_version > self.config_version {
+            is_news |= self.update_config(other.config_version, other.config.clone());
+        }
+        is_news
+    }
+
+    /// Passes the copy to a generation that is about to begin. Its predecessors can no longer merge into it.
+    #[must_use]
+    pub fn adopted_by(mut self, holder: Lineage) -> Self {
+        for directory in &mut self.directories {
+            directory.position = LogPosition::ZERO;
+        }
+        Self { holder, is_final: false, config_version: None, ..self }
+    }
+
+    /// Returns the contents for an empty or outdated directory of this generation, if the copy is adopted or the record vouches
+    /// for it.
+    pub fn contents_for(
+        &self,
+        lineage: Lineage,
+        directory: PartitionId,
+        keeping: Keeping,
+    ) -> Option<&Contents> {
+        let found = self.directories.get(directory.index as usize)?;
+        let is_valid = self.holder == lineage && (found.position == LogPosition::ZERO || keeping.has_copy);
+        is_valid.then_some(&*found.contents)
+    }
+
+    /// Returns whether a copy with this `time` is from before the generation `ours`, as after a restore of the store.
+    ///
+    /// Clusters have no order, so the times decide between two of them: a cluster's claim and snapshots are later than all
+    /// records and snapshots of the one before.
+    pub fn precedes(
+        &self,
+        time: Option<UnixMillis>,
+        ours: Lineage,
+        snapshot_time: Option<UnixMillis>,
+    ) -> bool {
+        if self.holder.cluster == ours.cluster {
+            return self.holder.is_succeeded_by(&ours);
+        }
+        time < snapshot_time
+    }
+
+    /// Returns whether the copy has more of a directory than a survivor of the generation `ours` that is at `position`.
+    pub fn is_ahead_of(&self, ours: Lineage, directory: PartitionId, position: LogPosition) -> bool {
+        if self.holder == ours {
+            return self.position(directory) > position;
+        }
+        !self.holder.is_succeeded_by(&ours)
+    }
+
+    /// Returns the configuration with which a founder or a survivor continues, unless its `own` is as new.
+    pub fn configuration_after(&self, ours: Option<Lineage>, own: &Configuration) -> Option<Configuration> {
+        let written = self.config.iter().map(|(_, entry)| entry.version).max();
+        let version = self.config_version.max(written).unwrap_or_default();
+        let is_ahead = match ours {
+            None => !self.config.is_empty(),
+            Some(ours) if ours == self.holder => version > own.version(),
+            Some(ours) => !self.holder.is_succeeded_by(&ours),
+        };
+        if !is_ahead {
+            return None;
+        }
+
+        let mut entries = self.config.clone();
+        let reserved = own.under("").filter(|(key, _)| !is_kept(key));
+        entries.extend(reserved.map(|(key, entry)| (key.clone(), entry.clone())));
+        let mut next = Configuration::default();
+        next.inherit(&Inherited { version: version.max(own.version().next()), entries }).then_some(next)
+    }
+
+    /// Returns what a cluster has lost that begins with this copy, after the record `former`.
+    pub fn loss_after(&self, former: &Record) -> Option<Loss> {
+        if former.keeping.is_behind() {
+            Some(Loss::CopyBehind)
+        } else if self.is_final && self.holder == former.holder {
+            None
+        } else {
+            Some(Loss::LastChanges)
+        }
+    }
+}
+
+fn is_kept(key: &Key) -> bool {
+    !is_reserved(key.as_str()) || *key == Restore::key()
+}

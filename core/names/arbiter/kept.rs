@@ -1,0 +1,212 @@
+//! The contents of a directory that outlive its cluster in [the arbiter's copy](super::cluster_copy::ClusterCopy), and their way back.
+//!
+//! ```text
+//!  empty ─ Part 0 ─▶ has the mark ─ Part 1 ─ ·· ─ last Part ─▶ serves
+//!    └─────────────────────┴─ refuses all other requests
+//! ```
+//!
+//! The mark is metadata, so the next primary continues a restore. The parts add no kind of log entry.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::recovery::lost_majority::Lineage;
+pub use crate::compat::names::RESTORE_MARK_PREFIX as MARK_PREFIX;
+use crate::ids::{NodeBoot, PartitionId};
+use crate::names::children::saved::{self, Saved};
+use crate::names::children::tree::{self, Phase};
+use crate::names::children::{ending, records};
+use crate::names::registry::directory::{Change, restarts_without_node};
+use crate::names::registry::{era, fences};
+use crate::names::{ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Specification};
+
+/// Maximum number of children and keys in one part.
+const PART_ITEMS_MAX: usize = 256;
+/// Number of bytes after which a part takes nothing more.
+const PART_LEN_MAX: usize = 128 << 10;
+
+/// The children and the metadata of one directory, without nodes and numbers. This is stored data: it never changes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contents {
+    children: Vec<KeptChild>,
+    meta: Vec<(Name, Bytes)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct KeptChild {
+    name: Name,
+    spec: Arc<Specification>,
+    value: Bytes,
+    /// False during its first start, whose failure frees the name.
+    has_run: bool,
+    handed: Bytes,
+    /// Empty if it has none. As metadata it would repeat the name twice.
+    saved: Bytes,
+}
+
+/// One log entry of a restore.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Part {
+    /// Key of the directory's mark.
+    pub key: Name,
+    /// The generation that the copy is meant for.
+    pub lineage: Lineage,
+    /// The requesting node.
+    from: NodeBoot,
+    index: usize,
+    is_last: bool,
+    contents: Contents,
+}
+
+impl Contents {
+    /// Keeps what the loss of all nodes would leave of a directory.
+    pub fn of(claims: &BTreeMap<Name, Claim>, mut meta: BTreeMap<Name, Meta>) -> Self {
+        let mut children = Vec::new();
+        for (name, claim) in claims {
+            let Some(child) = claim.child() else { continue };
+            if !restarts_without_node(child) {
+                ending::end_with_node(name, claim, &mut meta);
+                continue;
+            }
+            let saved = records::decode::<Saved>(meta.remove(&saved::key_of(name)).as_ref());
+
+            // An instance that has started has used up the state of its move.
+            let awaits_start = matches!(child.status, ChildStatus::Waiting | ChildStatus::Starting { .. });
+            children.push(KeptChild {
+                name: name.clone(),
+                spec: Arc::clone(&child.spec),
+                value: claim.value.clone(),
+                has_run: child.restarts > 0 || !awaits_start,
+                handed: if awaits_start { child.handed.clone() } else { Bytes::new() },
+                saved: saved.map(|saved| saved.state).unwrap_or_default(),
+            });
+        }
+
+        let meta =
+            meta.into_iter().filter_map(|(key, meta)| Some((key.clone(), portable(&key, meta.value)?)));
+        Self { children, meta: meta.collect() }
+    }
+
+    /// Number of children.
+    pub const fn child_count(&self) -> usize {
+        self.children.len()
+    }
+
+    /// Splits the contents into at least one part. All nodes get the same parts.
+    pub fn parts(&self, directory: PartitionId, lineage: Lineage, from: &NodeBoot) -> Vec<Part> {
+        let key = tree::key_in(directory, MARK_PREFIX.to_owned());
+        let mut meta = self.meta.iter().peekable();
+        let mut children = self.children.iter().peekable();
+        let mut parts = Vec::new();
+        loop {
+            let mut contents = Self::default();
+            let mut len = 0;
+            for _ in 0..PART_ITEMS_MAX {
+                if len >= PART_LEN_MAX {
+                    break;
+                }
+                if let Some((key, value)) = meta.next() {
+                    len += key.as_bytes().len() + value.len();
+                    contents.meta.push((key.clone(), value.clone()));
+                } else if let Some(child) = children.next() {
+                    len += child.len();
+                    contents.children.push(child.clone());
+                }
+            }
+
+            let is_last = meta.peek().is_none() && children.peek().is_none();
+            let index = parts.len();
+            parts.push(Part { key: key.clone(), lineage, from: from.clone(), index, is_last, contents });
+            if is_last {
+                return parts;
+            }
+        }
+    }
+}
+
+impl KeptChild {
+    fn len(&self) -> usize {
+        let name_len = self.name.as_bytes().len();
+        name_len + self.spec.args.len() + self.value.len() + self.handed.len() + self.saved.len()
+    }
+}
+
+/// Returns a value of the metadata as another cluster can use it. `None`: that has its own.
+fn portable(key: &Name, value: Bytes) -> Option<Bytes> {
+    if has_prefix(key, era::KEY_PREFIX) || has_prefix(key, fences::KEY_PREFIX) {
+        return None;
+    }
+    if let Some(saved) = Saved::decode(key, &value) {
+        return Some(Saved::brought(saved.name, saved.state).encode());
+    }
+    match tree::Record::decode(key, &value) {
+        // The instance that was to fail has ended with its node.
+        Some(record) if matches!(record.phase, Phase::Failing(_)) => {
+            Some(tree::Record { phase: Phase::Active, ..record }.encode())
+        }
+        _ => Some(value),
+    }
+}
+
+fn has_prefix(key: &Name, prefix: &str) -> bool {
+    key.as_bytes().starts_with(prefix.as_bytes())
+}
+
+impl Part {
+    /// Returns whether a directory that awaits the copy has all parts before this one, and not this one.
+    pub fn is_next(&self, directory: &Directory) -> bool {
+        // An earlier generation may have begun with another copy.
+        let mark: Option<(Lineage, usize)> = records::decode(directory.meta(&self.key));
+        let next = mark.filter(|(lineage, _)| *lineage == self.lineage).map_or(0, |(_, next)| next);
+        // A copy that has vanished meanwhile has fewer parts, and must not block the directory for good.
+        self.index == next || (self.is_last && self.index < next)
+    }
+
+    /// Returns the changes of the next part. It replaces the records that the directory has. A child that is there already stays.
+    pub fn changes(&self, directory: &Directory) -> Vec<Change> {
+        let mut changes = Vec::new();
+        // Each added child, assignment and value takes the directory's next number.
+        let mut last = directory.last_number().0;
+        for (key, value) in &self.contents.meta {
+            changes.push(Change::MetaPut { key: key.clone(), value: value.clone() });
+            last += 1;
+        }
+        for child in &self.contents.children {
+            let name = &child.name;
+            if !child.saved.is_empty() {
+                let value = Saved::brought(name.clone(), child.saved.clone()).encode();
+                changes.push(Change::MetaPut { key: saved::key_of(name), value });
+                last += 1;
+            }
+            if directory.get(name).is_some() {
+                continue;
+            }
+
+            let spec = Arc::clone(&child.spec);
+            changes.push(Change::ChildAdded { name: name.clone(), spec, value: child.value.clone() });
+            last += 1;
+            // The next start is then a restart, which no failure and no missing kind gives up.
+            if child.has_run {
+                let node = self.from.clone();
+                changes.push(Change::Assigned { name: name.clone(), number: FencingToken(last), node });
+                last += 1;
+                changes.push(Change::Unassigned {
+                    name: name.clone(),
+                    number: FencingToken(last),
+                    reason: Reason::Moved,
+                    handed: Some(child.handed.clone()),
+                });
+            }
+        }
+
+        // Even a single part writes the mark, so that the directory is no longer empty.
+        changes.push(records::put(self.key.clone(), &(self.lineage, self.index + 1)));
+        if self.is_last {
+            changes.push(Change::MetaRemoved { key: self.key.clone(), number: FencingToken(last + 1) });
+        }
+        changes
+    }
+}

@@ -1,0 +1,152 @@
+//! Audits ask a node which of its names and children it still has, a limited number at a time.
+//!
+//! A node handles commands in order, so its answer also shows that all earlier commands are handled or lost. Repeated commands
+//! therefore end with an audit, an empty one if none is due, and further repetitions wait for its answer. So a node that is slow
+//! or unreachable gets one small message a second, however many of its children wait.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use super::{StartCommands, Task};
+use crate::SortedMap;
+use crate::ids::NodeBoot;
+use crate::names::children::running_children::ChildCommand;
+use crate::names::name::Name;
+use crate::names::registry::claim::Owner;
+use crate::names::registry::directory::Directory;
+use crate::time::Moment;
+
+/// Progress of the audit of a node.
+#[derive(Clone, Debug)]
+pub(super) struct Audit {
+    /// Time from which the next names are to be audited.
+    due: Moment,
+    /// Last name that the node has answered.
+    audited_through: Option<Name>,
+    unanswered: Option<Request>,
+    /// True if this tick repeats a command.
+    needs_request: bool,
+    /// The children whose repetitions wait for the answer.
+    held: BTreeSet<Name>,
+}
+
+/// An audit that was sent.
+#[derive(Clone, Debug)]
+struct Request {
+    /// False if it is an empty one, which says nothing about the names.
+    has_names: bool,
+    last_name: Option<Name>,
+    sent_count: u32,
+    repeat_at: Moment,
+}
+
+impl Audit {
+    const fn new(due: Moment) -> Self {
+        Self { due, audited_through: None, unanswered: None, needs_request: false, held: BTreeSet::new() }
+    }
+
+    /// Time of the next request.
+    pub(super) fn next_at(&self) -> Moment {
+        self.unanswered.as_ref().map_or(self.due, |request| request.repeat_at)
+    }
+
+    pub(super) fn holds_commands(&self) -> bool {
+        !self.held.is_empty()
+    }
+
+    /// Returns the audit of the next names, and the last of them.
+    fn next_names(
+        &self,
+        directory: &Directory,
+        node: &NodeBoot,
+        limit: usize,
+    ) -> (ChildCommand, Option<Name>) {
+        let from = self.audited_through.clone().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut running = Vec::new();
+        let mut registered = Vec::new();
+        let mut last = None;
+        for name in directory.on_node_from(node, from).take(limit) {
+            last = Some(name);
+            let Some(claim) = directory.get(name) else { continue };
+            match (&claim.owner, claim.holder()) {
+                (Owner::Child(_), Some(_)) => running.push((name.clone(), claim.number)),
+                (Owner::Actor(holder), _) => registered.push((name.clone(), holder.actor)),
+                (Owner::Child(_), None) => {}
+            }
+        }
+        (ChildCommand::Audit { running, registered }, last.cloned())
+    }
+}
+
+impl StartCommands {
+    /// Returns whether a child's command may be sent again now. Otherwise its task is due when the node has answered.
+    pub(super) fn admit_repetition(&mut self, now: Moment, node: &NodeBoot, name: &Name) -> bool {
+        let audit = self.schedule_audit(now, node);
+        if audit.unanswered.is_some() {
+            audit.held.insert(name.clone());
+            return false;
+        }
+        audit.needs_request = true;
+        true
+    }
+
+    /// Ends the commands for each node with an audit, if one is due or they repeat others.
+    pub(super) fn audit(
+        &mut self,
+        now: Moment,
+        directory: &Directory,
+        batches: &mut SortedMap<NodeBoot, Vec<ChildCommand>>,
+    ) {
+        self.audits.retain(|node, _| directory.count_on(node) > 0);
+        let due = self.audits.iter().filter(|(_, audit)| audit.needs_request || audit.next_at() <= now);
+        let due: Vec<NodeBoot> = due.map(|(node, _)| node.clone()).filter(|node| self.serves(node)).collect();
+
+        for node in due {
+            let Some(audit) = self.audits.get_mut(&node) else { continue };
+            // A repetition keeps its sort, because the answer doesn't say which request it belongs to.
+            let former = audit.unanswered.take();
+            let has_names = former.as_ref().map_or(audit.due <= now, |request| request.has_names);
+            let limit = if has_names { self.config.batch_commands_max.max(1) } else { 0 };
+            let (command, last_name) = audit.next_names(directory, &node, limit);
+
+            let sent_count = former.map_or(1, |request| request.sent_count.saturating_add(1));
+            let repeat_at = now + self.config.audit_pauses.after(sent_count);
+            audit.unanswered = Some(Request { has_names, last_name, sent_count, repeat_at });
+            audit.needs_request = false;
+            batches.entry(node).or_default().push(command);
+        }
+    }
+
+    /// A node has answered. The audit continues with the next names, or pauses after the last one.
+    pub(super) fn handle_audited(&mut self, now: Moment, directory: &Directory, node: &NodeBoot) {
+        let Some(audit) = self.audits.get_mut(node) else { return };
+        let Some(request) = audit.unanswered.take() else { return };
+        if request.has_names {
+            let has_more =
+                |last: &Name| directory.on_node_from(node, Bound::Excluded(last.clone())).next().is_some();
+            audit.audited_through = request.last_name.filter(has_more);
+            audit.due = if audit.audited_through.is_some() { now } else { now + self.config.audit_every };
+        }
+
+        for name in std::mem::take(&mut audit.held) {
+            if let Some(task) = self.tasks.get(&name).copied()
+                && task.sent_count > 0
+            {
+                self.put_task(&name, Task { due: now, ..task });
+            }
+        }
+    }
+
+    /// Begins the audits of all nodes anew.
+    pub(super) fn audit_all(&mut self, now: Moment, directory: &Directory) {
+        for node in directory.nodes() {
+            let audit = self.schedule_audit(now, node);
+            *audit = Audit { held: std::mem::take(&mut audit.held), ..Audit::new(now) };
+        }
+    }
+
+    pub(super) fn schedule_audit(&mut self, now: Moment, node: &NodeBoot) -> &mut Audit {
+        let due = now + self.config.audit_every;
+        self.audits.entry(node.clone()).or_insert_with(|| Audit::new(due))
+    }
+}

@@ -1,0 +1,252 @@
+//! Reports from the nodes, and the changes that result from them.
+
+use bytes::Bytes;
+
+use super::history::Failure;
+use super::{Effect, StartCommands};
+use crate::ids::NodeBoot;
+use crate::names::children::running_children::{ChildCommand, ChildStartError, NodeReport};
+use crate::names::children::tree::Phase;
+use crate::names::name::Name;
+use crate::names::registry::claim::{ActorAddress, Blameless, Child, ChildStatus, FencingToken, Reason};
+use crate::names::registry::directory::{Change, Directory};
+use crate::supervision::{Exit, Restart, Supervision};
+use crate::time::Moment;
+
+/// Maximum length in bytes of the text of a failure. Each restart logs it.
+pub(crate) const FAILURE_LEN_MAX: usize = 1024;
+
+impl StartCommands {
+    /// Processes a report from a node.
+    pub fn handle_report(
+        &mut self,
+        now: Moment,
+        directory: &Directory,
+        from: &NodeBoot,
+        report: NodeReport,
+    ) -> Vec<Effect> {
+        match report {
+            NodeReport::Started { name, number, actor } => {
+                self.handle_started(directory, from, name, number, actor)
+            }
+            NodeReport::NotStarted { name, number, why } => {
+                self.handle_end(now, directory, from, name, number, End::NotStarted(why))
+            }
+            NodeReport::Ended { name, number, exit, handed } => self.handle_end(
+                now,
+                directory,
+                from,
+                name,
+                number,
+                End::Exited { exit, handed, is_refusal: false },
+            ),
+            NodeReport::Refused { name, number, why, handed } => {
+                let end =
+                    End::Exited { exit: Some(Exit::Failed(why)), handed: Some(handed), is_refusal: true };
+                self.handle_end(now, directory, from, name, number, end)
+            }
+            NodeReport::Restarted { name, number, handed } => {
+                self.handle_end(now, directory, from, name, number, End::Restarted { handed })
+            }
+            NodeReport::Pauses { kind, first, longest } => {
+                self.policies.insert(kind, Supervision::new().pauses(first, longest));
+                Vec::new()
+            }
+            NodeReport::HolderGone { name, actor } => {
+                let holder = ActorAddress { node: from.clone(), actor };
+                let crashed = Reason::Crashed("its actor no longer exists".into());
+                directory.validate_release(&name, &holder, &crashed).map(Effect::Commit).into_iter().collect()
+            }
+            NodeReport::Audited => {
+                self.handle_audited(now, directory, from);
+                self.handle_tick(now, directory)
+            }
+        }
+    }
+
+    fn handle_started(
+        &mut self,
+        directory: &Directory,
+        from: &NodeBoot,
+        name: Name,
+        number: FencingToken,
+        actor: u64,
+    ) -> Vec<Effect> {
+        let Some(child) = self.current_child(directory, from, &name, number) else {
+            // The start is outdated. The command refers to this number only, and leaves later starts on the node alone.
+            let command = ChildCommand::Stop { name, number, moves: false };
+            return self.send_batches([(from.clone(), vec![command])].into());
+        };
+
+        match &child.status {
+            ChildStatus::Starting { .. } => {
+                let change = Change::Started { name: name.clone(), number, actor };
+                self.commit_change(name, number, change)
+            }
+            ChildStatus::Waiting | ChildStatus::Running { .. } | ChildStatus::Stopping { .. } => Vec::new(),
+        }
+    }
+
+    /// The child that a node's report refers to, if the directory still has it under this number on this node.
+    fn current_child<'a>(
+        &self,
+        directory: &'a Directory,
+        from: &NodeBoot,
+        name: &Name,
+        number: FencingToken,
+    ) -> Option<&'a Child> {
+        let claim =
+            directory.get(name).filter(|claim| claim.number == number && claim.node() == Some(from))?;
+        claim.child()
+    }
+
+    fn acknowledge(&mut self, from: &NodeBoot, number: FencingToken) -> Vec<Effect> {
+        self.send_batches([(from.clone(), vec![ChildCommand::Acknowledge { number }])].into())
+    }
+
+    /// Logs a change, at most one at a time for each claim.
+    pub(super) fn commit_change(&mut self, name: Name, number: FencingToken, change: Change) -> Vec<Effect> {
+        if self.pending_changes.get(&name) == Some(&number) {
+            return Vec::new();
+        }
+        if let Some(task) = self.tasks.get(&name).copied() {
+            self.put_task(&name, super::Task { has_pending_change: true, ..task });
+        }
+        self.pending_changes.insert(name, number);
+        vec![Effect::Commit(change)]
+    }
+
+    /// Decides what follows an instance that no longer runs.
+    fn handle_end(
+        &mut self,
+        now: Moment,
+        directory: &Directory,
+        from: &NodeBoot,
+        name: Name,
+        number: FencingToken,
+        end: End,
+    ) -> Vec<Effect> {
+        let Some(child) = self.current_child(directory, from, &name, number) else {
+            return self.acknowledge(from, number);
+        };
+        if self.pending_changes.get(&name) == Some(&number) {
+            return Vec::new();
+        }
+
+        let handed = end.state_for_successor(child);
+        let is_start = matches!(end, End::NotStarted(_));
+        let is_refusal = matches!(
+            end,
+            End::NotStarted(ChildStartError::Refused(_)) | End::Exited { is_refusal: true, .. }
+        );
+        let failure = |mut why: String| {
+            why.truncate(why.floor_char_boundary(FAILURE_LEN_MAX));
+            Failure { number, node: from.clone(), is_start, is_refusal, why }
+        };
+        let released = |reason| Change::Released { name: name.clone(), number, reason };
+        let unassigned =
+            |reason| Change::Unassigned { name: name.clone(), number, reason, handed: handed.clone() };
+
+        let is_first = self.is_first_start(&name, child);
+        let change = match (&child.status, end) {
+            (ChildStatus::Stopping { moves: false, .. }, _) => released(Reason::Normal),
+            (_, End::NotStarted(ChildStartError::Ignored)) => released(Reason::Ignored),
+            // As the loss of its node, this has no pause and counts against no limit.
+            (ChildStatus::Starting { .. } | ChildStatus::Running { .. }, end)
+                if end.is_lease_lost() && child.spec.restart != Restart::Temporary =>
+            {
+                unassigned(Blameless::LeaseLost.into())
+            }
+            // The child is not at fault, and another node may be able to run it.
+            (_, End::NotStarted(why @ (ChildStartError::NoSuchKind | ChildStartError::Full))) => {
+                self.histories.entry(name.clone()).or_default().unfit_nodes.insert(from.clone());
+                unassigned(Reason::StartFailed(why.to_string()))
+            }
+            // The caller has no time for another try. It receives the error, and the name becomes free.
+            (_, End::NotStarted(why @ ChildStartError::TimedOut)) if is_first => {
+                released(Reason::StartFailed(why.to_string()))
+            }
+            (_, End::NotStarted(why)) if is_first => {
+                self.change_after_first_start(now, directory, &name, failure(why.to_string()))
+            }
+            // Only an instance that has ended in good order has moved. Another start would be a restart.
+            (ChildStatus::Stopping { .. }, End::Exited { exit: Some(Exit::Failed(why)), .. })
+                if child.spec.restart == Restart::Temporary =>
+            {
+                released(Reason::Crashed(why))
+            }
+            (ChildStatus::Stopping { moves: true, .. }, _) => {
+                match directory.tree_record(&name).map(|it| it.phase) {
+                    Some(Phase::Failing(why)) if child.spec.restart == Restart::Temporary => {
+                        released(Reason::Crashed(why))
+                    }
+                    Some(Phase::Failing(why)) => {
+                        self.change_after_failure(now, child, &name, failure(why), handed)
+                    }
+                    Some(Phase::Held) if child.spec.restart == Restart::Temporary => released(Reason::Normal),
+                    // The failure of a sibling doesn't count against this child's limit.
+                    Some(Phase::Held) => unassigned(Blameless::SiblingFailed.into()),
+                    _ => {
+                        self.histories.entry(name.clone()).or_default().handle_moved(from);
+                        unassigned(Reason::Moved)
+                    }
+                }
+            }
+            (_, End::NotStarted(why)) => {
+                self.change_after_failure(now, child, &name, failure(why.to_string()), handed)
+            }
+            (_, End::Restarted { .. }) => unassigned(Blameless::Restarted.into()),
+            (_, End::Exited { exit, .. }) => {
+                let exit = exit.unwrap_or_else(|| Exit::Failed("its node no longer has it".into()));
+                match (exit, child.spec.restart) {
+                    (Exit::Normal, Restart::Transient | Restart::Temporary) => released(Reason::Normal),
+                    (Exit::Failed(why), Restart::Temporary) => released(Reason::Crashed(why)),
+                    (exit, _) => {
+                        match self.change_after_failure(
+                            now,
+                            child,
+                            &name,
+                            failure(exit.to_string()),
+                            handed.clone(),
+                        ) {
+                            // The restart pauses and counts as after a crash, but monitors see none.
+                            Change::Unassigned { .. } if exit == Exit::Normal => unassigned(Reason::Normal),
+                            change => change,
+                        }
+                    }
+                }
+            }
+        };
+
+        // The record comes first, so that no failover leaves a child given up without one.
+        let record = self.record_given_up(directory, &change).map(Effect::Commit);
+        record.into_iter().chain(self.commit_change(name, number, change)).collect()
+    }
+}
+
+/// The way in which an instance ended.
+enum End {
+    NotStarted(ChildStartError),
+    Exited { exit: Option<Exit>, handed: Option<Bytes>, is_refusal: bool },
+    Restarted { handed: Bytes },
+}
+
+impl End {
+    fn is_lease_lost(&self) -> bool {
+        match self {
+            Self::NotStarted(why) => why.blameless() == Some(Blameless::LeaseLost),
+            Self::Exited { exit: Some(exit), .. } => exit.blameless() == Some(Blameless::LeaseLost),
+            Self::Exited { .. } | Self::Restarted { .. } => false,
+        }
+    }
+
+    /// State for the next instance. `None`: this one never ran, so the state that it was to receive is still the newest.
+    fn state_for_successor(&self, child: &Child) -> Option<Bytes> {
+        match self {
+            Self::NotStarted(_) => None,
+            Self::Exited { exit: None, .. } if child.status.holder().is_none() => None,
+            Self::Exited { handed, .. } => Some(handed.clone().unwrap_or_default()),
+            Self::Restarted { handed } => Some(handed.clone()),
+        }
+    }
+}

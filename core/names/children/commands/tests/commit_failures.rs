@@ -1,0 +1,88 @@
+//! Changes that could not be logged.
+
+use super::super::*;
+use crate::ids::{Boot, GroupId, NodeName};
+use crate::names::children::specification::Specification;
+use crate::names::registry::claim::ActorAddress;
+use crate::supervision::Restart;
+use std::sync::Arc;
+
+fn node(n: u64) -> NodeBoot {
+    NodeBoot::new(NodeName::new(&format!("node-{n}")).unwrap(), Boot(n))
+}
+
+fn facts(nodes: &[u64], leaving: Option<u64>) -> Vec<MemberFacts> {
+    let facts = nodes.iter().map(|n| MemberFacts {
+        node: node(*n),
+        weight: 100,
+        kinds: vec![Kind::new("echo").unwrap()],
+        traits: Default::default(),
+        moves_children: false,
+        unbalanced_kinds: Vec::new(),
+        serves: true,
+        accepts_children: leaving != Some(*n),
+    });
+    facts.collect()
+}
+
+fn at(millis: u64) -> Moment {
+    Moment::ZERO + Duration::from_millis(millis)
+}
+
+fn commits(effects: &[Effect]) -> Vec<Change> {
+    let commit = |effect: &Effect| match effect {
+        Effect::Commit(change) => Some(change.clone()),
+        Effect::Send { .. } | Effect::WakeAt(_) | Effect::DefaultPlacementUsed { .. } => None,
+    };
+    effects.iter().filter_map(commit).collect()
+}
+
+fn wake(effects: &[Effect]) -> Option<Moment> {
+    effects.iter().find_map(|effect| match effect {
+        Effect::WakeAt(at) => Some(*at),
+        Effect::Commit(_) | Effect::Send { .. } | Effect::DefaultPlacementUsed { .. } => None,
+    })
+}
+
+fn commands(directory: &Directory) -> StartCommands {
+    let id = PartitionId { group: GroupId::Names, index: 0 };
+    StartCommands::new(at(0), id, Epoch(1), Config::default(), PlacementRegistry::default(), directory)
+}
+
+/// A log may reject changes immediately, for example on a paused primary. It must not be called again without a pause.
+#[test]
+fn a_change_that_was_not_logged_is_retried_after_a_pause() {
+    let mut directory = Directory::default().indexed();
+    let name = Name::new("one").unwrap();
+    let holder = ActorAddress { node: node(2), actor: 7 };
+    directory.apply(&Change::Claimed { name, holder, value: Bytes::new() });
+    let mut commands = commands(&directory);
+    let gone = Change::NodeRemoved { node: node(2) };
+    let effects = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 3], None));
+    assert_eq!(commits(&effects), std::slice::from_ref(&gone));
+
+    commands.handle_commit_failed(at(2), &gone);
+    let effects = commands.handle_tick(at(2), &directory);
+    assert_eq!((commits(&effects), wake(&effects)), (vec![], Some(at(22))));
+    assert_eq!(commits(&commands.handle_tick(at(21), &directory)), []);
+    assert_eq!(commits(&commands.handle_tick(at(22), &directory)), [gone]);
+}
+
+#[test]
+fn a_move_away_from_a_leaving_node_that_was_not_logged_is_retried() {
+    let mut directory = Directory::default().indexed();
+    let name = Name::new("one").unwrap();
+    let spec = Arc::new(Specification::new(Kind::new("echo").unwrap(), Bytes::new(), Restart::Permanent));
+    directory.apply(&Change::ChildAdded { name: name.clone(), spec, value: Bytes::new() });
+    directory.apply(&Change::Assigned { name: name.clone(), number: FencingToken(1), node: node(2) });
+    let number = FencingToken(2);
+    directory.apply(&Change::Started { name: name.clone(), number, actor: 1 });
+    let mut commands = commands(&directory);
+    let stopping = Change::Stopping { name, number, moves: true };
+    let effects = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 2], Some(2)));
+    assert_eq!(commits(&effects), std::slice::from_ref(&stopping));
+    commands.handle_commit_failed(at(2), &stopping);
+    let effects = commands.handle_tick(at(2), &directory);
+    assert_eq!((commits(&effects), wake(&effects)), (vec![], Some(at(22))));
+    assert_eq!(commits(&commands.handle_tick(at(22), &directory)), [stopping]);
+}

@@ -1,0 +1,61 @@
+//! What the records about a child have in common. Each is metadata under a reserved key in the child's own directory, so
+//! replicas of every version keep it, and it shares a log with the claim.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::encoding;
+use crate::names::children::{declaration, given_up, handover, tree};
+use crate::names::name::NAME_LEN_MAX;
+use crate::names::registry::directory::{Change, Refused};
+use crate::names::registry::{era, fences};
+use crate::names::{Directory, FencingToken, Meta, Name, directory_of};
+use crate::wire::stable_hash;
+
+/// Returns whether a key belongs to a record that has a meaning only in this cluster. Lists and backups omit those.
+pub fn is_internal(key: &[u8]) -> bool {
+    let prefixes = [
+        given_up::KEY_PREFIX,
+        handover::KEY_PREFIX,
+        tree::KEY_PREFIX,
+        fences::KEY_PREFIX,
+        era::KEY_PREFIX,
+        declaration::KEY_PREFIX,
+    ];
+    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+pub(crate) fn removals(directory: &Directory, child: &Name, prefixes: &[&str]) -> Vec<Change> {
+    // Most directories have no such records, and the search for a key takes some time.
+    let used = prefixes.iter().filter(|prefix| directory.has_meta_under(prefix));
+    used.filter_map(|prefix| directory.validate_remove_meta(&key_of(prefix, child)).ok()).collect()
+}
+
+/// Refuses the write of an instance that has been replaced.
+pub(crate) fn check_instance(
+    directory: &Directory,
+    child: &Name,
+    number: FencingToken,
+) -> Result<(), Refused> {
+    match directory.get(child) {
+        Some(claim) if claim.number == number && claim.node().is_some() => Ok(()),
+        _ => Err(Refused::NotFound(child.clone())),
+    }
+}
+
+/// The key's last part makes it belong to the child's own directory.
+pub(crate) fn key_of(prefix: &str, child: &Name) -> Name {
+    let stem = match std::str::from_utf8(child.as_bytes()) {
+        Ok(text) if text.len() <= NAME_LEN_MAX / 2 => format!("{prefix}{text}/"),
+        _ => format!("{prefix}{:016x}-", stable_hash(child.as_bytes())),
+    };
+    tree::key_in(directory_of(child), stem)
+}
+
+pub(crate) fn put(key: Name, record: &impl Serialize) -> Change {
+    Change::MetaPut { key, value: encoding::encode(record).expect("plain data").into() }
+}
+
+pub(crate) fn decode<T: DeserializeOwned>(meta: Option<&Meta>) -> Option<T> {
+    encoding::decode(&meta?.value).ok()
+}

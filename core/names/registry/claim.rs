@@ -1,0 +1,216 @@
+//! The entry under a name: its holder, or a supervised child.
+//!
+//! ```text
+//!  Name:   held by one actor until the actor ends, or its node is removed
+//!  Child:  Waiting ─ Assigned ─▶ Starting ─ Started ─▶ Running ─ ended, or node removed ─▶ Waiting, or name free
+//!                                   └──────── Stopping ◀──┘  the child is to end, or to move
+//! ```
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{Kind, NodeBoot};
+use crate::names::children::specification::Specification;
+use crate::time::UnixMillis;
+
+/// A number that rises with each holder of a name, and with each primary of a partition. An external system can reject writes
+/// that carry a lower one. It fits a signed 64-bit integer. Directories also use this type to number their entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct FencingToken(pub u64);
+
+impl fmt::Display for FencingToken {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.0, f)
+    }
+}
+
+/// An actor on one boot of one node. Actors of a later boot of the same node are different holders.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct ActorAddress {
+    /// The node and its boot.
+    pub node: NodeBoot,
+    /// Number of the actor on that boot, never reused.
+    pub actor: u64,
+}
+
+impl fmt::Display for ActorAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.node, self.actor)
+    }
+}
+
+/// Stage of a supervised child.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ChildStatus {
+    /// No node runs the child, and none has a command to start it.
+    Waiting,
+    /// The node has a command to start the child. The result is not known yet.
+    Starting {
+        /// The node that is to start it.
+        node: NodeBoot,
+    },
+    /// The child runs.
+    Running {
+        /// The running actor.
+        holder: ActorAddress,
+    },
+    /// The node has a command to end the child, even if it never started it.
+    Stopping {
+        /// The node that is to end it.
+        node: NodeBoot,
+        /// True if the child is to run on another node afterwards. Otherwise its name becomes free.
+        moves: bool,
+    },
+}
+
+impl ChildStatus {
+    /// The actor that runs the child, if it runs.
+    pub const fn holder(&self) -> Option<&ActorAddress> {
+        match self {
+            Self::Running { holder } => Some(holder),
+            Self::Waiting | Self::Starting { .. } | Self::Stopping { .. } => None,
+        }
+    }
+
+    /// The node that may be running the child.
+    pub const fn node(&self) -> Option<&NodeBoot> {
+        match self {
+            Self::Waiting => None,
+            Self::Starting { node } | Self::Stopping { node, .. } => Some(node),
+            Self::Running { holder } => Some(&holder.node),
+        }
+    }
+}
+
+/// A supervised child.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Child {
+    /// Specification of the child.
+    pub spec: Arc<Specification>,
+    /// Current stage.
+    pub status: ChildStatus,
+    /// Number of starts after the first one.
+    pub restarts: u32,
+    /// State that the previous instance handed over at a planned move. It is cleared when an instance ends that
+    /// started with it.
+    pub handed: Bytes,
+}
+
+/// The holder of a name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Owner {
+    /// An actor that registered itself.
+    Actor(ActorAddress),
+    /// A child that the cluster keeps running. Boxed, because most claims are plain ones and would otherwise take as
+    /// much memory.
+    Child(Box<Child>),
+}
+
+/// The entry under one name.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Claim {
+    /// Number of the claim. For a child, the number of its latest start.
+    pub number: FencingToken,
+    /// Value that the holder publishes with its name.
+    pub value: Bytes,
+    /// The holder.
+    pub owner: Owner,
+    /// Time since which the holder has the name, by the directory's clock, accurate to about 0.1 s. For a running
+    /// child, the time at which this instance started. Zero in a cluster with the `majority` consistency policy, whose
+    /// directories record no time, and in a read table.
+    pub since: UnixMillis,
+}
+
+impl Claim {
+    /// The actor that answers under the name, if there is one.
+    pub const fn holder(&self) -> Option<&ActorAddress> {
+        match &self.owner {
+            Owner::Actor(holder) => Some(holder),
+            Owner::Child(child) => child.status.holder(),
+        }
+    }
+
+    /// The node on which an actor may run under the name.
+    pub const fn node(&self) -> Option<&NodeBoot> {
+        match &self.owner {
+            Owner::Actor(holder) => Some(&holder.node),
+            Owner::Child(child) => child.status.node(),
+        }
+    }
+
+    /// Kind of the child, if the claim is one.
+    pub fn kind(&self) -> Option<&Kind> {
+        self.child().map(|child| &child.spec.kind)
+    }
+
+    /// The child, if the claim is one.
+    pub const fn child(&self) -> Option<&Child> {
+        match &self.owner {
+            Owner::Child(child) => Some(child),
+            Owner::Actor(_) => None,
+        }
+    }
+}
+
+/// An end for which the actor is not at fault. It converts to a [`Reason`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Blameless {
+    /// An operator restarted the instance.
+    Restarted,
+    /// Its node dropped it without a lease.
+    LeaseLost,
+    /// It restarts together with a sibling that failed.
+    SiblingFailed,
+    /// A monitor found the name free.
+    NoHolder,
+}
+
+/// Reason why a name became free, or its holder changed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Reason {
+    /// The holder ended as intended, or released the name.
+    Normal,
+    /// The holder failed.
+    Crashed(String),
+    /// The holder's node is no longer a member.
+    NodeDown,
+    /// The child moves to another node.
+    Moved,
+    /// The child could not be started.
+    StartFailed(String),
+    /// The child failed too often within its window.
+    GivenUp(String),
+    /// The child's factory decided that the child is not to run.
+    Ignored,
+    /// The node left the cluster of the claim and joined another cluster of the same name.
+    Dropped,
+    /// Two sides of the cluster merged, and the other side's claim won or both were released. The value is the actor
+    /// that holds the name now. `None`: the winner is a child that runs nowhere at present, or the conflict could not
+    /// be resolved and the name is free.
+    Conflict(Option<ActorAddress>),
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Normal => f.write_str("normal"),
+            Self::Crashed(why) if self.blameless().is_some() => f.write_str(why),
+            Self::Crashed(why) => write!(f, "crashed: {why}"),
+            Self::NodeDown => f.write_str("node down"),
+            Self::Moved => f.write_str("moved"),
+            Self::StartFailed(why) => write!(f, "not started: {why}"),
+            Self::GivenUp(why) => write!(f, "given up: {why}"),
+            Self::Ignored => f.write_str("its factory decided that it should not run"),
+            Self::Dropped => f.write_str("its cluster joined another one of the same name"),
+            Self::Conflict(Some(holder)) => {
+                write!(f, "conflict: held by {holder} on the other side of the cluster")
+            }
+            Self::Conflict(None) => f.write_str("conflict: the other side of the cluster has another holder"),
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! `/restore`: pauses the application while the records of a backup are written to `/backup`.
+//!
+//! ```text
+//!  POST /restore ─▶ records ─▶ POST /restore/restart ─▶ POST /restore/children ─▶ children ─▶ DELETE /restore
+//! ```
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use serde::Serialize;
+use tumen_core::ConfigVersion;
+use tumen_core::cluster::backup::restore::{Note, Restore, Stage};
+use tumen_core::cluster::deploys::release::Release;
+use tumen_core::cluster::health::Reason;
+
+use crate::http::app::{AppState, no_snapshot};
+use crate::http::requests::error_response::ErrorResponse;
+use crate::http::requests::json_body;
+use crate::http::requests::query;
+use crate::http::shapes::{BeginRestore, RestoreMissing, RestoreStatus, UnfinishedRestore};
+
+/// Body of `GET /restore`.
+#[derive(Serialize)]
+pub(crate) struct Status {
+    #[serde(flatten)]
+    status: RestoreStatus,
+    #[serde(flatten)]
+    missing: RestoreMissing,
+}
+
+pub(crate) async fn show(State(app): State<AppState>) -> Json<Status> {
+    let restores = app.node.restores();
+    let status = RestoreStatus { unfinished: restores.restore().map(shape) };
+    Json(Status { status, missing: RestoreMissing { missing: restores.note(Note::Missing) } })
+}
+
+/// Notes what the restore has yet to write, for the case that it is abandoned.
+pub(crate) async fn note_missing(
+    State(app): State<AppState>,
+    uri: Uri,
+    body: Body,
+) -> Result<StatusCode, ErrorResponse> {
+    let order = json_body::read_order(&app, body).await?;
+    let RestoreMissing { missing } = order.parse(r#"{"missing":"meta, children"}"#)?;
+    requested(&app, &uri)?
+        .ok_or_else(|| ErrorResponse::bad_request("the parameter restore=ID is missing"))?;
+    app.node.restores().write_note(Note::Missing, missing.as_deref()).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// An operator accepts what an abandoned restore has not written.
+pub(crate) async fn accept_missing(State(app): State<AppState>) -> Result<StatusCode, ErrorResponse> {
+    if app.node.restores().restore().is_some() {
+        let message = "a restore is unfinished; continue it, or end it with `tumen restore --abandon` first";
+        return Err(ErrorResponse::new(StatusCode::CONFLICT, "restoring", message));
+    }
+    app.node.restores().write_note(Note::Missing, None).await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+pub(crate) async fn restart(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    require_writing(&app, &uri)?;
+    require_cuts(&app)?;
+    let restarted = app.node.restores().restart_all(app.node.config().stop_deadline).await;
+    restarted.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Checks that all members know the requests that came with cuts.
+pub(crate) fn require_cuts(app: &AppState) -> Result<(), ErrorResponse> {
+    if app.node.cuts().are_possible() {
+        return Ok(());
+    }
+    let message =
+        "this step of a restore needs 0.1.12 on all nodes, and the present data format; upgrade first";
+    Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message))
+}
+
+pub(crate) async fn begin(
+    State(app): State<AppState>,
+    body: Body,
+) -> Result<Json<UnfinishedRestore>, ErrorResponse> {
+    let order = json_body::read_order(&app, body).await?;
+    let BeginRestore { backup, source, overwrite } = order.parse(r#"{"backup":"monday"}"#)?;
+
+    check_members(&app)?;
+    // A lost partition cannot confirm the pause, which would then stop all others in vain.
+    if let Some(lost) = app.node.admin().lost_partitions().into_iter().next() {
+        return Err(crate::error::Error::Lost(lost.name).into());
+    }
+
+    let former = app.node.restores().restore();
+    let overwrite = match &former {
+        // It has only what its builders have declared.
+        Some(former) if former.is_awaited() => true,
+        // The application may have changed the data since, so no record is written again.
+        Some(former) if former.is_of(&backup) && former.stage == Stage::Children => {
+            return commit(
+                &app,
+                Some(former.id),
+                Restore { overwrite: overwrite || former.overwrite, ..former.clone() },
+            )
+            .await;
+        }
+        Some(former) if former.is_of(&backup) => overwrite || former.overwrite,
+        Some(former) if !overwrite => {
+            let message = format!(
+                "the restore of another backup, {}, is unfinished; continue it, end it with `tumen restore --abandon`, or write this backup over its data with --overwrite",
+                former.source
+            );
+            return Err(ErrorResponse::new(StatusCode::CONFLICT, "restoring", message));
+        }
+        Some(_) | None => overwrite,
+    };
+
+    let source = source.unwrap_or_else(|| backup.clone());
+    let next = Restore { id: ConfigVersion::ZERO, stage: Stage::Data, overwrite, backup, source };
+    commit(&app, former.map(|former| former.id), next).await
+}
+
+pub(crate) async fn begin_children(
+    State(app): State<AppState>,
+    uri: Uri,
+) -> Result<Json<UnfinishedRestore>, ErrorResponse> {
+    let restore = requested(&app, &uri)?
+        .ok_or_else(|| ErrorResponse::bad_request("the parameter restore=ID is missing"))?;
+    commit(&app, Some(restore.id), Restore { stage: Stage::Children, ..restore }).await
+}
+
+/// Ends a restore. Without an id it abandons whichever one is unfinished.
+pub(crate) async fn end(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+    let restore = requested(&app, &uri)?.or_else(|| app.node.restores().restore());
+    let restore = restore.ok_or_else(|| ErrorResponse::not_found("no restore is unfinished"))?;
+    let is_abandoned = restore.stage == Stage::Data && !restore.is_awaited();
+    // The note comes first, so that health is not `healthy` in between.
+    if is_abandoned && app.node.restores().note(Note::Missing).is_none() {
+        let missing = format!("some records of {}", restore.source);
+        app.node.restores().write_note(Note::Missing, Some(&missing)).await?;
+    }
+
+    app.node.restores().end_restore(restore.id).await?;
+    if is_abandoned {
+        tracing::warn!(
+            backup = restore.backup,
+            "restore abandoned, application continues with a part of the backup"
+        );
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Checks that records may be written, if the request names its restore. A restore that another client has ended or
+/// continued must write nothing more.
+pub(crate) fn check_piece(app: &AppState, uri: &Uri, stage: Stage) -> Result<(), ErrorResponse> {
+    match requested(app, uri)? {
+        Some(restore) if restore.stage != stage => Err(superseded()),
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Checks that data may be deleted: the request must name the restore that is writing its records. Returns its id.
+pub(crate) fn require_writing(app: &AppState, uri: &Uri) -> Result<ConfigVersion, ErrorResponse> {
+    match requested(app, uri)? {
+        Some(restore) if restore.stage == Stage::Data => Ok(restore.id),
+        Some(_) => Err(superseded()),
+        None => Err(ErrorResponse::bad_request("the parameter restore=ID is missing")),
+    }
+}
+
+/// Returns the restore that the parameter `restore` names.
+pub(crate) fn requested(app: &AppState, uri: &Uri) -> Result<Option<Restore>, ErrorResponse> {
+    let Some(id) = query::parsed(uri, "restore", "the id that POST /restore returned")? else {
+        return Ok(None);
+    };
+    app.node
+        .restores()
+        .restore()
+        .filter(|restore| restore.id == ConfigVersion(id))
+        .map(Some)
+        .ok_or_else(superseded)
+}
+
+fn superseded() -> ErrorResponse {
+    let message =
+        "another command has ended or continued this restore; `tumen status` shows whether one is unfinished";
+    ErrorResponse::new(StatusCode::CONFLICT, "restore_superseded", message)
+}
+
+fn check_members(app: &AppState) -> Result<(), ErrorResponse> {
+    let snapshot = app.node.snapshot().ok_or_else(no_snapshot)?;
+    let older = snapshot.members.iter().filter(|member| member.info.release() < Release::V0_1_2);
+    let older: Vec<&str> = older.map(|member| member.name().as_str()).collect();
+    if older.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} would run on half-restored data, because of a release before 0.1.2; upgrade all nodes first",
+        older.join(", ")
+    );
+    Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message))
+}
+
+/// Commits the next record, and waits until all primaries follow it.
+async fn commit(
+    app: &AppState,
+    former: Option<ConfigVersion>,
+    next: Restore,
+) -> Result<Json<UnfinishedRestore>, ErrorResponse> {
+    let restore = app.node.restores().write_restore(former, next).await?;
+    let confirmed = app.node.restores().confirm_everywhere(restore.id).await;
+    confirmed.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
+    Ok(Json(shape(restore)))
+}
+
+fn shape(Restore { id, stage, overwrite, backup, source }: Restore) -> UnfinishedRestore {
+    let message = Reason::RestoreUnfinished { stage, source: source.clone() }.to_string();
+    UnfinishedRestore { id: id.0, stage, backup, source, overwrite, message }
+}

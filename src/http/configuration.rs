@@ -1,0 +1,6 @@
+//! Configuration.
+
+pub(crate) mod cluster_config;
+pub(crate) mod limits;
+pub(crate) mod process;
+pub(crate) mod settings;

@@ -1,0 +1,4 @@
+//! Membership.
+
+pub(crate) mod bootstrap;
+pub(crate) mod seeds;

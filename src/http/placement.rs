@@ -1,0 +1,4 @@
+//! Placement.
+
+pub(crate) mod balance;
+pub(crate) mod draining;

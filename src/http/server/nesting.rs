@@ -1,0 +1,51 @@
+//! tumen's routes inside a server of the application.
+
+use axum::Router;
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Redirect, Response};
+
+use crate::node::Node;
+
+impl Node {
+    /// Returns tumen's routes and its dashboard under `prefix`, for an axum server of your own. The node needs no HTTP port
+    /// for that.
+    ///
+    /// The routes check the node's tokens. Without one they answer only while the cluster port is on loopback, and only
+    /// direct clients on this machine, which they recognise by [`ConnectInfo`](axum::extract::ConnectInfo).
+    /// A request to which your own middleware has added a
+    /// [`Role`](crate::http::Role) as an extension needs no token. TLS and the limits of connections are up to your server.
+    ///
+    /// ```no_run
+    /// # async fn serve(node: tumen::Node, app: tumen::axum::Router) -> std::io::Result<()> {
+    /// let app = app.merge(node.http_routes("/tumen"));
+    /// let listener = tokio::net::TcpListener::bind("127.0.0.1:3000").await?;
+    /// tumen::axum::serve(listener, app.into_make_service_with_connect_info::<std::net::SocketAddr>()).await
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    /// `prefix` is not a fixed path with at least one segment, such as `/tumen`.
+    #[track_caller]
+    pub fn http_routes<S: Clone + Send + Sync + 'static>(&self, prefix: &str) -> Router<S> {
+        let prefix = prefix.trim_end_matches('/');
+        assert!(
+            prefix.starts_with('/') && !prefix.contains('{'),
+            "the prefix of tumen's routes must be a fixed path such as \"/tumen\", not {prefix:?}"
+        );
+        let routes = self.http_routers().for_own_server(self);
+        Router::new()
+            .nest_service(prefix, routes)
+            .route_layer(from_fn_with_state(prefix.to_owned(), add_slash))
+    }
+}
+
+/// Redirects `/prefix` to `/prefix/`, because the addresses in the dashboard are relative.
+async fn add_slash(State(prefix): State<String>, request: Request, next: Next) -> Response {
+    match prefix.rsplit_once('/') {
+        Some((_, last)) if request.uri().path() == prefix => {
+            Redirect::temporary(&format!("./{last}/")).into_response()
+        }
+        _ => next.run(request).await,
+    }
+}

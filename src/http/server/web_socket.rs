@@ -1,0 +1,248 @@
+//! WebSockets that keep their client's identity, and end with its login, its silence or their node.
+//!
+//! ```text
+//!  client ◀─ frames, pings, close frame ─▶ connection ◀─ texts and bytes ─▶ `Socket` in the handler
+//! ```
+
+mod traffic;
+
+use std::fmt;
+use std::time::Duration;
+
+use axum::extract::FromRequestParts;
+use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade, close_code};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tumen_actors::call_chain;
+use tumen_actors::clock::random_u64;
+
+use self::traffic::{READ_BUFFER_LEN, Unread, closing, pass_messages};
+use crate::error::{Error, Result};
+use crate::http::requests::error_response::ErrorResponse;
+use crate::http::security::guard::SocketLogin;
+use crate::node::Node;
+
+const MESSAGE_LEN_MAX: usize = 1 << 20;
+/// The length that RFC 6455 allows a ping and a close frame.
+const CONTROL_LEN_MAX: usize = 125;
+/// A third of the time after which nginx closes an idle connection.
+const PING_EVERY: Duration = Duration::from_secs(20);
+/// Time in which a client confirms a close frame.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+/// Time for which a handler may still run after its socket has closed.
+const FINISH_WITHIN: Duration = Duration::from_secs(5);
+
+/// Opens a WebSocket in one of your routes, in place of axum's `WebSocketUpgrade`. It needs the feature `ws`.
+///
+/// - It refuses pages of other origins, unless [`allow_origins`](crate::Builder::allow_origins) lists them.
+/// - The hook of [`authorize`](crate::Builder::authorize) decides on the socket, and again every 30 s. A logout closes it with 1008.
+/// - The handler has the client's [`identity`](crate::http::identity), and its idempotency keys are that client's own.
+/// - It pings the client, and closes the socket of one that doesn't answer.
+/// - A stopping node refuses new sockets, and closes the open ones with 1012, one after the other.
+///
+/// ```no_run
+/// use tumen::axum::response::Response;
+/// use tumen::http::SocketUpgrade;
+///
+/// async fn echo(upgrade: SocketUpgrade) -> Response {
+///     upgrade.on_upgrade(async |mut socket| {
+///         while let Some(message) = socket.recv().await {
+///             drop(socket.send(message).await);
+///         }
+///     })
+/// }
+/// ```
+#[must_use = "the socket opens only if the route returns the response of `on_upgrade`"]
+pub struct SocketUpgrade {
+    upgrade: WebSocketUpgrade,
+    terms: Terms,
+}
+
+/// An open WebSocket. Dropping it closes the socket with 1000. See [`SocketUpgrade`].
+#[derive(Debug)]
+pub struct Socket {
+    received: mpsc::Receiver<Message>,
+    sending: mpsc::Sender<Message>,
+}
+
+struct Terms {
+    node: Node,
+    login: SocketLogin,
+    ping_every: Duration,
+    /// Counts the socket, so that a stop waits for it.
+    _counted: TaskTrackerToken,
+}
+
+/// The connection's ends of a [`Socket`].
+struct Channels {
+    to_handler: mpsc::Sender<Message>,
+    from_handler: mpsc::Receiver<Message>,
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for SocketUpgrade {
+    type Rejection = Response;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Response> {
+        let node = Node::from_request_parts(parts, state).await?;
+        let upgrade =
+            WebSocketUpgrade::from_request_parts(parts, state).await.map_err(IntoResponse::into_response)?;
+        let login = SocketLogin::check(&node, parts).await.map_err(|refusal| *refusal)?;
+
+        // The socket counts first, so a stop that begins now either waits for it or refuses it.
+        let counted = node.sockets().open.token();
+        if node.stopping().now_or_never().is_some() {
+            return Err(ErrorResponse::from(Error::Stopped).into_response());
+        }
+
+        let upgrade = upgrade.read_buffer_size(READ_BUFFER_LEN);
+        Ok(Self {
+            upgrade: upgrade.max_message_size(MESSAGE_LEN_MAX),
+            terms: Terms { node, login, ping_every: PING_EVERY, _counted: counted },
+        })
+    }
+}
+
+impl SocketUpgrade {
+    /// Returns the client's identity, as the hook or [`with_identity`](crate::http::with_identity) has named it.
+    pub fn identity(&self) -> Option<&str> {
+        self.terms.login.identity.as_deref()
+    }
+
+    /// Sets the interval of pings. The client has as long to answer one, or to take a message. The default is
+    /// 20 s, and the range 10 ms to a day.
+    pub fn ping_every(mut self, interval: Duration) -> Self {
+        self.terms.ping_every = interval.clamp(Duration::from_millis(10), Duration::from_secs(86_400));
+        self
+    }
+
+    /// Changes axum's options, as in `.configure(|upgrade| upgrade.max_message_size(4096))`. By default a message from the
+    /// client has at most 1 MiB, and the buffer for reading 4 KiB.
+    pub fn configure(self, change: impl FnOnce(WebSocketUpgrade) -> WebSocketUpgrade) -> Self {
+        Self { upgrade: change(self.upgrade), ..self }
+    }
+
+    /// Returns the response that opens the socket, and then runs `handler`. The handler is dropped if it still runs 5 s after
+    /// its socket has closed and it has last taken a message.
+    pub fn on_upgrade<F: Future<Output = ()> + Send + 'static>(
+        self,
+        handler: impl FnOnce(Socket) -> F + Send + 'static,
+    ) -> Response {
+        let (to_handler, received) = mpsc::channel(1);
+        let (sending, from_handler) = mpsc::channel(1);
+        let handler = async move { handler(Socket { received, sending }).await };
+        self.accept(handler.boxed(), Channels { to_handler, from_handler })
+    }
+
+    fn accept(self, handler: BoxFuture<'static, ()>, channels: Channels) -> Response {
+        let Self { upgrade, terms } = self;
+        let finish = terms.login.finisher();
+        let handler = match terms.login.identity.clone() {
+            Some(identity) => call_chain::for_client_with_keys(identity, handler).boxed(),
+            None => handler,
+        };
+
+        let mut response = limit_frames(upgrade).on_upgrade(async move |socket| {
+            let mut handler = handler;
+            let mut connection = Box::pin(terms.serve(socket, channels));
+            tokio::select! {
+                biased;
+                unread = &mut connection => Box::pin(finish_handler(handler, unread)).await,
+                () = &mut handler => drop(connection.await),
+            }
+        });
+        finish(&mut response);
+        response
+    }
+}
+
+impl Socket {
+    /// Waits for the client's next text or binary message. `None`: the socket has closed. It can be a branch of `select!`.
+    ///
+    /// Up to 256 messages or 1 MiB wait for a handler that doesn't call this. Beyond that, the socket closes with 1009.
+    pub async fn recv(&mut self) -> Option<Message> {
+        self.received.recv().await
+    }
+
+    /// Sends a message, and waits while the client is behind. `Message::Close` closes the socket with a code of your own.
+    ///
+    /// # Errors
+    /// [`Error::StreamClosed`]: the socket has closed.
+    pub async fn send(&self, message: impl Into<Message>) -> Result<()> {
+        self.sending.send(message.into()).await.map_err(|_| Error::StreamClosed)
+    }
+}
+
+impl Terms {
+    /// Runs the connection until it has closed. Returns the messages that the handler has yet to get.
+    async fn serve(self, mut socket: WebSocket, channels: Channels) -> Unread {
+        let mut unread = Unread::new(channels.to_handler);
+        let frame = tokio::select! {
+            biased;
+            () = self.turn_to_close() => closing(close_code::RESTART, "the node stops"),
+            ended = self.login.ended() => {
+                unread.discard();
+                match ended {
+                    Ok(()) => closing(close_code::POLICY, "the application no longer allows this socket"),
+                    Err(_) => closing(close_code::AGAIN, "the application has not confirmed that it still allows this socket"),
+                }
+            }
+            frame = pass_messages(&mut socket, &mut unread, channels.from_handler, self.ping_every) => frame,
+        };
+
+        let is_too_long = frame.as_ref().is_some_and(|frame| frame.code == close_code::SIZE);
+        let close = async {
+            drop(socket.send(Message::Close(frame)).await);
+            // A connection that closes with unread data is reset, and the client may then lose the frame.
+            while let Some(Ok(_)) = socket.recv().await {}
+            // The rest of such a message can't be read, so only time helps.
+            if is_too_long {
+                std::future::pending::<()>().await;
+            }
+        };
+        drop(Box::pin(timeout(CLOSE_WITHIN, close)).await);
+        unread
+    }
+
+    /// Waits for a random moment of the node's stop, or for its end.
+    async fn turn_to_close(&self) {
+        self.node.stopping().await;
+        let turn = self.node.sockets().spread().mul_f64((random_u64() % 1024) as f64 / 1024.0);
+        drop(Box::pin(timeout(turn, self.node.ended())).await);
+    }
+}
+
+/// Runs the handler of a closed socket for as long as it takes its messages, and for a moment longer.
+async fn finish_handler(handler: BoxFuture<'static, ()>, unread: Unread) {
+    let time_is_up = async {
+        if unread.pass_rest(FINISH_WITHIN).await {
+            sleep(FINISH_WITHIN).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = handler => {}
+        () = time_is_up => {}
+    }
+}
+
+/// Lets no frame be longer than a message, because axum reads a whole frame into memory before it checks its message.
+fn limit_frames(upgrade: WebSocketUpgrade) -> WebSocketUpgrade {
+    // The application may have changed either limit, and only `Debug` shows them.
+    let options = format!("{upgrade:?}");
+    let option = |name: &str| options.split_once(name)?.1.split_once(')')?.0.parse::<usize>().ok();
+    match option("max_message_size: Some(").zip(option("max_frame_size: Some(")) {
+        Some((message, frame)) => upgrade.max_frame_size(frame.min(message.max(CONTROL_LEN_MAX))),
+        None => upgrade,
+    }
+}
+
+impl fmt::Debug for SocketUpgrade {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("SocketUpgrade").finish_non_exhaustive()
+    }
+}

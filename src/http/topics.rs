@@ -1,0 +1,3 @@
+//! Topics.
+
+pub(crate) mod routes;

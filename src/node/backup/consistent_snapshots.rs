@@ -1,0 +1,234 @@
+//! Takes and reads a [cut](tumen_core::backup): all data of the cluster at one moment.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::de::DeserializeOwned;
+use tokio::time::{sleep, timeout};
+use tumen_actors::clock::random_u64;
+use tumen_actors::codec;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_core::backup::{CUT, DIRECTORY_KIND, DirectoryPage, DirectoryQuery, Section, Step};
+use tumen_core::cluster::backup::restore::Note;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::entities::WORKER_KIND;
+use tumen_core::entities::messages::Number;
+use tumen_core::entities::messages::requests::CutPage;
+use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
+use tumen_core::partitions::session::key_rows::CopiedKey;
+use tumen_core::{GroupId, Kind, PartitionId};
+
+use super::entity_export::entity_parts;
+use super::restores::Restores;
+use super::worker_state::{page_of_reply, parts_request};
+use crate::error::{Error, Result};
+use crate::message::backup::{Parts, read_id};
+use crate::node::workers::partition_client::{PartitionClient, is_transient};
+
+/// Number of partitions that are asked concurrently. Writes wait until all were asked twice.
+const CONCURRENCY: usize = 4096;
+/// For each attempt, the part of the calls' deadline for which writes may wait. The first is short, because only a node that
+/// has failed makes them wait that long. The last leaves room for slow links.
+const HELD_PARTS: [u32; 4] = [10, 5, 2, 2];
+
+/// The part of a node that takes cuts.
+pub(crate) struct Cuts {
+    partitions: PartitionClient,
+    restores: Restores,
+    /// False if the program has no replicated kind, so that only directories have a log.
+    has_kinds: bool,
+}
+
+impl Cuts {
+    pub(crate) fn new(partitions: PartitionClient, has_kinds: bool) -> Self {
+        Self { restores: Restores::new(partitions.clone()), partitions, has_kinds }
+    }
+
+    /// Returns whether all members can take part in one.
+    pub(crate) fn are_possible(&self) -> bool {
+        self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::Cuts))
+    }
+
+    /// The partitions and directories that have data and are not lost.
+    pub(crate) fn places(&self) -> Vec<PartitionId> {
+        let lost = self.partitions.runtime().lost_partitions();
+        let mut places = self.partitions.of_users();
+        places.retain(|id| self.has_kinds && !lost.contains_key(id));
+        places.extend(self.partitions.directories());
+        places
+    }
+
+    /// Takes a cut of these partitions and directories, and returns its id.
+    pub(crate) async fn take(&self, places: &[PartitionId]) -> Result<u64> {
+        let mut attempts = HELD_PARTS.into_iter().peekable();
+        loop {
+            // This waits for partitions without a primary, while no write is held up yet.
+            let version = self.partitions.runtime().configuration().version();
+            self.restores.confirm_in(places, version).await?;
+
+            // JavaScript reads a number of 53 bits exactly.
+            let cut = random_u64() >> 11;
+            let within = self.partitions.call_options().within / attempts.next().unwrap_or(2);
+            let Err(why) = self.try_take(cut, places, within).await else { return Ok(cut) };
+            self.end(cut).await;
+            if attempts.peek().is_none() || !is_worth_repeating(&why) {
+                return Err(why);
+            }
+
+            tracing::debug!(error = %why, "cut for a backup not taken, retrying");
+            // The waiting writes end first. Chance keeps two backups from meeting again.
+            sleep(within + within.mul_f64((random_u64() % 1000) as f64 / 1000.0)).await;
+        }
+    }
+
+    async fn try_take(&self, cut: u64, places: &[PartitionId], within: Duration) -> Result<()> {
+        let held = timeout(within, self.hold(cut, places, within)).await;
+        let configuration = held.map_err(|_| Refusal::CutLost.error(CUT_LOST))??;
+        self.ask_all(places, |place| self.step(cut, place, Step::Release)).await?;
+
+        let marks = self
+            .ask_all(places, |place| self.read::<BTreeMap<u32, Number>>(cut, place, Step::Collect))
+            .await?;
+        let mut accepted = BTreeMap::<PartitionId, BTreeMap<u32, Number>>::new();
+        for (receiver, marks) in places.iter().zip(marks) {
+            for (sender, mark) in marks {
+                accepted.entry(PartitionId::user(sender)).or_default().insert(receiver.index, mark);
+            }
+        }
+
+        let complete = |place| {
+            let accepted = accepted.get(&place).cloned().unwrap_or_default();
+            let configuration =
+                if place.group == GroupId::Names { configuration.clone() } else { Vec::new() };
+            self.step(cut, place, Step::Complete { accepted, configuration })
+        };
+        self.ask_all(places, complete).await.map(drop)
+    }
+
+    /// Holds all partitions, and returns the configuration of that moment.
+    async fn hold(
+        &self,
+        cut: u64,
+        places: &[PartitionId],
+        within: Duration,
+    ) -> Result<Vec<(String, String)>> {
+        let runtime = self.partitions.runtime();
+        self.ask_all(places, |place| self.tell(cut, place, &Step::Hold { within }, within)).await?;
+
+        // Only now, because a change that was acknowledged before the last hold may have caused a write in the cut.
+        runtime.write_note(Note::Nothing, None, within).await?;
+        self.partitions.check_not_restoring()?;
+        Ok(self.present_configuration())
+    }
+
+    fn present_configuration(&self) -> Vec<(String, String)> {
+        let view = self.partitions.runtime().configuration().view();
+        let entries = view.configuration().of_users("");
+        entries.map(|(key, entry)| (key.as_str().to_owned(), entry.value.as_str().to_owned())).collect()
+    }
+
+    /// Keeps the copies of a cut for five more minutes.
+    pub(crate) async fn keep(&self, cut: u64) {
+        self.tell_everywhere(cut, &Step::Keep).await;
+    }
+
+    /// Frees the copies of a cut. Those of primaries that don't answer expire.
+    pub(crate) async fn end(&self, cut: u64) {
+        self.tell_everywhere(cut, &Step::End).await;
+    }
+
+    /// As [`Backups::read_parts`](super::worker_state::Backups::read_parts).
+    pub(crate) async fn read_parts(
+        &self,
+        cut: u64,
+        kind: &Kind,
+        partition: PartitionId,
+        after: Bytes,
+        len_max: u32,
+    ) -> Result<Parts> {
+        if kind.as_str() != WORKER_KIND {
+            let section = Section::State(read_id(kind.as_str()), parts_request(after, len_max)?);
+            return page_of_reply(kind, &self.step(cut, partition, Step::Read(section)).await?);
+        }
+
+        let from = after[..].try_into().map_or(0, u64::from_le_bytes);
+        let CutPage { parts, more } = self.read(cut, partition, Step::Read(Section::Entities(from))).await?;
+        let next = more.then(|| Bytes::copy_from_slice(&(from + parts.len() as u64).to_le_bytes()));
+        entity_parts(parts, next)
+    }
+
+    /// Reads a partition's next idempotency keys, after this many.
+    pub(crate) async fn read_keys(
+        &self,
+        cut: u64,
+        partition: PartitionId,
+        from: u64,
+    ) -> Result<Vec<CopiedKey>> {
+        self.read(cut, partition, Step::Read(Section::Keys(from))).await
+    }
+
+    pub(crate) async fn read_directory(
+        &self,
+        cut: u64,
+        directory: PartitionId,
+        query: &DirectoryQuery,
+    ) -> Result<DirectoryPage> {
+        self.read(cut, directory, Step::Read(Section::State(read_id(DIRECTORY_KIND), codec::encode(query))))
+            .await
+    }
+
+    pub(crate) async fn read_configuration(&self, cut: u64) -> Result<Vec<(String, String)>> {
+        match self.places().into_iter().find(|place| place.group == GroupId::Names) {
+            Some(directory) => self.read(cut, directory, Step::Read(Section::Configuration)).await,
+            // All directories are lost, so the backup is incomplete anyway.
+            None => Ok(self.present_configuration()),
+        }
+    }
+
+    /// Returns the answers in the order of the places.
+    async fn ask_all<T, F>(&self, places: &[PartitionId], ask: impl Fn(PartitionId) -> F) -> Result<Vec<T>>
+    where
+        F: Future<Output = Result<T>>,
+    {
+        let asked: Vec<F> = places.iter().copied().map(ask).collect();
+        stream::iter(asked).buffered(CONCURRENCY).try_collect().await
+    }
+
+    async fn read<T: DeserializeOwned>(&self, cut: u64, place: PartitionId, step: Step) -> Result<T> {
+        let reply = self.step(cut, place, step).await?;
+        codec::decode(&reply, reply.len()).map_err(Error::failed)
+    }
+
+    async fn step(&self, cut: u64, place: PartitionId, step: Step) -> Result<Bytes> {
+        Ok(self.partitions.call_until_served("its data", place, CUT, codec::encode(&(cut, step))).await?.0)
+    }
+
+    /// Sends a step without waiting for a failover.
+    fn tell(
+        &self,
+        cut: u64,
+        place: PartitionId,
+        step: &Step,
+        within: Duration,
+    ) -> impl Future<Output = Result<Bytes>> + use<'_> {
+        let body = codec::encode(&(cut, step));
+        let options = CallOptions { idempotent: true, within, ..CallOptions::default() };
+        async move { Ok(self.partitions.runtime().router().call_partition(place, CUT, body, options).await?) }
+    }
+
+    async fn tell_everywhere(&self, cut: u64, step: &Step) {
+        let within = self.partitions.call_options().within;
+        let told: Vec<_> =
+            self.places().into_iter().map(|place| self.tell(cut, place, step, within)).collect();
+        stream::iter(told).buffer_unordered(CONCURRENCY).count().await;
+    }
+}
+
+/// Returns whether another cut may succeed at once.
+fn is_worth_repeating(error: &Error) -> bool {
+    let Error::Call(failure) = error else { return false };
+    let failure = failure.clone().into();
+    is_transient(&failure) || Refusal::of(&failure) == Some(Refusal::CutLost)
+}

@@ -1,0 +1,148 @@
+//! Begins, advances and ends a restore, and keeps the notes about backups and restores. See [`tumen_core::cluster::backup::restore`].
+
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::{Instant, sleep};
+use tumen_actors::codec;
+use tumen_core::backoff::Backoff;
+use tumen_core::backup::RENEW;
+use tumen_core::cluster::backup::restore::{Confirm, Note, Restore};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::names::{Claim, FencingToken, Name};
+use tumen_core::partitions::routing::RouteError;
+use tumen_core::{ConfigVersion, Epoch, PartitionId};
+
+use crate::error::{Error, Result};
+use crate::node::workers::partition_client::PartitionClient;
+
+/// Number of partitions that are asked concurrently.
+const CONCURRENCY: usize = 64;
+/// Number of partitions that get their next epoch together.
+const RENEWED_AT_ONCE: usize = 1024;
+/// Pauses while a child stops.
+const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
+/// Maximum wait until all primaries know that a restore has ended. Calls wait for a slower one by themselves.
+const ENDED_WITHIN: Duration = Duration::from_secs(2);
+
+/// The part of a node that begins and ends restores.
+pub(crate) struct Restores {
+    partitions: PartitionClient,
+}
+
+impl Restores {
+    pub(crate) const fn new(partitions: PartitionClient) -> Self {
+        Self { partitions }
+    }
+
+    /// Returns the unfinished restore, as far as this node knows it.
+    pub(crate) fn restore(&self) -> Option<Restore> {
+        self.partitions.runtime().lease_guard().restore_pause().restore()
+    }
+
+    /// Commits the record of a restore in place of the one with the id `former`. Returns it with its new id.
+    pub(crate) async fn write_restore(
+        &self,
+        former: Option<ConfigVersion>,
+        next: Restore,
+    ) -> Result<Restore> {
+        let id = self
+            .partitions
+            .runtime()
+            .write_restore(former, Some(&next), self.partitions.call_options().within)
+            .await?;
+        Ok(Restore { id, ..next })
+    }
+
+    /// Removes the record with this id, so that the application continues.
+    pub(crate) async fn end_restore(&self, id: ConfigVersion) -> Result<()> {
+        let version = self
+            .partitions
+            .runtime()
+            .write_restore(Some(id), None, self.partitions.call_options().within)
+            .await?;
+        drop(tokio::time::timeout(ENDED_WITHIN, self.confirm_everywhere(version)).await);
+        Ok(())
+    }
+
+    /// Waits until the primaries of all partitions follow this version of the configuration.
+    pub(crate) async fn confirm_everywhere(&self, version: ConfigVersion) -> Result<()> {
+        let mut places = self.partitions.of_users();
+        // Their primaries refuse the saves of children during a restore. Those of older releases don't.
+        if self.partitions.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::Cuts)) {
+            places.extend(self.partitions.directories());
+        }
+        self.confirm_in(&places, version).await
+    }
+
+    /// The same for these partitions.
+    pub(crate) async fn confirm_in(&self, partitions: &[PartitionId], version: ConfigVersion) -> Result<()> {
+        let confirm = |partition| async move {
+            self.partitions
+                .confirm(partition, Confirm { version, epoch: Epoch::ZERO, sequence: 0 })
+                .await
+                .map(drop)
+        };
+        let partitions: Vec<Result<PartitionId>> = partitions.iter().copied().map(Ok).collect();
+        stream::iter(partitions).try_for_each_concurrent(CONCURRENCY, confirm).await
+    }
+
+    /// The text of a note, as far as this node knows it.
+    pub(crate) fn note(&self, note: Note) -> Option<String> {
+        note.text_in(self.partitions.runtime().configuration().view().configuration()).map(str::to_owned)
+    }
+
+    /// Writes or deletes a note.
+    pub(crate) async fn write_note(&self, note: Note, text: Option<&str>) -> Result<ConfigVersion> {
+        let within = self.partitions.call_options().within;
+        Ok(self.partitions.runtime().write_note(note, text.map(Note::value), within).await?)
+    }
+
+    /// Time since the moment of the last complete backup.
+    pub(crate) fn backup_age(&self) -> Option<Duration> {
+        let at_ms: u64 = self.note(Note::LastBackup)?.parse().ok()?;
+        Some(Duration::from_millis(
+            self.partitions.runtime().lease_guard().clock().unix().0.saturating_sub(at_ms),
+        ))
+    }
+
+    /// Restarts all workers and children while a restore pauses them. None keeps its memory from before the restore, and all get
+    /// fencing tokens of the present time, which exceed those of the backup's cluster.
+    pub(crate) async fn restart_all(&self, stop_deadline: Duration) -> Result<()> {
+        // The directories come first, because the tokens of children follow from those of their primaries.
+        let snapshot = self.partitions.snapshot().ok_or(RouteError::NoPlan)?;
+        let renew = |partition: PartitionId| {
+            let epoch = snapshot.assignment(partition).map_or(Epoch::ZERO, |it| it.epoch);
+            self.partitions.call_until_served("a restart", partition, RENEW, codec::encode(&epoch))
+        };
+        // All at once, so that one snapshot has the next epochs of many.
+        let places = [self.partitions.directories(), self.partitions.of_users()].concat();
+        let renewed: Vec<_> = places.into_iter().map(renew).collect();
+        stream::iter(renewed).buffer_unordered(RENEWED_AT_ONCE).map_ok(drop).try_collect::<()>().await?;
+
+        let names = self.partitions.runtime().names();
+        let children = names.table().select(b"", usize::MAX, |_, standing| standing.child().is_some());
+        let restart = |(name, claim): (Name, Claim)| self.restart_child(name, claim.number, stop_deadline);
+        let restarted: Vec<_> =
+            children.into_iter().filter(|(_, claim)| claim.node().is_some()).map(restart).collect();
+        stream::iter(restarted).buffer_unordered(CONCURRENCY).try_collect().await
+    }
+
+    /// Ends the instance with this number. Its successor starts once the restore has written its records.
+    async fn restart_child(&self, name: Name, number: FencingToken, within: Duration) -> Result<()> {
+        let names = self.partitions.runtime().names();
+        names.relocate(&name, self.partitions.call_options().within).await?;
+
+        let begun = Instant::now();
+        let mut pause = PAUSES.first;
+        while names.table().claim(&name).is_some_and(|claim| claim.number == number && claim.node().is_some())
+        {
+            if begun.elapsed() > within {
+                return Err(Error::failed(format!("the child {name} has not stopped within {within:?}")));
+            }
+            sleep(pause).await;
+            pause = PAUSES.next(pause);
+        }
+        Ok(())
+    }
+}

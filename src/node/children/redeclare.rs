@@ -1,0 +1,178 @@
+//! Gives a singleton or a set of shards the declaration that the members agree on, unless that can't start.
+//!
+//! ```text
+//!  former ─ all agree, a node fits ─▶ declared ─ it runs ─▶ done
+//!     ▲                                  └ it fails ─▶ former ─ it fails as much ─▶ declared, for good
+//!     └────────────── a pause, in which health reports it ───┘
+//! ```
+//!
+//! Each node that declares it remembers the former version, and the eldest of them acts. So the next one continues after a crash.
+
+mod first_start;
+mod subject;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+use tumen_actors::supervision::Reported;
+use tumen_actors::upkeep;
+use tumen_core::backoff::Backoff;
+use tumen_core::supervision::{ActorName, Trouble};
+
+pub(crate) use self::first_start::delay_outdated;
+pub(crate) use self::subject::Subject;
+use self::subject::Version;
+use crate::error::Result;
+use crate::node::handle::Node;
+
+const REVIEW_EVERY: Duration = Duration::from_millis(500);
+/// Pauses before a declaration is tried again. Each attempt interrupts actors that work.
+const RETRIES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
+
+/// The way from a former version to the declared one.
+struct Change<'a> {
+    node: &'a Node,
+    subject: &'a Subject,
+    former: Option<Version>,
+    /// True from when the declared version is in force until its failure is counted.
+    is_tried: bool,
+    failures: u32,
+    last_error: String,
+    /// An operator's restart ends the pause.
+    retry_at: Arc<Mutex<Instant>>,
+    reported: Option<Reported>,
+}
+
+/// Runs for as long as the node. It begins before the node is ready, because first starts wait for it.
+pub(crate) async fn follow(node: Node, subject: Subject) {
+    let mut change = Change {
+        node: &node,
+        subject: &subject,
+        former: None,
+        is_tried: false,
+        failures: 0,
+        last_error: "see the nodes' logs".to_owned(),
+        retry_at: Arc::new(Mutex::new(Instant::now())),
+        reported: None,
+    };
+    while !node.runtime().is_ending() {
+        if let Err(error) = change.review().await {
+            tracing::debug!(name = %subject.name, %error, "declaration not applied, retrying");
+        }
+        upkeep::pause(REVIEW_EVERY).await;
+    }
+}
+
+impl Change<'_> {
+    async fn review(&mut self) -> Result<()> {
+        let Self { node, subject, .. } = *self;
+        if let Some(former) = subject.outdated(node) {
+            self.former = Some(former);
+            if self.is_tried {
+                // The eldest has taken it back. Its pause holds if a rollback stops that node.
+                self.count_failure();
+            }
+            if !self.may_apply().await {
+                return Ok(());
+            }
+            tracing::info!(name = %subject.name, "singleton or set restarts as all nodes declare it");
+            subject.apply(node, &subject.declared).await?;
+        }
+
+        let Some(former) = self.former.clone() else { return Ok(()) };
+        self.is_tried = subject.is_declared_in_force(node);
+        let Some(failed) = subject.failed_starts(node, &subject.declared).await else {
+            self.end_report();
+            return Ok(());
+        };
+        let Some(first) = failed.first() else {
+            self.finish();
+            return Ok(());
+        };
+
+        self.last_error = subject.last_error(node, first);
+        tracing::debug!(name = %subject.name, failed = failed.len(), "new declaration does not start");
+        if self.is_eldest().await && subject.may_change(node) && subject.obstacle(node, &former).is_none() {
+            self.take_back(&former, failed.len()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether this node applies the declaration now. Reports why one that is due does not apply.
+    async fn may_apply(&mut self) -> bool {
+        let Self { node, subject, .. } = *self;
+        if !subject.may_change(node) || !self.is_eldest().await {
+            self.end_report();
+            return false;
+        }
+
+        if let Some(why) = subject.obstacle(node, &subject.declared) {
+            self.report(&why);
+            return false;
+        }
+        if Instant::now() < *self.retry_at.lock() {
+            self.report(&self.last_error.clone());
+            return false;
+        }
+        if self.failures == 0 {
+            self.end_report();
+        }
+        node.inquiries().declarations.all_agree_on(&subject.key).await
+    }
+
+    /// Returns to the former version, if fewer than `failed` of its children fail.
+    async fn take_back(&mut self, former: &Version, failed: usize) -> Result<()> {
+        let Self { node, subject, .. } = *self;
+        self.count_failure();
+        self.report(&self.last_error.clone());
+        subject.apply(node, former).await?;
+
+        let Some(failed_before) = subject.failed_starts(node, former).await else { return Ok(()) };
+        if failed_before.len() >= failed.min(former.wanted.max(1) as usize) {
+            // As in an outage of a database. The former version must not be the one that runs after it.
+            tracing::warn!(name = %subject.name, "former declaration fails too, the new one applies");
+            *self.retry_at.lock() = Instant::now();
+            subject.apply(node, &subject.declared).await?;
+            self.finish();
+        }
+        Ok(())
+    }
+
+    fn count_failure(&mut self) {
+        self.is_tried = false;
+        self.failures += 1;
+        *self.retry_at.lock() = Instant::now() + RETRIES.after(self.failures);
+    }
+
+    async fn is_eldest(&self) -> bool {
+        self.node.inquiries().declarations.eldest_alike(&self.subject.key).await.as_ref()
+            == Some(self.node.id())
+    }
+
+    fn report(&mut self, why: &str) {
+        let Subject { name, key, declared, .. } = self.subject;
+        self.node.inquiries().declarations.set_held_back(key, true);
+
+        let actor = ActorName::singleton(&declared.spec.kind, name);
+        let detail = format!("it keeps its former declaration, because the new one can't start: {why}");
+        let reported =
+            self.node.runtime().lease_guard().overseer().report(actor, Trouble::FailsToStart, detail);
+        let retry_at = Arc::clone(&self.retry_at);
+        self.reported = Some(reported.on_restart(move || *retry_at.lock() = Instant::now()));
+    }
+
+    fn end_report(&mut self) {
+        if self.reported.take().is_some() {
+            self.node.inquiries().declarations.set_held_back(&self.subject.key, false);
+        }
+    }
+
+    fn finish(&mut self) {
+        self.former = None;
+        self.is_tried = false;
+        self.failures = 0;
+        self.end_report();
+    }
+}

@@ -1,0 +1,169 @@
+//! An operator's restart of an actor. The order goes to all nodes, because an actor that does not run has no address.
+
+use std::fmt;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tumen_actors::task;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::partitions::request::CallError;
+use tumen_core::supervision::{ActorName, Role};
+use tumen_core::{NodeName, PartitionId};
+
+use crate::error::{Error, Result};
+use crate::node::entities::entity_records::EntityClient;
+use crate::node::membership::cluster_client::ClusterClient;
+use crate::node::membership::peer_query::Question;
+use crate::node::workers::partition::Partition;
+use crate::node::workers::partition_client::PartitionClient;
+
+/// Maximum wait for a node, whose threads may be blocked.
+const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// The actor that [`Admin::restart_actor`](crate::node::Admin::restart_actor) restarts. As JSON it is the body of
+/// `POST /cluster/actors/restart`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ActorId(Target);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "role", rename_all = "snake_case")]
+enum Target {
+    /// `name` is the index or the name of the partition.
+    Worker {
+        kind: String,
+        name: String,
+    },
+    #[serde(alias = "singleton", alias = "hosted")]
+    Child {
+        name: String,
+    },
+    Entity {
+        kind: String,
+        name: String,
+    },
+    Kind {
+        kind: String,
+    },
+}
+
+impl ActorId {
+    /// The worker of one partition, which is given by its index or its name.
+    pub fn worker(kind: impl Into<String>, partition: impl fmt::Display) -> Self {
+        Self(Target::Worker { kind: kind.into(), name: partition.to_string() })
+    }
+
+    /// The child, singleton or hosted actor with this name.
+    pub fn child(name: impl AsRef<[u8]>) -> Self {
+        let name = name.as_ref();
+        let name = std::str::from_utf8(name).map_or_else(|_| name.escape_ascii().to_string(), str::to_owned);
+        Self(Target::Child { name })
+    }
+
+    /// An entity.
+    pub fn entity(kind: impl Into<String>, key: impl Into<String>) -> Self {
+        Self(Target::Entity { kind: kind.into(), name: key.into() })
+    }
+
+    /// All actors of a kind that are given up, suspended or waiting for their next start. Running ones continue.
+    pub fn kind(kind: impl Into<String>) -> Self {
+        Self(Target::Kind { kind: kind.into() })
+    }
+}
+
+impl fmt::Display for ActorId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Target::Worker { kind, name } => write!(f, "worker {kind:?} of partition {name:?}"),
+            Target::Child { name } => write!(f, "actor {name:?}"),
+            Target::Entity { kind, name } => write!(f, "entity {name:?} of kind {kind:?}"),
+            Target::Kind { kind } => write!(f, "waiting actors of kind {kind:?}"),
+        }
+    }
+}
+
+/// The part of a node that sends and carries out orders to restart an actor.
+pub(crate) struct Restarts {
+    cluster: ClusterClient,
+    partitions: PartitionClient,
+    entities: EntityClient,
+}
+
+impl Restarts {
+    pub(crate) const fn new(
+        cluster: ClusterClient,
+        partitions: PartitionClient,
+        entities: EntityClient,
+    ) -> Self {
+        Self { cluster, partitions, entities }
+    }
+
+    pub(crate) async fn order(&self, actor: &ActorId) -> Result<Vec<NodeName>> {
+        let (nodes, older): (Vec<_>, Vec<_>) =
+            self.cluster.live_node_infos().into_iter().partition(|node| node.has(Feature::Supervision));
+        let request = serde_json::json!(actor).to_string().into_bytes();
+        let answers: Vec<_> = nodes.iter().map(|node| self.ask(node.name(), &request)).collect();
+        let answers = task::join_all(answers).await;
+        let accepted = nodes.iter().zip(&answers).filter(|(_, answer)| **answer == Some(true));
+        let accepted: Vec<_> = accepted.map(|(node, _)| node.name().clone()).collect();
+        if !accepted.is_empty() {
+            return Ok(accepted);
+        }
+        if answers.contains(&None) {
+            return Err(CallError::Timeout { maybe_applied: true }.into());
+        }
+        crate::node::membership::unavailability::check_members(self.cluster.runtime())?;
+        let advice = match older.first() {
+            Some(node) => format!("{} runs a version before 0.1.6, which restarts no actors", node.name()),
+            None => "`tumen actors` lists the troubled ones".to_owned(),
+        };
+        Err(Error::NotFound(format!("found no {actor}; nothing was changed; {advice}")))
+    }
+
+    /// `None`: the node did not answer.
+    async fn ask(&self, node: &NodeName, request: &[u8]) -> Option<bool> {
+        if node == self.cluster.own_name() {
+            return Some(self.answer(request));
+        }
+        self.cluster.ask_json(node, Question::Restart, request, ANSWER_WITHIN).await
+    }
+
+    /// Carries an order out. Returns whether this node has the actor.
+    pub(crate) fn answer(&self, request: &[u8]) -> bool {
+        let actor = serde_json::from_slice::<ActorId>(request).ok();
+        let Some(actor) = actor.filter(|actor| self.restart_here(&actor.0)) else { return false };
+        tracing::info!(%actor, "operator restarted an actor");
+        true
+    }
+
+    fn restart_here(&self, target: &Target) -> bool {
+        let overseer = self.cluster.runtime().lease_guard().overseer();
+        match target {
+            Target::Worker { kind, name } => self.partition_id(name).is_some_and(|partition| {
+                let worker = ActorName::new(Role::Worker, kind, partition.to_string());
+                !worker.is_built_in() && overseer.restart(|it| *it == worker)
+            }),
+            Target::Child { name } => {
+                // Lists show a name escaped, and an operator may pass either form.
+                let escaped = name.as_bytes().escape_ascii().to_string();
+                let has_name =
+                    |it: &ActorName| matches!(it.role, Role::Child | Role::Singleton | Role::Hosted);
+                !name.is_empty()
+                    && overseer.restart(|it| has_name(it) && (it.name == *name || it.name == escaped))
+            }
+            Target::Entity { kind, name } => {
+                let entity = ActorName::new(Role::Entity, kind, name);
+                let has_kind = self.entities.entity_kinds().all.iter().any(|it| it.name == kind.as_str());
+                let partition = self.partitions.partition_of(name.as_bytes());
+                let is_running = has_kind && partition.is_ok_and(|it| overseer.restart_entity(&entity, it));
+                overseer.start_waiting(|it| *it == entity) || is_running
+            }
+            Target::Kind { kind } => overseer.start_waiting(|it| it.kind == *kind),
+        }
+    }
+
+    fn partition_id(&self, text: &str) -> Option<PartitionId> {
+        let by_number = text.parse().map(PartitionId::user).ok().or_else(|| text.parse().ok());
+        by_number.or_else(|| Some(Partition::named(self.cluster.view()?.view(), text).ok()?.id))
+    }
+}

@@ -1,0 +1,36 @@
+//! What one node asks another, for an operator or for a lookup in an index.
+
+/// A request to the [`Inquiries`](super::peer_query_handler::Inquiries) of a node. Each has its words in `compat::questions`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Question {
+    /// Its load.
+    Load,
+    /// An empty answer, which measures the round trip.
+    Ping,
+    /// The work of its actors, for placement by load.
+    Work,
+    /// The margin, from the leader. The argument is the query as JSON.
+    Margin,
+    /// Its declarations.
+    Singletons,
+    /// Its view of the cluster.
+    View,
+    /// The data that it has set aside.
+    ListSetAside,
+    /// Removes the entry that the argument names.
+    RemoveSetAside,
+    /// The piece of an entry that the argument names, for a restore.
+    ReadSetAside,
+    /// Begins a purge.
+    BeginPurge { has_all_keys: bool },
+    /// The report of its last purge.
+    LastPurge,
+    /// The rows of an index that the argument selects.
+    Find,
+    /// Its busiest actors, keys and methods. The argument is the query as JSON.
+    Top,
+    /// Its supervision tree. The argument is the query as JSON.
+    Tree,
+    /// Restarts an actor. The argument is its id as JSON.
+    Restart,
+}

@@ -1,0 +1,90 @@
+//! Asks all partitions how far their projections are behind.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tumen_core::cluster::deploys::requirements::Requirement;
+use tumen_core::cluster::membership::start_marks::Mark;
+use tumen_core::entities::projections::{LAGS, Lag, short_name};
+
+use super::Letters;
+use crate::error::Result;
+
+/// How far a [projection](crate::entity::Projected) is behind its entities.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ProjectionStatus {
+    /// Its kind and function, such as `cart.sales`.
+    pub name: String,
+    /// Number of partitions.
+    pub partitions: u32,
+    /// Number of those that have answered, run it, and have started it with all their entities.
+    pub started: u32,
+    /// Number of entities with unread changes, without those with which it has yet to start.
+    pub waiting: u64,
+    /// Number of those whose last attempt has failed.
+    pub failing: u64,
+    /// Age of the oldest unread change, in milliseconds. For an entity that keeps emitting it can be up to twice that age.
+    /// While a primary lacks the projection, it is at least the time since which that is so.
+    pub lag_ms: u64,
+    /// Why it has not started in all partitions.
+    pub reason: Option<String>,
+}
+
+impl ProjectionStatus {
+    /// Returns whether it had read all changes when its partitions were asked.
+    pub const fn has_caught_up(&self) -> bool {
+        self.started == self.partitions && self.waiting == 0
+    }
+}
+
+impl Letters {
+    pub(crate) async fn list_projections(&self) -> Result<Vec<ProjectionStatus>> {
+        let kinds = self.entities.entity_kinds().all.iter();
+        let mut names: BTreeSet<&str> =
+            kinds.flat_map(|kind| &kind.projections).map(|info| info.name).collect();
+        let members = self.partitions.snapshot().map(|snapshot| snapshot.members.clone()).unwrap_or_default();
+        if names.is_empty() && !members.iter().any(|member| member.info.shows(Mark::Projects)) {
+            return Ok(Vec::new());
+        }
+
+        let partitions = self.entities.partitions_with_entities()?;
+        let requests = partitions.iter().map(|partition| (partition.index, Bytes::new())).collect();
+        let replies = self.ask_each::<Vec<Lag>>(LAGS, requests).await;
+        let lags: Vec<&Lag> = replies.values().flatten().collect();
+        names.extend(lags.iter().map(|lag| &*lag.name));
+
+        let now = self.partitions.runtime().lease_guard().clock().unix();
+        let obstacle = Requirement::PROJECTIONS.obstacle(&members);
+        let all_missing = self.entities.entity_kinds().hosting.backlogs.missing();
+        let status = |name: &str| {
+            let missing = all_missing.iter().filter(|it| it.name == name).min_by_key(|it| it.since);
+            let mut total = Lag::total(name, lags.iter().copied());
+            total.oldest = total.oldest.into_iter().chain(missing.map(|it| it.since)).min();
+
+            let lacking =
+                missing.map(|it| format!("{} lacks it or has not enabled it; finish the deploy", it.node));
+            let running = lags.iter().filter(|lag| lag.name == name).count();
+            let reason = match &obstacle {
+                _ if total.started as usize == partitions.len() => None,
+                Some(obstacle) => Some(&**obstacle),
+                None if replies.len() < partitions.len() => Some("some partitions did not answer"),
+                None if running < partitions.len() => {
+                    lacking.as_deref().or(Some("some primaries don't run it; finish the deploy"))
+                }
+                None => Some("it is starting over"),
+            };
+            ProjectionStatus {
+                name: short_name(name).to_owned(),
+                partitions: u32::try_from(partitions.len()).unwrap_or(u32::MAX),
+                started: total.started,
+                waiting: total.waiting,
+                failing: total.failing,
+                lag_ms: total.millis(now),
+                reason: reason.map(str::to_owned),
+            }
+        };
+        Ok(names.into_iter().map(status).collect())
+    }
+}

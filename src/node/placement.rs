@@ -1,0 +1,5 @@
+//! Placement.
+
+pub(crate) mod draining;
+pub(crate) mod load_balancer;
+pub(crate) mod load_survey;

@@ -1,0 +1,175 @@
+//! Reports the work of this node's actors for placement by load, and collects the reports of all members.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tumen_actors::task;
+use tumen_actors::usage::{Rates, Row, View};
+use tumen_core::cluster::feature::Feature;
+use tumen_core::cluster::placement::snapshot::Snapshot;
+use tumen_core::ids::NodeBoot;
+use tumen_core::load::{KeyCalls, Report, Subject, Work};
+use tumen_core::names::{FencingToken, Name};
+use tumen_core::sorting::SharedSort;
+use tumen_core::supervision::{ActorName, Role};
+use tumen_core::{PartitionId, SortedMap};
+
+use crate::node::membership::cluster_client::ClusterClient;
+use crate::node::membership::peer_query::Question;
+use crate::node::workers::partition::index_of_key;
+
+/// Maximum wait for another node's report.
+const REPORT_WITHIN: Duration = Duration::from_secs(1);
+/// Number of actors that all reports of a survey list together.
+const LISTED_MAX: usize = 16_384;
+/// Number of keys in a report.
+const KEYS_MAX: usize = 16;
+/// Highest load that a child can report. Sums of such loads stay finite.
+const REPORTED_MAX: f64 = 1e9;
+
+type ReportedLoads = Arc<Mutex<SortedMap<(Name, FencingToken), f64>>>;
+
+/// The part of a node that takes and answers surveys of the load.
+pub(crate) struct LoadSurveys {
+    cluster: ClusterClient,
+    reported: ReportedLoads,
+}
+
+/// The load that one instance of a child reports. It counts until this value is dropped.
+pub(crate) struct ReportedLoad {
+    all: ReportedLoads,
+    instance: (Name, FencingToken),
+}
+
+impl LoadSurveys {
+    pub(crate) fn new(cluster: ClusterClient) -> Self {
+        Self { cluster, reported: Arc::default() }
+    }
+
+    pub(crate) fn reporter(&self, name: Name, number: FencingToken) -> ReportedLoad {
+        ReportedLoad { all: Arc::clone(&self.reported), instance: (name, number) }
+    }
+
+    /// Returns the reports of the members that answer, sorted by node. Callers count too, because they refuse calls.
+    pub(crate) async fn take(&self, snapshot: &Snapshot) -> Vec<(NodeBoot, Report)> {
+        let members =
+            snapshot.members.iter().filter(|it| it.status.may_serve() && it.info.has(Feature::Pins));
+        let requests: Vec<_> = members.map(|member| self.report_of(member.id())).collect();
+        task::join_all(requests).await.into_iter().flatten().collect()
+    }
+
+    async fn report_of(&self, node: &NodeBoot) -> Option<(NodeBoot, Report)> {
+        if node == self.cluster.runtime().id() {
+            return Some((node.clone(), self.own()));
+        }
+        Some((node.clone(), self.cluster.ask_json(&node.node, Question::Work, &[], REPORT_WITHIN).await?))
+    }
+
+    pub(crate) fn own(&self) -> Report {
+        let Some(snapshot) = self.cluster.snapshot() else { return Report::default() };
+        let runtime = self.cluster.runtime();
+        let overseer = runtime.lease_guard().overseer();
+        let mut reported: SortedMap<Subject, f64> = self
+            .reported
+            .lock()
+            .iter()
+            .map(|((name, _), load)| (Subject::Child(name.clone()), *load))
+            .collect();
+
+        let mut actors = Vec::new();
+        for Row { actor, figures: rates, .. } in overseer.rates(View::Placed) {
+            let Some(subject) = subject_of(&actor) else { continue };
+            actors.push(Work {
+                reported: reported.remove(&subject),
+                subject,
+                kind: actor.kind,
+                handled: rates.per_second,
+                refused: rates.refused_per_second,
+                busy: rates.busy,
+                waiting: rates.wait.unwrap_or_default().as_secs_f64() * rates.per_second,
+            });
+        }
+        for (subject, load) in reported {
+            actors.push(Work { subject, reported: Some(load), ..Work::default() });
+        }
+
+        let primaries = snapshot.users().assignments.iter().filter_map(|it| snapshot.primary(it));
+        let count =
+            primaries.filter(|it| it.id() == runtime.id()).count() + runtime.names().figures().children;
+        let mut report = Report {
+            actors,
+            keys: self.busiest_keys(&snapshot),
+            count,
+            fullness: overseer.usage().fullness(),
+        };
+        report.shorten(LISTED_MAX / snapshot.servers().count().max(1));
+        report
+    }
+
+    /// An entity's calls are counted where it runs, and those to other keys where they are sent.
+    fn busiest_keys(&self, snapshot: &Snapshot) -> Vec<KeyCalls> {
+        let overseer = self.cluster.runtime().lease_guard().overseer();
+        let calls = |rates: &Rates| rates.per_second + rates.refused_per_second;
+        let mut rows = overseer.rates(View::Entities);
+        rows.extend(overseer.rates(View::Keys));
+        rows.shared_sort_by(|one, other| calls(&other.figures).total_cmp(&calls(&one.figures)));
+
+        let mut busiest = Vec::new();
+        for Row { actor, key, figures, .. } in rows.into_iter().take(KEYS_MAX) {
+            let (subject, key) = if actor.role == Role::Entity {
+                (
+                    index_of_key(snapshot, actor.name.as_bytes()).ok().map(Subject::Partition),
+                    actor.to_string(),
+                )
+            } else {
+                (subject_of(&actor), format!("key {:?} of the {actor}", String::from_utf8_lossy(&key)))
+            };
+            busiest.extend(subject.map(|subject| KeyCalls { subject, key, calls: calls(&figures) }));
+        }
+        busiest
+    }
+}
+
+impl ReportedLoad {
+    pub(crate) fn set(&self, load: f64) {
+        let load = if load.is_nan() { 0.0 } else { load.clamp(0.0, REPORTED_MAX) };
+        self.all.lock().insert(self.instance.clone(), load);
+    }
+}
+
+impl Drop for ReportedLoad {
+    fn drop(&mut self) {
+        self.all.lock().remove(&self.instance);
+    }
+}
+
+fn subject_of(actor: &ActorName) -> Option<Subject> {
+    if matches!(actor.role, Role::Child | Role::Singleton) {
+        return Name::new(unescaped(&actor.name)?).ok().map(Subject::Child);
+    }
+    match actor.name.parse::<PartitionId>() {
+        Ok(partition) if actor.role == Role::Worker => Some(Subject::Partition(partition.index)),
+        Ok(_) | Err(_) => Some(Subject::Others),
+    }
+}
+
+/// Returns the bytes of a name from its printed form, which is that of `escape_ascii`.
+fn unescaped(text: &str) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut rest = text;
+    while let Some((plain, escaped)) = rest.split_once('\\') {
+        let (code, after) = escaped.split_at_checked(if escaped.starts_with('x') { 3 } else { 1 })?;
+        bytes.extend_from_slice(plain.as_bytes());
+        bytes.push(match code.as_bytes() {
+            b"n" => b'\n',
+            b"r" => b'\r',
+            b"t" => b'\t',
+            [byte] => *byte,
+            _ => u8::from_str_radix(&code[1..], 16).ok()?,
+        });
+        rest = after;
+    }
+    bytes.extend_from_slice(rest.as_bytes());
+    Some(bytes)
+}

@@ -1,0 +1,115 @@
+//! Lists, reads and removes the data that the nodes have set aside.
+
+pub(crate) mod restoring;
+
+use std::path::Path;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tumen_actors::store::set_aside;
+use tumen_actors::task;
+use tumen_core::NodeName;
+
+use crate::node::membership::cluster_client::ClusterClient;
+use crate::node::membership::peer_query::Question;
+use crate::reports::set_aside::{SetAside, SetAsideList, SetAsideRemoval};
+
+/// Maximum waits for a node, whose disk may hang.
+const LIST_WITHIN: Duration = Duration::from_secs(1);
+const REMOVE_WITHIN: Duration = Duration::from_secs(10);
+
+/// The part of a node that reaches the data that it or another node has set aside.
+pub(crate) struct SetAsideData {
+    cluster: ClusterClient,
+}
+
+impl SetAsideData {
+    pub(crate) const fn new(cluster: ClusterClient) -> Self {
+        Self { cluster }
+    }
+
+    /// The entries of all live nodes.
+    pub(crate) async fn list(&self) -> SetAsideList {
+        let mut nodes = self.cluster.live_nodes();
+        nodes.sort();
+        let lists: Vec<_> = nodes
+            .iter()
+            .map(|node| self.ask::<Vec<SetAside>>(node, Question::ListSetAside, &[], LIST_WITHIN))
+            .collect();
+        let lists = task::join_all(lists).await;
+        let mut all = SetAsideList::default();
+        for (node, list) in nodes.iter().zip(lists) {
+            match list {
+                Some(entries) => all.entries.extend(entries),
+                None => all.unanswered.push(node.to_string()),
+            }
+        }
+        all
+    }
+
+    /// Removes an entry for good. `None`: the node did not answer.
+    pub(crate) async fn remove(&self, node: &NodeName, name: &str) -> Option<SetAsideRemoval> {
+        self.ask(node, Question::RemoveSetAside, name.as_bytes(), REMOVE_WITHIN).await
+    }
+
+    /// An older node answers with its load, which parses as neither answer.
+    async fn ask<T: DeserializeOwned>(
+        &self,
+        node: &NodeName,
+        question: Question,
+        argument: &[u8],
+        within: Duration,
+    ) -> Option<T> {
+        if node == self.cluster.own_name() {
+            let answer = tokio::time::timeout(within, self.answer(question, argument));
+            return serde_json::from_slice(&answer.await.ok()?).ok();
+        }
+        self.cluster.ask_json(node, question, argument, within).await
+    }
+
+    /// Answers any of the requests.
+    pub(crate) async fn answer(&self, question: Question, argument: &[u8]) -> Vec<u8> {
+        if question == Question::ReadSetAside {
+            return self.answer_for_restore(argument).await;
+        }
+        let removed =
+            (question == Question::RemoveSetAside).then(|| String::from_utf8_lossy(argument).into_owned());
+        let node = self.cluster.own_name().clone();
+        let answer = match self.cluster.runtime().replication().data_dir().map(Path::to_owned) {
+            Some(dir) => {
+                let work = move || {
+                    removed.map_or_else(|| json!(list(&dir, &node)), |name| json!(remove(&dir, &name)))
+                };
+                task::spawn_blocking_io(work).await.unwrap_or_default()
+            }
+            None if removed.is_some() => json!(SetAsideRemoval::Unknown),
+            None => json!([]),
+        };
+        answer.to_string().into_bytes()
+    }
+}
+
+fn list(dir: &Path, node: &NodeName) -> Option<Vec<SetAside>> {
+    let entries = set_aside::list(dir)
+        .inspect_err(|error| tracing::warn!(%error, "data that was set aside not listed"));
+    let shape = |entry: set_aside::Entry| SetAside {
+        node: node.to_string(),
+        name: entry.name,
+        path: entry.path.display().to_string(),
+        bytes: entry.len,
+        why: entry.why,
+    };
+    Some(entries.ok()?.into_iter().map(shape).collect())
+}
+
+fn remove(dir: &Path, name: &str) -> SetAsideRemoval {
+    match set_aside::remove(dir, name) {
+        Ok(true) => {
+            tracing::info!(name, "operator removed data that was set aside");
+            SetAsideRemoval::Removed
+        }
+        Ok(false) => SetAsideRemoval::Unknown,
+        Err(error) => SetAsideRemoval::Failed(error.to_string()),
+    }
+}
