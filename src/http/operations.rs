@@ -16,7 +16,7 @@ pub(super) static OPERATIONS: LazyLock<Vec<Operation>> = LazyLock::new(|| {
 
 /// One line of the list. A parameter or field that ends with `!` is required.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Operation {
+pub(crate) struct Operation {
     pub(super) method: &'static str,
     pub(super) path: &'static str,
     /// One with a capital is a header.

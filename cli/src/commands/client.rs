@@ -29,7 +29,7 @@ const LINE_LEN_MAX: u64 = 1 << 20;
 
 /// Options for the node to contact and for the output.
 #[derive(Clone, Debug, Args)]
-pub(super) struct CommonArgs {
+pub(crate) struct CommonArgs {
     /// HTTP address of any node of the cluster, with the path of its routes if they are part of another server.
     #[arg(long, value_name = "URL", env = "TUMEN_HTTP", default_value = "http://127.0.0.1:8080", value_parser = base_url)]
     http: String,
@@ -166,7 +166,7 @@ fn caveat(response: &Response<ureq::Body>) -> Option<&'static str> {
 
 /// A server-sent event.
 #[derive(Debug, Default)]
-pub(super) struct StreamEvent {
+pub(crate) struct StreamEvent {
     pub(super) id: Option<String>,
     /// Empty if it has none.
     pub(super) name: String,
