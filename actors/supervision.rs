@@ -24,6 +24,7 @@ mod survey;
 mod tree;
 mod watchdog;
 mod watched;
+mod work;
 
 #[cfg(feature = "testing")]
 pub use self::explorer::{Choice, CodeMoment, Explorer, Loss};
@@ -42,3 +43,4 @@ pub use self::tree::{TreeEntry, TreeQuery, TreeRole};
 pub use self::watchdog::Watchdog;
 pub(crate) use self::watched::KeptCall;
 pub use self::watched::Watched;
+pub use self::work::{WorkOutcome, WorkOutcomes, WorkRun, WorkTotals};

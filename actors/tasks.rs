@@ -17,6 +17,7 @@ mod linked_streams;
 mod members;
 mod spawn_error;
 mod spawner;
+mod watchdog;
 
 use std::fmt;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub(crate) use self::linked_streams::{LinkedStream, STREAM_TASK};
 use self::members::Member;
 pub use self::spawn_error::SpawnError;
 pub use self::spawner::Spawner;
+pub use self::watchdog::Watchdog;
 use crate::supervision::{Count, Interrupted, StopSignal, Watched};
 
 /// Number of messages that an owner takes from its tasks before it reads its mailbox again.

@@ -18,6 +18,7 @@ mod actor;
 mod policy;
 mod streak;
 mod troubles;
+mod work;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -29,6 +30,7 @@ pub use self::actor::{Activity, ActorName, Role};
 pub use self::policy::Supervision;
 pub use self::streak::Streak;
 pub use self::troubles::{Case, Finding, TroubleReport, TroubledKind, shortened};
+pub use self::work::{FailingWork, KEYS_MAX, SUCCEEDED_AFTER, Work, WorkStreak};
 use crate::backoff::Backoff;
 pub use crate::cluster::health::actor_problems::Trouble;
 use crate::time::Moment;

@@ -17,6 +17,7 @@
 //! ```
 
 pub use tumen_actors::supervision::{TreeEntry, TreeQuery, TreeRole};
+pub use tumen_actors::tasks::Watchdog;
 pub use tumen_core::supervision::{Role, Supervision, Trouble};
 
 pub use crate::node::children::supervision::restart::ActorId;

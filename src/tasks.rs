@@ -74,9 +74,50 @@ macro_rules! task_methods {
         /// # Errors
         /// The name is empty or longer than 255 bytes, or the actor has 1,024 tasks. The task was not started.
         pub fn spawn(&mut self, name: &str, task: impl Future<Output = Result<()>> + Send + 'static) -> Result<()> {
+            self.spawn_task(name, None, task)
+        }
+
+        /// As [`Self::spawn`], for a task that reports its progress. If it reports none within the watchdog's limit, it
+        /// fails: the actor restarts, and health reports `work_failing` if that repeats.
+        ///
+        /// ```no_run
+        /// # use {std::time::Duration, tumen::prelude::*};
+        /// # async fn consume_batch() -> Result<()> { Ok(()) }
+        /// # async fn f(cx: &mut ChildContext<impl Child>) -> Result<()> {
+        /// use tumen::supervision::Watchdog;
+        ///
+        /// let watchdog = Watchdog::new(Duration::from_secs(60)).endless();
+        /// let myself = cx.myself();
+        /// cx.spawn_watched("consume", watchdog.clone(), async move {
+        ///     while !myself.is_stopping() {
+        ///         consume_batch().await?; // returns within a few seconds, also if the queue is empty
+        ///         watchdog.progress();
+        ///     }
+        ///     Ok(())
+        /// })?;
+        /// # Ok(()) }
+        /// ```
+        ///
+        /// # Errors
+        /// As [`Self::spawn`].
+        pub fn spawn_watched(
+            &mut self,
+            name: &str,
+            watchdog: tumen_actors::tasks::Watchdog,
+            task: impl Future<Output = Result<()>> + Send + 'static,
+        ) -> Result<()> {
+            self.spawn_task(name, Some(watchdog), task)
+        }
+
+        fn spawn_task(
+            &mut self,
+            name: &str,
+            watchdog: Option<tumen_actors::tasks::Watchdog>,
+            task: impl Future<Output = Result<()>> + Send + 'static,
+        ) -> Result<()> {
             $(self.$check("a task")?;)?
             let task = Box::pin(async move { $crate::tasks::outcome(task.await) });
-            let spawned = self.$($spawner).+.spawn(name, task);
+            let spawned = self.$($spawner).+.spawn(name, watchdog, task);
             spawned.map_err(|why| $crate::Error::refused(format!("the task {name:.255} was not started: {why}")))
         }
 

@@ -145,6 +145,10 @@ impl Timers {
         self.all().first()?.limit
     }
 
+    pub(crate) fn name_of_next(&self) -> Option<Arc<str>> {
+        Some(Arc::clone(&self.all().first()?.name))
+    }
+
     /// Fires the first timer: returns its handler, message and cause, and sets it again if it repeats.
     pub(crate) fn fire(&mut self) -> Option<(AnyHandler, Bytes, CallChain)> {
         let mut timer = (!self.all().is_empty()).then(|| self.all_mut().remove(0))?;
@@ -219,6 +223,10 @@ impl EntityTimers for TimerList {
 
     fn limit_of_next(&self) -> Option<&'static str> {
         self.0.first()?.limit
+    }
+
+    fn name_of_next(&self) -> Option<&str> {
+        Some(&self.0.first()?.name)
     }
 
     fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>> {

@@ -125,6 +125,11 @@ pub trait RunningWorker: Send + 'static {
         None
     }
 
+    /// Name of the first timer.
+    fn name_of_next_timer(&self) -> Option<Arc<str>> {
+        None
+    }
+
     /// Runs the handler of the first timer. The runtime logs what it commits.
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         Box::pin(async { Ok(Bytes::new()) })

@@ -169,8 +169,13 @@ impl PartitionWorker {
         }
         let worker = &mut state.worker;
         let gate = self.watched.gate_of_timer(worker.limit_of_next_timer());
+        let timer = worker.name_of_next_timer();
         let handled =
             self.watched.run(Activity::Timer, pin!(async { worker.handle_timer().await })).behind(gate).await;
+        if let Some(timer) = timer {
+            self.watched.record_timer(&timer, &handled);
+        }
+
         match handled {
             Ok(Ok(_)) => {}
             Ok(Err(why)) => tracing::warn!(worker = &*state.label, error = %why, "timer of a worker failed"),

@@ -35,6 +35,8 @@ pub enum Count {
     LeaseDrop,
     /// The bytes of a child's `on_handover` did not reach its next instance.
     LostHandover,
+    /// A long-lived task returned while its owner kept running.
+    TaskReturn,
 }
 
 /// The total of one event for one kind, since the node's start.

@@ -27,6 +27,7 @@ use super::run::catch_panic;
 use super::stop_signal::StopSignal;
 use super::tree::{TreeEntry, TreeRole};
 use super::watched::{Instance, Watched};
+use super::work::WorkOutcomes;
 use crate::caller::Callers;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
@@ -85,6 +86,7 @@ pub(super) struct OverseerRecords {
     own_starts: OwnStarts,
     callers: Callers,
     usage: Usage,
+    work: WorkOutcomes,
     message_names: Mutex<SortedMap<MessageId, &'static str>>,
     /// The clock that the application sees. It differs from the lease's in a simulation.
     pub(super) clock: Clock,
@@ -117,6 +119,7 @@ impl Overseer {
             own_starts: OwnStarts::default(),
             callers: Callers::default(),
             usage: Usage::default(),
+            work: WorkOutcomes::new(clock.running()),
             message_names: Mutex::default(),
             clock: clock.running(),
             instances: Mutex::default(),
@@ -146,6 +149,12 @@ impl Overseer {
     #[inline]
     pub fn usage(&self) -> &Usage {
         &self.0.usage
+    }
+
+    /// How the node's background work ends.
+    #[inline]
+    pub fn work(&self) -> &WorkOutcomes {
+        &self.0.work
     }
 
     /// The rates of the last 5 to 10 s, with the time of the handlers that still run.
@@ -310,7 +319,7 @@ impl Overseer {
     }
 
     /// Counts events, and returns whether they may be logged.
-    pub(super) fn count_for_log(&self, actor: &ActorName, count: Count, events: u64) -> bool {
+    pub(crate) fn count_for_log(&self, actor: &ActorName, count: Count, events: u64) -> bool {
         self.0.ledger.lock().count(self.0.clock.now(), actor, count, events)
     }
 

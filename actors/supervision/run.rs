@@ -68,6 +68,11 @@ pub enum Interrupted {
 }
 
 impl Interrupted {
+    /// Returns whether the application's code has failed. A move, a failover or an operator causes the other interruptions.
+    pub(crate) const fn is_fault(&self) -> bool {
+        matches!(self, Self::Panicked(_) | Self::TimedOut(_) | Self::Failed(_))
+    }
+
     /// The answer for the handler's caller.
     pub fn call_error(&self) -> CallError {
         match self {

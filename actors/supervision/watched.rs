@@ -10,13 +10,15 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
-use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
+use tumen_core::partitions::request::Reply;
+use tumen_core::supervision::{self, Activity, ActorName, Role, Supervision};
 
 use super::ledger::Count;
 use super::overseer::Overseer;
 use super::part::{Link, Part};
-use super::run::Run;
+use super::run::{Interrupted, Run};
 use super::stop_signal::StopSignal;
+use super::work::{WorkOutcome, WorkRun};
 use crate::overload::backlog::Backlog;
 use crate::overload::gate::{Claim, Gate};
 
@@ -196,6 +198,30 @@ impl Watched {
     pub fn record_kill(&self, why: &str) {
         if self.overseer().count_for_log(self.actor(), Count::Kill, 1) {
             tracing::warn!(actor = %self.actor(), running = self.running(), why, "actor killed");
+        }
+    }
+
+    /// Counts the end of a run of this instance's background work.
+    pub(crate) fn record_work(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
+        self.overseer().work().record(run.hosted_by(&self.0.signal), outcome);
+    }
+
+    /// Counts the end of the timer with this name, of a worker or a child.
+    pub(crate) fn record_timer(&self, name: &str, handled: &Result<Reply, Interrupted>) {
+        let run = WorkRun::new(supervision::Work::Timer, self.actor(), name);
+        match handled {
+            Ok(reply) => self.record_work(run, &WorkOutcome::of(reply)),
+            // The next instance continues this streak.
+            Err(why) if why.is_fault() => self.overseer().work().record(run, &WorkOutcome::Failed(why.to_string())),
+            Err(_) => {}
+        }
+    }
+
+    /// Counts that this instance of a worker or a child ends, if that is its fault.
+    pub(crate) fn record_restart(&self, why: &Interrupted) {
+        if why.is_fault() && !self.actor().is_built_in() {
+            let run = WorkRun::new(supervision::Work::Restart, self.actor(), "");
+            self.overseer().work().record(run, &WorkOutcome::Failed(why.to_string()));
         }
     }
 

@@ -5,24 +5,26 @@ use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use tokio::time::Instant;
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::{Activity, ActorName, SUCCEEDED_AFTER, Work};
 
 use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
 use super::linked_streams::stream_of_task;
-use super::{Owner, State, Stop, Tasks};
+use super::{Owner, State, Stop, Tasks, Watchdog};
 use crate::call_chain::as_part_of;
-use crate::supervision::{Count, Failure, Interrupted, Part, StopSignal};
+use crate::supervision::{Count, Failure, Interrupted, Overseer, Part, StopSignal, WorkOutcome, WorkRun};
 use crate::task;
 
 /// Age from which a task counts as one that never ends.
 const ENDLESS_FROM: Duration = Duration::from_secs(300);
+/// Age from which the return of a task is logged.
+const LONG_LIVED_FROM: Duration = Duration::from_secs(60);
 /// Beginning of the names of tumen's own tasks, such as monitors.
 const OWN_PREFIX: &str = "tumen.";
 
 /// The work of a member.
 pub(super) enum Job {
-    Task(BoxFuture<'static, Result<(), Failure>>),
+    Task(BoxFuture<'static, Result<(), Failure>>, Option<Watchdog>),
     Actor(ActorKeeper),
 }
 
@@ -46,16 +48,24 @@ struct Alive {
     id: u64,
 }
 
+/// Counts the outcomes of one task.
+#[derive(Clone)]
+struct TaskCounter {
+    overseer: Overseer,
+    actor: ActorName,
+    name: Arc<str>,
+}
+
 impl Tasks {
     /// Starts a member in place of the one with this name. Does nothing if the owner is ending.
     pub(super) fn start(&self, name: Arc<str>, job: Job) {
         let Some(owner) = self.0.state.lock().owner.clone() else { return };
         match job {
-            Job::Task(future) => {
+            Job::Task(future, watchdog) => {
                 let (abort, registration) = AbortHandle::new_pair();
                 let Some(alive) = self.add(name, Handle::Task(abort.clone())) else { return };
                 task::spawn(async move {
-                    let run = as_part_of(owner.label.clone(), alive.run_task(owner, future));
+                    let run = as_part_of(owner.label.clone(), alive.run_task(owner, future, watchdog));
                     let run = Abortable::new(run, registration);
                     if let Ok(Err(why)) = SENDER.scope(abort, run).await {
                         alive.report("task", Err(why));
@@ -123,10 +133,12 @@ impl Alive {
     async fn run_task(
         &self,
         owner: Owner,
-        future: BoxFuture<'static, Result<(), Failure>>,
+        mut future: BoxFuture<'static, Result<(), Failure>>,
+        watchdog: Option<Watchdog>,
     ) -> Result<(), Interrupted> {
         // The task that this one replaces may be in a poll on another thread.
         self.tasks.wait_for_aborted().await;
+        let actor = owner.name();
         let Owner { watched, label, entity_policy, .. } = owner;
         // The task of a stream answers a call, so it doesn't act by itself.
         let pause = watched.overseer().restore_pause();
@@ -143,11 +155,51 @@ impl Alive {
         let own = watched.watch_part(part, StopSignal::default());
         drop(watched);
 
+        let counter = TaskCounter { overseer: own.overseer().clone(), actor, name: Arc::clone(&self.name) };
+        let has_watchdog = watchdog.is_some();
+        if let Some(watchdog) = watchdog {
+            let signal = self.tasks.signal().clone();
+            let counter = counter.clone();
+            let on_progress = move || counter.record(&WorkOutcome::Succeeded);
+            future = Box::pin(async move { watchdog.watch(future, || signal.is_stopping(), on_progress).await });
+        }
+
+        let begun_at = Instant::now();
         let mut run = own.run(Activity::Other, future);
         if let Some(policy) = &entity_policy {
             run = run.of_entity(&label, policy);
         }
-        run.task().await?.map_err(Interrupted::from)
+        let result = run.task().await.and_then(|result| result.map_err(Interrupted::from));
+        self.record_end(&counter, &result, begun_at.elapsed(), has_watchdog);
+        result
+    }
+
+    fn record_end(
+        &self,
+        counter: &TaskCounter,
+        result: &Result<(), Interrupted>,
+        age: Duration,
+        has_watchdog: bool,
+    ) {
+        // Without a watchdog, only its age shows that a task has worked.
+        if result.is_ok() || (age >= SUCCEEDED_AFTER && !has_watchdog) {
+            counter.record(&WorkOutcome::Succeeded);
+        }
+        if self.tasks.signal().is_stopping() {
+            return;
+        }
+
+        match result {
+            Ok(()) if age >= LONG_LIVED_FROM || self.is_of_start() => counter.log_return(age),
+            Err(why) if why.is_fault() => counter.record(&WorkOutcome::Failed(why.to_string())),
+            Ok(()) | Err(_) => {}
+        }
+    }
+
+    /// Returns whether the start of a child has spawned this task. Such a task usually runs for as long as its owner.
+    fn is_of_start(&self) -> bool {
+        let state = self.tasks.0.state.lock();
+        state.members.get(&self.name).is_some_and(|member| member.spared_until.is_none())
     }
 
     /// Ends the owner, unless it has cancelled this member or is stopping anyway. The task of a stream ends only that stream.
@@ -194,6 +246,27 @@ impl Alive {
 
     fn is_member_of(&self, state: &State) -> bool {
         state.members.get(&self.name).is_some_and(|member| member.id == self.id)
+    }
+}
+
+impl TaskCounter {
+    fn record(&self, outcome: &WorkOutcome) {
+        if self.is_background_work() {
+            self.overseer.work().record(WorkRun::new(Work::Task, &self.actor, &self.name), outcome);
+        }
+    }
+
+    /// A consumer that returns by mistake leaves no other trace.
+    fn log_return(&self, age: Duration) {
+        let Self { overseer, actor, name } = self;
+        if self.is_background_work() && overseer.count_for_log(actor, Count::TaskReturn, 1) {
+            tracing::info!(%actor, name = &**name, ?age, "long-lived task returned, its owner continues without it");
+        }
+    }
+
+    /// The task of a stream answers a call.
+    fn is_background_work(&self) -> bool {
+        !self.name.starts_with(OWN_PREFIX) && stream_of_task(&self.name).is_none()
     }
 }
 

@@ -9,7 +9,7 @@ use ractor::{Actor, ActorProcessingErr};
 use tumen_core::SortedMap;
 
 use super::members::Job;
-use super::{LinkedActor, Owner, SpawnError, Tasks};
+use super::{LinkedActor, Owner, SpawnError, Tasks, Watchdog};
 use crate::call_chain;
 use crate::supervision::{Failure, catch_panic};
 
@@ -44,11 +44,12 @@ impl Spawner {
     pub fn spawn(
         &mut self,
         name: &str,
+        watchdog: Option<Watchdog>,
         task: BoxFuture<'static, Result<(), Failure>>,
     ) -> Result<(), SpawnError> {
         self.check_room(name)?;
         let task = call_chain::caused_by(&call_chain::cause(), name, task);
-        self.staged.get_mut().insert(name.into(), Some(Job::Task(task)));
+        self.staged.get_mut().insert(name.into(), Some(Job::Task(task, watchdog)));
         Ok(())
     }
 

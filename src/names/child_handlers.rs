@@ -213,6 +213,13 @@ impl<C: Child> ChildHost for TypedChild<C> {
         self.cx.timers.limit_of_next()
     }
 
+    fn name_of_next_timer(&self) -> Option<Arc<str>> {
+        if self.cx.schedules.due_before(self.cx.timers.next_due()).is_some() {
+            return None;
+        }
+        self.cx.timers.name_of_next()
+    }
+
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         if self.cx.schedules.due_before(self.cx.timers.next_due()).is_some() {
             return run_offered(&mut self.child, &mut self.cx);

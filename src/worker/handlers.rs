@@ -287,6 +287,10 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
         self.cx.timers.limit_of_next()
     }
 
+    fn name_of_next_timer(&self) -> Option<Arc<str>> {
+        self.cx.timers.name_of_next()
+    }
+
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         let Some((handler, body, cause)) = self.cx.timers.fire() else {
             return Box::pin(ready(Ok(Bytes::new())));

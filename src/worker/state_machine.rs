@@ -283,6 +283,10 @@ impl<W: Replicated> RunningWorker for PrimaryWorker<W> {
         self.running.limit_of_next_timer()
     }
 
+    fn name_of_next_timer(&self) -> Option<Arc<str>> {
+        self.running.name_of_next_timer()
+    }
+
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         self.running.handle_timer()
     }

@@ -10,9 +10,10 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress, id_of};
 use tumen_core::entities::messages::RESULT_SUFFIX;
 use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
-use tumen_core::entities::projections::{Delivered, is_projection};
+use tumen_core::entities::projections::{Delivered, is_projection, short_name};
 use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::request::MessageId;
+use tumen_core::supervision::Work;
 
 use super::attempt::End;
 use crate::alarm::LEASE_CHECK_EVERY;
@@ -23,7 +24,7 @@ use crate::entities::partition::Partition;
 use crate::entities::projections::cursors;
 use crate::entities::scope::outgoing::after;
 use crate::entities::{EffectError, EffectKind};
-use crate::supervision::catch_panic;
+use crate::supervision::{WorkOutcome, WorkRun, catch_panic};
 
 /// One log entry about an effect.
 pub(crate) struct Step {
@@ -162,6 +163,7 @@ pub(super) fn of_attempt(
         effect.progress.attempts = effect.progress.attempts.max(1);
     }
 
+    record_work(partition, &effect, &end);
     let (result, next_pause, details) = match end {
         End::FalseStart => return Some(of_false_start(partition, before)),
         End::Dropped => return Some(of_interruption(&effect)),
@@ -189,6 +191,26 @@ pub(super) fn of_attempt(
         }
         (Err(error), Some(kind)) => giving_up(partition, messages, kind, &effect, &error, None),
     })
+}
+
+fn record_work(partition: &Partition, effect: &Effect, end: &End) {
+    let outcome = match end {
+        End::Delivered(_) | End::Returned { result: Ok(_), .. } => WorkOutcome::Succeeded,
+        End::FalseStart | End::Dropped => return,
+        End::Returned { .. } if effect.is_cancelled() => return,
+        End::Returned { result: Err(EffectError::Rejected(why)), .. } => WorkOutcome::Rejected(why.clone()),
+        End::Returned { result: Err(error), details, .. } => {
+            WorkOutcome::Failed(with_details(&error.to_string(), details.as_deref()))
+        }
+    };
+
+    let Letter { from: entity, name, .. } = effect.letter();
+    let run = if is_projection(name) {
+        WorkRun::of_entity(Work::Projection, entity, short_name(name))
+    } else {
+        WorkRun::of_entity(Work::Effect, entity, name)
+    };
+    partition.watched.record_work(run, &outcome);
 }
 
 fn of_failure(

@@ -3,10 +3,12 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use tumen_core::entities::messages::{Moves, Tray};
+use tumen_core::entities::EntityRecord;
+use tumen_core::entities::messages::{Letter, Moves, Tray};
 use tumen_core::partitions::entry::Changes;
+use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::supervision::ActorName;
+use tumen_core::supervision::{ActorName, Work};
 
 use super::EntityHost;
 use crate::calls::delivery::turns::Turn;
@@ -20,6 +22,7 @@ use crate::entities::messages::store::InboxLetter;
 use crate::entities::partition::oversight::Ending;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::projections::writes::Additions;
+use crate::supervision::{WorkOutcome, WorkRun};
 
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
@@ -70,6 +73,9 @@ impl EntityHost {
             ended.moves = plan_moves(taken, Vec::new());
         }
 
+        if !matches!(self.active[place].running, Some(Cause::Call(_))) {
+            self.record_work(place, &reply, ending);
+        }
         match &letter {
             Some(letter) => self.conclude_letter(&mut ended, letter, &reply, ending),
             None => self.conclude_call_or_timer(&mut ended, reply, ending),
@@ -83,6 +89,35 @@ impl EntityHost {
         activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
         if ended.entity.is_none() {
             self.partition.records.check_readable(activation.stored.as_ref());
+        }
+    }
+
+    /// Counts the outcome of a handler that no caller waits for.
+    fn record_work(&self, place: ActivationPlace, reply: &Reply, ending: Ending) {
+        let activation = &self.active[place];
+        let outcome = match reply {
+            Ok(_) => WorkOutcome::Succeeded,
+            Err(why) if ending == Ending::Rejected || Refusal::of(why) == Some(Refusal::NoSuchEntity) => {
+                WorkOutcome::Rejected(why.to_string())
+            }
+            Err(why) => WorkOutcome::Failed(why.to_string()),
+        };
+        let record = |work, name: Option<&str>| {
+            let run = WorkRun::of_entity(work, &activation.id, name.unwrap_or_default());
+            self.partition.watched.record_work(run, &outcome);
+        };
+
+        // Until the handler is logged, the stored record and the checkpoint still have what has fired.
+        match &activation.running {
+            Some(Cause::Letter(letter)) => record(Work::Message, Letter::decode(&letter.bytes).map(|it| it.name)),
+            Some(Cause::Reminder) => {
+                let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
+                record(Work::Schedule, reminders.first().map(|it| it.name.as_str()));
+            }
+            Some(Cause::Timer) => {
+                record(Work::Timer, activation.timers.timers().as_ref().and_then(|it| it.name_of_next()));
+            }
+            _ => {}
         }
     }
 

@@ -12,6 +12,9 @@ pub trait EntityTimers: Any + Send + Sync {
     /// The concurrency limit that the method of the first timer names.
     fn limit_of_next(&self) -> Option<&'static str>;
 
+    /// Name of the first timer.
+    fn name_of_next(&self) -> Option<&str>;
+
     /// The timers that remain after the first one has fired.
     fn after_firing(self: Arc<Self>) -> Option<Arc<dyn EntityTimers>>;
 }

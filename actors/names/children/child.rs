@@ -96,6 +96,11 @@ pub trait ChildHost: Send + 'static {
         None
     }
 
+    /// Name of the first timer. `None` for the run of a schedule, which its driver counts.
+    fn name_of_next_timer(&self) -> Option<Arc<str>> {
+        None
+    }
+
     /// Runs the handler of the first timer.
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         Box::pin(async { Ok(Bytes::new()) })

@@ -240,6 +240,7 @@ impl PartitionWorker {
 
         let overseer = self.watched.overseer();
         overseer.count(self.watched.actor(), Count::Restart);
+        self.watched.record_restart(why);
         match why {
             Interrupted::Restarted | Interrupted::LeaseLost => {
                 state.life = Life::Pausing { until: Instant::now() };

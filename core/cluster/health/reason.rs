@@ -378,6 +378,27 @@ pub enum Reason {
         /// True if that member lacks the projection, and another has it.
         is_missing: bool,
     },
+    /// Schedules, timers, tasks, effects, projections or sent messages keep failing without a success, or actors keep restarting.
+    #[non_exhaustive]
+    WorkFailing {
+        /// Number of failures since the last successes.
+        failures: u64,
+        /// Time since the first of them.
+        seconds: u64,
+        /// The first works, each with a key and its last error, for people.
+        details: Vec<String>,
+    },
+    /// A member's wall clock differs from those of most others.
+    ClockSkewed {
+        /// The member.
+        node: NodeName,
+        /// The difference.
+        seconds: u64,
+        /// True if its clock shows a later time.
+        is_ahead: bool,
+    },
+    /// An operator has removed this node from the cluster, and its process still runs.
+    NodeLeft,
 }
 
 impl Reason {
@@ -434,6 +455,9 @@ impl Reason {
             Self::HttpConnectionsFull { .. } => "http_connections_full",
             Self::DirectoryLow { .. } => "directory_low",
             Self::CallsFailing { .. } => "calls_failing",
+            Self::WorkFailing { .. } => "work_failing",
+            Self::ClockSkewed { .. } => "clock_skewed",
+            Self::NodeLeft => "node_left",
         }
     }
 
@@ -468,6 +492,9 @@ impl Reason {
             | Self::CertificateExpires { .. }
             | Self::HttpConnectionsFull { .. }
             | Self::CallsFailing { .. }
+            | Self::WorkFailing { .. }
+            | Self::ClockSkewed { .. }
+            | Self::NodeLeft
             | Self::DiskStalled { .. }
             | Self::ShortOfRoom { .. }
             | Self::FullAndLeftOut { .. }
@@ -515,6 +542,7 @@ impl Reason {
             | Self::FullAndLeftOut { node, .. }
             | Self::NodeRestarted { node }
             | Self::ProjectionStuck { node, .. }
+            | Self::ClockSkewed { node, .. }
             | Self::TablesDamaged { node, .. }
             | Self::ActorsTroubled { node, .. }
             | Self::FailbackPaused(PausedFailback { node, .. })
@@ -591,7 +619,10 @@ impl Reason {
             Self::FullAndLeftOut { limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", 0)],
             Self::ShortOfRoom { room, limit, .. } => vec![("limit_bytes", *limit), ("room_bytes", *room)],
             Self::ActorsTroubled { actors, seconds, .. } => vec![("actors", *actors), ("seconds", *seconds)],
-            Self::ProjectionStuck { seconds, .. } => vec![("seconds", *seconds)],
+            Self::ProjectionStuck { seconds, .. } | Self::ClockSkewed { seconds, .. } => {
+                vec![("seconds", *seconds)]
+            }
+            Self::WorkFailing { failures, seconds, .. } => vec![("failures", *failures), ("seconds", *seconds)],
             Self::DeadLetters { letters } => vec![("letters", *letters)],
             Self::CallsFailing { failed, calls, .. } => vec![("calls", *calls), ("failed", *failed)],
             Self::HttpConnectionsFull { limit } => vec![("limit", *limit)],
@@ -611,6 +642,7 @@ impl Reason {
             | Self::NodeRestarted { .. }
             | Self::NodeSilent { .. }
             | Self::Arbiter { .. }
+            | Self::NodeLeft
             | Self::NodeUnreachable { .. } => Vec::new(),
         }
     }
@@ -784,6 +816,14 @@ impl fmt::Display for Reason {
                 f,
                 "calls keep failing ({failed} of the last {calls} to the same receivers), most often {worst}"
             ),
+            Self::WorkFailing { details, .. } => write!(f, "background work keeps failing: {}", details.join("; ")),
+            Self::ClockSkewed { node, seconds, is_ahead: true } => {
+                write!(f, "the clock of {node} is {seconds} s ahead, so its schedules and reminders fire early")
+            }
+            Self::ClockSkewed { node, seconds, is_ahead: false } => {
+                write!(f, "the clock of {node} is {seconds} s behind, so its schedules and reminders fire late")
+            }
+            Self::NodeLeft => f.write_str("this node has left the cluster; end its process"),
             Self::DirectoryLow { percent } => write!(
                 f,
                 "a name directory has used {percent} % of its names or metadata keys, and at 100 % no further child can start or save there; see `tumen children states`"

@@ -15,7 +15,7 @@ use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::cluster::LeaseGuard;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::child::{ChildStartInfo, actor_name};
-use tumen_actors::supervision::{Reported, StopSignal};
+use tumen_actors::supervision::{Reported, StopSignal, WorkOutcome, WorkRun};
 use tumen_actors::transport::Deadline;
 use tumen_actors::upkeep;
 use tumen_core::NodeBoot;
@@ -24,7 +24,7 @@ use tumen_core::names::children::schedules::{Progress, Times, Turn, key_of};
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
-use tumen_core::supervision::{ActorName, Trouble};
+use tumen_core::supervision::{ActorName, Trouble, Work};
 
 use super::times::{CheckedTimes, ScheduledRun};
 use crate::node::Node;
@@ -36,7 +36,7 @@ pub(super) const SCHEDULES_MAX: usize = 32;
 const REVIEW_EVERY: Duration = Duration::from_secs(5);
 /// Pauses while the record can't be read or written.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-/// Health shows this many failures in a row.
+/// Health shows a record that could not be stored this many times in a row.
 const FAILURES_SHOWN: u32 = 3;
 /// Health shows a missing reply once it delays the next run, but not before this time.
 const MISSING_REPLY_SHOWN_AFTER_MS: u64 = 60_000;
@@ -161,8 +161,6 @@ pub(super) struct Driver {
     pending: BTreeMap<String, PendingRun>,
     /// The runs whose success is not stored yet.
     succeeded: Vec<ScheduledRun>,
-    /// Keeps failing schedules in the cluster's health.
-    failing: BTreeMap<String, Reported>,
 }
 
 /// A run whose handler has kept the reply.
@@ -197,7 +195,6 @@ impl Driver {
             known: BTreeMap::new(),
             pending: BTreeMap::new(),
             succeeded: Vec::new(),
-            failing: BTreeMap::new(),
         }
     }
 
@@ -280,7 +277,6 @@ impl Driver {
             .cancelled
             .retain(|name| !cancelled.contains(name) || record.contains_key(name));
         self.succeeded.clear();
-        self.failing.retain(|name, _| declared.contains_key(name));
         self.known = declared;
 
         Some(match next {
@@ -450,22 +446,17 @@ impl Driver {
     }
 
     fn handle_reply(&mut self, run: ScheduledRun, reply: Reply) {
+        if let Some(actor) = self.own_actor() {
+            let work = WorkRun::new(Work::Schedule, &actor, run.schedule()).hosted_by(&self.stop_signal);
+            self.lease_guard().overseer().work().record(work, &WorkOutcome::of(&reply));
+        }
+
         match reply {
             #[cfg(feature = "testing")]
             Ok(_) if self.loses_success(&run) => {}
-            Ok(_) => {
-                self.failing.remove(run.schedule());
-                self.succeeded.push(run);
-            }
+            Ok(_) => self.succeeded.push(run),
             Err(error) => {
                 tracing::warn!(name = %self.child, run = run.id(), attempt = run.attempt(), %error, "scheduled run failed");
-                if let Some(actor) = self.own_actor()
-                    && run.attempt() >= FAILURES_SHOWN
-                {
-                    let reported =
-                        self.report(actor, format!("its schedule {} fails: {error}", run.schedule()));
-                    self.failing.insert(run.schedule().to_owned(), reported);
-                }
             }
         }
     }

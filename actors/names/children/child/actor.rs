@@ -253,9 +253,11 @@ impl ChildActor {
                 self.control.outcome.lock().is_refused = is_refusal;
                 self.end_tasks().await;
                 watched.overseer().record_failure(watched.actor(), &why);
+                watched.record_restart(&Failure { text: why.clone(), is_refusal }.into());
                 Err(Blameless::escape(why).into())
             }
             Next::Interrupted(why) => {
+                watched.record_restart(&why);
                 self.end_tasks().await;
                 Err(self.end_with(&why))
             }
@@ -379,7 +381,13 @@ impl ChildActor {
             return Ok(());
         }
         let gate = watched.gate_of_timer(state.host.limit_of_next_timer());
-        let reply = match watched.run(Activity::Timer, state.host.handle_timer()).behind(gate).await {
+        let timer = state.host.name_of_next_timer();
+        let handled = watched.run(Activity::Timer, state.host.handle_timer()).behind(gate).await;
+        if let Some(timer) = timer {
+            watched.record_timer(&timer, &handled);
+        }
+
+        let reply = match handled {
             Err(why @ Interrupted::Failed(_)) => Err(why.call_error()),
             handled => handled?,
         };

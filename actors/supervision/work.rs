@@ -1,0 +1,337 @@
+//! Counts how the background work of one node ends, by sort, kind and method. [`WorkStreak`] judges the failures.
+//!
+//! A success takes no lock, unless its work has failed before.
+
+use std::hash::BuildHasher;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use foldhash::fast::FixedState;
+use parking_lot::Mutex;
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::CallError;
+use tumen_core::sorting::SharedSort;
+use tumen_core::supervision::{ActorName, FailingWork, Role, Work, WorkStreak, shortened};
+use tumen_core::{Moment, SortedMap, UnixMillis};
+
+use super::stop_signal::StopSignal;
+use crate::clock::Clock;
+
+/// Number of methods of one sort and kind that are kept apart. Timers and tasks can have any number of names.
+const METHODS_MAX: usize = 32;
+/// Number of counters from which all further methods share [`OTHER`].
+const COUNTERS_MAX: usize = 1024;
+const OTHER: &str = "(other)";
+/// Number of failing actors of one counter that are remembered.
+const STREAKS_MAX: usize = 64;
+/// Each counter logs at most one rejection in this time.
+const LOG_REJECTION_EVERY: Duration = Duration::from_secs(60);
+
+/// One run of background work.
+#[derive(Clone, Copy)]
+pub struct WorkRun<'a> {
+    work: Work,
+    kind: &'a str,
+    method: &'a str,
+    key: &'a str,
+    is_of_entity: bool,
+    host: Option<&'a StopSignal>,
+}
+
+/// How a run has ended.
+#[derive(Clone, Debug)]
+pub enum WorkOutcome {
+    /// It has succeeded.
+    Succeeded,
+    /// The application has rejected it, with this text.
+    Rejected(String),
+    /// It has failed with this error.
+    Failed(String),
+}
+
+/// The figures of one sort, kind and method, since the node's start.
+#[derive(Clone, Debug)]
+pub struct WorkTotals {
+    /// The sort.
+    pub work: Work,
+    /// Kind of its actors.
+    pub kind: String,
+    /// Name of its method, schedule, timer or task.
+    pub method: String,
+    /// Number of runs that succeeded.
+    pub successes: u64,
+    /// Number of runs that failed.
+    pub failures: u64,
+    /// Number of runs that the application rejected.
+    pub rejections: u64,
+    /// Time of the last success.
+    pub succeeded_at: Option<UnixMillis>,
+    /// Set while it keeps failing.
+    pub failing: Option<FailingWork>,
+    /// Set while nothing but rejections occur.
+    pub rejected: Option<FailingWork>,
+}
+
+/// The outcomes of one node's background work.
+pub struct WorkOutcomes {
+    clock: Clock,
+    /// By the hash of their names. The map changes only under `adding`.
+    counters: ArcSwap<SortedMap<u64, Arc<Counter>>>,
+    adding: Mutex<()>,
+}
+
+struct Counter {
+    work: Work,
+    kind: String,
+    method: String,
+    successes: AtomicU64,
+    /// In milliseconds since 1970.
+    succeeded_at: AtomicU64,
+    has_streaks: AtomicBool,
+    problems: Mutex<Problems>,
+}
+
+#[derive(Default)]
+struct Problems {
+    failures: u64,
+    rejections: u64,
+    /// By [`WorkRun::unit`].
+    failing: SortedMap<String, Failing>,
+    rejected: Option<WorkStreak>,
+    logged_at: Option<Moment>,
+}
+
+struct Failing {
+    streak: WorkStreak,
+    /// See [`WorkRun::hosted_by`].
+    host: Option<StopSignal>,
+}
+
+impl<'a> WorkRun<'a> {
+    /// Names a run of any actor.
+    pub fn new(work: Work, actor: &'a ActorName, method: &'a str) -> Self {
+        let is_of_entity = actor.role == Role::Entity;
+        Self { work, kind: &actor.kind, method, key: &actor.name, is_of_entity, host: None }
+    }
+
+    /// Names a run of the entity with the id `kind/key`. The name of its method may begin with `kind.`.
+    pub(crate) fn of_entity(work: Work, id: &'a str, name: &'a str) -> Self {
+        let (kind, key) = id.split_once('/').unwrap_or((id, ""));
+        let method = name.strip_prefix(kind).and_then(|rest| rest.strip_prefix('.')).unwrap_or(name);
+        Self { work, kind, method, key, is_of_entity: true, host: None }
+    }
+
+    /// Its failure is forgotten once this signal is raised, because the next success may then happen on another node.
+    #[must_use]
+    pub const fn hosted_by(self, host: &'a StopSignal) -> Self {
+        Self { host: Some(host), ..self }
+    }
+
+    /// The actors whose success ends its failures. Among a million entities one always has a bad record, so they count
+    /// together. Each worker or child counts alone, because no other one does its work.
+    const fn unit(&self) -> &'a str {
+        if self.is_of_entity { "" } else { self.key }
+    }
+}
+
+impl WorkOutcome {
+    /// Returns the outcome of a handler with this result.
+    pub fn of<T>(result: &Result<T, CallError>) -> Self {
+        match result {
+            Ok(_) => Self::Succeeded,
+            Err(error @ CallError::Rejected(_)) if Refusal::of(error).is_none() => {
+                Self::Rejected(error.to_string())
+            }
+            Err(error) => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+impl WorkOutcomes {
+    pub(super) fn new(clock: Clock) -> Self {
+        Self { clock, counters: ArcSwap::default(), adding: Mutex::new(()) }
+    }
+
+    /// Counts the end of a run.
+    pub fn record(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
+        let counters = self.counters.load();
+        let find = |method| counters.get(&hash_of(run, method));
+        // A kind has this counter only once it gets no further ones.
+        match find(run.method).or_else(|| find(OTHER)) {
+            Some(counter) => counter.record(self.clock, run, outcome),
+            None => self.add_counter(run).record(self.clock, run, outcome),
+        }
+    }
+
+    /// The figures, sorted by sort, kind and method.
+    pub fn totals(&self) -> Vec<WorkTotals> {
+        let now = self.clock.now();
+        let mut totals: Vec<_> = self.counters.load().values().map(|it| it.totals(now)).collect();
+        totals.shared_sort_by(|a, b| (a.work, &a.kind, &a.method).cmp(&(b.work, &b.kind, &b.method)));
+
+        // A task that fails restarts its actor, and the two reports would have one cause.
+        let tasks = totals.iter().filter(|it| it.work == Work::Task).filter_map(|it| it.failing.as_ref());
+        let explained: Vec<_> = tasks.map(|it| it.kind.clone()).collect();
+        for restarts in totals.iter_mut().filter(|it| it.work == Work::Restart) {
+            restarts.failing.take_if(|it| explained.contains(&it.kind));
+        }
+        totals
+    }
+
+    /// The work that keeps failing.
+    pub fn failing(&self) -> Vec<FailingWork> {
+        if !self.counters.load().values().any(|counter| counter.has_streaks.load(Relaxed)) {
+            return Vec::new();
+        }
+        self.totals().into_iter().filter_map(|it| it.failing).collect()
+    }
+
+    #[cold]
+    fn add_counter(&self, run: WorkRun<'_>) -> Arc<Counter> {
+        let _adding = self.adding.lock();
+        let mut counters = SortedMap::clone(&self.counters.load());
+        let methods = counters.values().filter(|it| it.work == run.work && it.kind == run.kind).count();
+        let has_room = methods < METHODS_MAX && counters.len() < COUNTERS_MAX;
+        let method = if has_room { run.method } else { OTHER };
+
+        let new = || {
+            Arc::new(Counter {
+                work: run.work,
+                kind: run.kind.to_owned(),
+                method: shortened(method),
+                successes: AtomicU64::new(0),
+                succeeded_at: AtomicU64::new(0),
+                has_streaks: AtomicBool::new(false),
+                problems: Mutex::default(),
+            })
+        };
+        let counter = Arc::clone(counters.entry(hash_of(run, method)).or_insert_with(new));
+        self.counters.store(Arc::new(counters));
+        counter
+    }
+}
+
+fn hash_of(run: WorkRun<'_>, method: &str) -> u64 {
+    FixedState::default().hash_one((run.work, run.kind, method))
+}
+
+impl Counter {
+    fn record(&self, clock: Clock, run: WorkRun<'_>, outcome: &WorkOutcome) {
+        if matches!(outcome, WorkOutcome::Succeeded) {
+            self.successes.fetch_add(1, Relaxed);
+            self.succeeded_at.store(clock.unix().0, Relaxed);
+            if !self.has_streaks.load(Relaxed) {
+                return;
+            }
+        }
+
+        let mut problems = self.problems.lock();
+        match outcome {
+            WorkOutcome::Succeeded => {
+                problems.failing.remove(run.unit());
+                problems.rejected = None;
+            }
+            WorkOutcome::Rejected(why) => problems.add_rejection(clock.now(), run, why),
+            WorkOutcome::Failed(error) => problems.add_failure(clock.now(), run, error),
+        }
+        self.has_streaks.store(!problems.failing.is_empty() || problems.rejected.is_some(), Relaxed);
+    }
+
+    fn totals(&self, now: Moment) -> WorkTotals {
+        let Self { work, kind, method, .. } = self;
+        let mut problems = self.problems.lock();
+        problems.failing.retain(|_, it| !it.has_left());
+        let failing = problems.failing.values().filter_map(|it| it.streak.as_failures(now, kind, method));
+
+        let successes = self.successes.load(Relaxed);
+        WorkTotals {
+            work: *work,
+            kind: kind.clone(),
+            method: method.clone(),
+            successes,
+            failures: problems.failures,
+            rejections: problems.rejections,
+            succeeded_at: Some(UnixMillis(self.succeeded_at.load(Relaxed))).filter(|at| at.0 > 0),
+            failing: FailingWork::merge(failing).pop(),
+            rejected: problems.rejected.as_ref().and_then(|it| it.as_rejections(now, kind, method)),
+        }
+    }
+}
+
+impl Problems {
+    fn add_failure(&mut self, now: Moment, run: WorkRun<'_>, error: &str) {
+        self.failures += 1;
+        if self.failing.len() >= STREAKS_MAX && !self.failing.contains_key(run.unit()) {
+            // Only a streak that has gone quiet makes room. Otherwise many failing actors would displace each other forever.
+            let quiet = self.failing.iter().find(|(_, it)| it.streak.is_quiet(now));
+            let Some(quiet) = quiet.map(|(unit, _)| unit.clone()) else { return };
+            self.failing.remove(&quiet);
+        }
+
+        let new = || Failing { streak: WorkStreak::new(run.work, now), host: None };
+        let failing = self.failing.entry(run.unit().to_owned()).or_insert_with(new);
+        failing.streak.handle_failure(now, run.key, error);
+        failing.host = run.host.cloned();
+    }
+
+    fn add_rejection(&mut self, now: Moment, run: WorkRun<'_>, why: &str) {
+        self.rejections += 1;
+        // The work has run to its end, so it doesn't fail any more.
+        self.failing.remove(run.unit());
+        self.rejected.get_or_insert_with(|| WorkStreak::new(run.work, now)).handle_failure(now, run.key, why);
+
+        if self.logged_at.is_none_or(|at| now.since(at) >= LOG_REJECTION_EVERY) {
+            self.logged_at = Some(now);
+            let WorkRun { work, kind, method, key, .. } = run;
+            let total = self.rejections;
+            tracing::info!(work = work.as_str(), kind, method, ?key, why = shortened(why), total, "work rejected");
+        }
+    }
+}
+
+impl Failing {
+    fn has_left(&self) -> bool {
+        self.host.as_ref().is_some_and(StopSignal::is_stopping)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure() -> WorkOutcome {
+        WorkOutcome::Failed("no database".to_owned())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn any_number_of_names_makes_few_counters() {
+        let outcomes = WorkOutcomes::new(Clock::tokio());
+        for number in 0..1000 {
+            outcomes.record(WorkRun::of_entity(Work::Timer, "cart/ann", &number.to_string()), &failure());
+        }
+
+        let totals = outcomes.totals();
+        assert_eq!(totals.len(), METHODS_MAX + 1);
+        assert_eq!(totals.iter().map(|it| it.failures).sum::<u64>(), 1000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn more_failing_children_than_are_remembered_are_reported_until_they_leave() {
+        let outcomes = WorkOutcomes::new(Clock::tokio());
+        let host = StopSignal::default();
+        for _ in 0..5 {
+            for number in 0..3 * STREAKS_MAX {
+                let child = ActorName::new(Role::Child, "feed", number.to_string());
+                outcomes.record(WorkRun::new(Work::Timer, &child, "poll").hosted_by(&host), &failure());
+            }
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+        assert_eq!(outcomes.failing().len(), 1);
+
+        host.request();
+        assert_eq!(outcomes.failing(), []);
+    }
+}
