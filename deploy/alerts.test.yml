@@ -7,24 +7,21 @@ tests:
     interval: 1m
     input_series:
       - &up { series: 'up{job="tumen", instance="a"}', values: 1x90 }
-      - { series: 'tumen_partitions_unserved', values: 0x90 }
-      - { series: 'tumen_lease_held', values: 1x90 }
+      - { series: 'tumen_info{node="a", boot="1"}', values: 1x90 }
       - { series: 'tumen_invariant_violations', values: 0x90 }
       - { series: 'tumen_disk_failed', values: 0x90 }
-      - { series: 'tumen_disk_stalled', values: 0x90 }
-      - { series: 'tumen_node_full', values: 0x90 }
       - { series: 'tumen_capacity_used_ratio', values: 0.8x90 }
       - { series: 'tumen_actors_troubled', values: 0x90 }
       - { series: 'tumen_shards_running', values: 4x90 }
       - { series: 'tumen_shards_wanted', values: 4x90 }
-      - { series: 'tumen_health', values: 0x90 }
       - { series: 'tumen_margin_short', values: 0x90 }
       - { series: 'tumen_call_seconds_count{outcome="ok"}', values: 0+1000x90 }
       - { series: 'tumen_call_seconds_count{outcome="rejected"}', values: 0+500x90 }
       - { series: 'tumen_call_seconds_count{outcome="timeout"}', values: 0+10x90 }
       - { series: 'tumen_calls_failing_ratio', values: 0x90 }
-      - { series: 'tumen_messages_oldest_seconds', values: 300x90 }
-      - { series: 'tumen_messages_dead', values: 0x90 }
+      - { series: 'tumen_work_successes_total', values: 0+100x90 }
+      - { series: 'tumen_work_failures_total', values: 0+5x90 }
+      - { series: 'tumen_work_rejections_total', values: 0+500x90 }
       - { series: 'tumen_fsync_seconds_bucket{le="0.25"}', values: 0+100x90 }
       - { series: 'tumen_fsync_seconds_bucket{le="+Inf"}', values: 0+100x90 }
       - { series: 'tumen_backup_age_seconds', values: 93600x90 }
@@ -84,9 +81,9 @@ tests:
     interval: 1m
     input_series:
       - *up
-      - { series: 'tumen_partitions_unserved', values: 64x90 }
-      - { series: 'tumen_lease_held', values: 0x90 }
-      - { series: 'tumen_health', values: 2x90 }
+      - { series: 'tumen_health_reasons{instance="a", code="no_lease", status="critical", node=""}', values: 1x90 }
+      - { series: 'tumen_health_reasons{instance="a", code="partitions_unserved", status="critical", node=""}', values: 1x90 }
+      - { series: 'tumen_health_reasons{instance="a", code="no_leader", status="degraded", node=""}', values: 1x90 }
     promql_expr_test:
       - expr: *firing
         eval_time: 0m
@@ -109,7 +106,7 @@ tests:
       - *up
       - { series: 'tumen_invariant_violations', values: 1x90 }
       - { series: 'tumen_disk_failed', values: 1x90 }
-      - { series: 'tumen_node_full', values: 1x90 }
+      - { series: 'tumen_health_reasons{instance="a", code="disk_full", status="critical", node="a"}', values: 1x90 }
     promql_expr_test:
       - expr: *firing
         eval_time: 0m
@@ -125,7 +122,7 @@ tests:
       - { series: 'tumen_fsync_seconds_bucket{le="0.25"}', values: 0+90x90 }
       - { series: 'tumen_fsync_seconds_bucket{le="1"}', values: 0+100x90 }
       - { series: 'tumen_fsync_seconds_bucket{le="+Inf"}', values: 0+100x90 }
-      - { series: 'tumen_disk_stalled', values: 0x19 1x10 }
+      - { series: 'tumen_health_reasons{instance="a", code="disk_stalled", status="degraded", node="a"}', values: _x20 1x10 }
     promql_expr_test:
       - expr: *firing
         eval_time: 10m
@@ -192,24 +189,225 @@ tests:
           - { labels: '{alertname="TumenCallsKeepFailing", severity="critical"}', value: 1 }
           - { labels: '{alertname="TumenCallsFail", severity="warning"}', value: 1 }
 
-  - name: a message waits, and later one is dead
+  - name: messages wait, and later one is dead
     interval: 1m
     input_series:
       - *up
-      - { series: 'tumen_messages_oldest_seconds', values: 301 301 0x10 }
-      - { series: 'tumen_messages_dead', values: 0 0 0 1 1 }
+      - { series: 'tumen_health_reasons{instance="a", code="messages_stuck", status="degraded", node=""}', values: 1x3 stale }
+      - { series: 'tumen_health_reasons{instance="a", code="dead_letters", status="degraded", node=""}', values: _x5 1x10 }
     promql_expr_test:
-      - expr: *firing
-        eval_time: 1m
-        exp_samples:
-          - { labels: '{alertname="TumenMessagesStuck", severity="warning"}', value: 1 }
       - expr: *firing
         eval_time: 2m
         exp_samples: []
       - expr: *firing
-        eval_time: 4m
+        eval_time: 3m
         exp_samples:
           - { labels: '{alertname="TumenMessagesStuck", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 8m
+        exp_samples:
+          - { labels: '{alertname="TumenMessagesStuck", severity="warning"}', value: 1 }
+
+  - name: a restore is interrupted, and then completed
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_health_reasons{instance="a", code="restore_unfinished", status="critical", node=""}', values: 1x4 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 0m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="TumenCritical", severity="critical"}', value: 1 }
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+
+  - name: a node is away for a short restart
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_health_reasons{instance="a", code="node_away", status="degraded", node="b"}', values: 1x2 stale }
+      - { series: 'tumen_health_reasons{instance="a", code="copies_missing", status="degraded", node=""}', values: 1x2 stale }
+      - { series: 'tumen_info{node="b", boot="1"}', values: 1 stale }
+      - { series: 'tumen_info{node="b", boot="2"}', values: _x3 1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+
+  - name: a node keeps running after it has left
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_health_reasons{instance="a", code="node_left", status="degraded", node=""}', values: 1x90 }
+      - { series: 'tumen_lease_held{instance="a"}', values: 0x90 }
+      - { series: 'tumen_partitions_unserved{instance="a"}', values: 64x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="TumenNodeLeft", severity="warning"}', value: 1 }
+
+  - name: a node keeps crashing
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_info{node="b", boot="0"}', values: 1 stale }
+      - { series: 'tumen_info{node="b", boot="1"}', values: _x1 1 stale }
+      - { series: 'tumen_info{node="b", boot="2"}', values: _x2 1 stale }
+      - { series: 'tumen_info{node="b", boot="3"}', values: _x3 1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="TumenNodeRestarts", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+
+  - name: a clock is ahead
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_health_reasons{instance="a", code="clock_skewed", status="degraded", node="b"}', values: 1x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="TumenClockSkewed", severity="warning"}', value: 1 }
+
+  - name: calls to one entity fail, and later those to many
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_calls_failing_ratio{role="entity", kind="cart", peer="b"}', values: 0.5x90 }
+      - { series: 'tumen_calls_failing_keys{role="entity", kind="cart", peer="b"}', values: 1x19 3x10 }
+      - { series: 'tumen_health_reasons{instance="a", code="calls_failing", status="degraded", node=""}', values: 1x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="TumenKeyKeepsFailing", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 21m
+        exp_samples:
+          - { labels: '{alertname="TumenCallsKeepFailing", severity="critical"}', value: 1 }
+
+  - name: an effect fails for all keys, and recovers
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="a"}', values: 3x19 stale }
+      - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="b"}', values: 3x19 stale }
+      - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="a"}', values: 7x19 8+100x20 }
+      - { series: 'tumen_work_failures_total{work="effect", kind="order", method="charge", instance="a"}', values: 0+100x19 1900x20 }
+      - { series: 'tumen_health_reasons{instance="a", code="work_failing", status="degraded", node=""}', values: 1x19 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 0m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkStopped", severity="critical"}', value: 1 }
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkStopped", severity="critical"}', value: 1 }
+      - expr: *firing
+        eval_time: 20m
+        exp_samples: []
+
+  - name: an effect fails for one key, as each node reports
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="a"}', values: 1x90 }
+      - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="b"}', values: 1x90 }
+      - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="c"}', values: 1x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkFailing", severity="warning"}', value: 1 }
+
+  - name: an effect fails for some keys, and succeeds on another node
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="a"}', values: 3x90 }
+      - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="b"}', values: 0+100x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkFailing", severity="warning"}', value: 1 }
+
+  - name: half of the attempts of an effect fail
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="a"}', values: 0+100x90 }
+      - { series: 'tumen_work_failures_total{work="effect", kind="order", method="charge", instance="a"}', values: 0+100x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkOftenFails", severity="warning"}', value: 1 }
+
+  - name: an effect is only rejected, until it succeeds on another node
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_work_rejections_in_a_row{work="effect", kind="order", method="charge", instance="a"}', values: 10+10x90 }
+      - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="b"}', values: 5x9 6+1x20 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkRejected", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 12m
+        exp_samples: []
+
+  - name: held effects are forgotten
+    interval: 1m
+    input_series:
+      - *up
+      - { series: 'tumen_paused{what="effects", name=""}', values: 1x70 stale }
+      - { series: 'tumen_messages_oldest_seconds', values: 0+60x70 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 59m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkPaused", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 71m
+        exp_samples: []
 
   - name: a nightly backup is missing, and then made up
     interval: 1m

@@ -1,4 +1,5 @@
 # Alert rules for Prometheus. They expect the job name tumen, as in prometheus.yml, and one cluster in that job.
+# Each runbook_url is relative to tumen's source. To link to your copy, run: sed -i 's|url: docs/|url: https://HOST/tumen/docs/|' alerts.yml
 # After a change, run: promtool test rules alerts.test.yml
 groups:
   - name: tumen
@@ -8,95 +9,206 @@ groups:
         expr: absent(up{job="tumen"} == 1)
         for: 1m
         labels: { severity: critical }
-        annotations: { summary: "No node answers scrapes. Start the nodes, or repair the scrape configuration." }
-      - alert: TumenPartitionsUnserved
-        expr: tumen_partitions_unserved > 0
-        for: 30s
-        labels: { severity: critical }
-        annotations: { summary: "Requests for {{ $value }} partitions fail. Run tumen doctor." }
+        annotations:
+          summary: "No node of the job tumen answers scrapes. Run tumen status, and start the nodes or repair the scrape configuration."
+          runbook_url: docs/operations/runbooks.md#tumenclusterdown
       - alert: TumenLeaseMissing
-        expr: tumen_lease_held == 0
+        expr: tumen_health_reasons{code=~"no_lease|no_plan|not_member"}
         for: 30s
         labels: { severity: critical }
-        annotations: { summary: "The node serves nothing. Start or reconnect a majority of the voters." }
-      - alert: TumenInvariantViolated
-        expr: tumen_invariant_violations > 0
-        for: 0s
+        annotations:
+          summary: "{{ $labels.instance }} serves nothing ({{ $labels.code }}). Run tumen doctor on another node."
+          runbook_url: docs/operations/runbooks.md#tumenleasemissing
+      - alert: TumenPartitionsUnserved
+        expr: tumen_health_reasons{code=~"partitions_unserved|partitions_lost"}
+        for: 30s
         labels: { severity: critical }
-        annotations: { summary: "This is a bug in tumen. Save GET /invariants and the logs, and report it." }
+        annotations:
+          summary: "Requests through {{ $labels.instance }} fail ({{ $labels.code }}). Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenpartitionsunserved
       - alert: TumenDiskFailed
         expr: tumen_disk_failed == 1
         for: 0s
         labels: { severity: critical }
-        annotations: { summary: "The node cannot write to its disk." }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to its disk. Read its log, and run tumen doctor on another node."
+          runbook_url: docs/operations/runbooks.md#tumendiskfailed
       - alert: TumenDiskStalled
-        expr: tumen_disk_stalled == 1
+        expr: max by (job, node) (tumen_health_reasons{code="disk_stalled"})
         for: 30s
         labels: { severity: critical }
-        annotations: { summary: "Writes to the node's disk hang." }
+        annotations:
+          summary: "Writes to the disk of {{ $labels.node }} hang. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumendiskstalled
       - alert: TumenNodeFull
-        expr: tumen_node_full == 1
+        expr: max by (job, node, code) (tumen_health_reasons{code=~"disk_full|memory_full"})
         for: 0s
         labels: { severity: critical }
-        annotations: { summary: "The node's disk or memory is full, and writes that need room are refused." }
-      - alert: TumenLimitNear
-        expr: tumen_capacity_used_ratio > 0.8
-        for: 5m
-        labels: { severity: warning }
-        annotations: { summary: "More than 80 % of the limit {{ $labels.limit }} are used. The page Limits says what frees it." }
-      - alert: TumenNodeDown
-        expr: up{job="tumen"} == 0
-        for: 2m
-        labels: { severity: warning }
-        annotations: { summary: "The node does not answer scrapes." }
-      - alert: TumenActorsTroubled
-        expr: tumen_actors_troubled > 0
+        annotations:
+          summary: "{{ $labels.node }} has no space for further data ({{ $labels.code }}). Run tumen storage."
+          runbook_url: docs/operations/runbooks.md#tumennodefull
+      # Each critical reason that has no rule of its own, also one that a later version adds.
+      - alert: TumenCritical
+        expr: max by (job, code, node) (tumen_health_reasons{status="critical", code!~"no_lease|partitions_unserved|partitions_lost|disk_stalled|disk_full|memory_full"})
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The cluster is critical: {{ $labels.code }}{{ with $labels.node }} on {{ . }}{{ end }}. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumencritical
+      - alert: TumenInvariantViolated
+        expr: tumen_invariant_violations > 0
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has found a bug in tumen. Run tumen doctor, save GET /invariants and the logs, and report it."
+          runbook_url: docs/operations/runbooks.md#tumeninvariantviolated
+      - alert: TumenCallsKeepFailing
+        expr: tumen_calls_failing_ratio > 0 unless tumen_calls_failing_keys < 3
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Calls from {{ $labels.instance }} to the kind {{ $labels.kind }}{{ with $labels.peer }} on {{ . }}{{ end }} keep failing. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumencallskeepfailing
+      - alert: TumenWorkStopped
+        expr: max by (job, work, kind, method) (tumen_work_failing_keys) >= 3 unless sum by (job, work, kind, method) (increase(tumen_work_successes_total[2m])) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The {{ $labels.work }} {{ $labels.kind }}{{ with $labels.method }}.{{ . }}{{ end }} fails for several keys, and no run succeeds. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenworkstopped
+      - alert: TumenWorkFailing
+        expr: max by (job, work, kind, method) (tumen_work_failing_keys) unless (max by (job, work, kind, method) (tumen_work_failing_keys) >= 3 unless sum by (job, work, kind, method) (increase(tumen_work_successes_total[2m])) > 0)
         for: 1m
         labels: { severity: warning }
-        annotations: { summary: "Actors of kind {{ $labels.kind }} are in trouble ({{ $labels.trouble }}). Run tumen actors." }
-      - alert: TumenShardsMissing
-        expr: tumen_shards_running < tumen_shards_wanted
-        for: 2m
+        annotations:
+          summary: "The {{ $labels.work }} {{ $labels.kind }}{{ with $labels.method }}.{{ . }}{{ end }} keeps failing. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenworkfailing
+      - alert: TumenWorkOftenFails
+        expr: sum by (job, work, kind, method) (rate(tumen_work_failures_total[5m])) > 0.1 * sum by (job, work, kind, method) (rate(tumen_work_successes_total[5m])) unless on (job, kind) tumen_work_failing_keys
+        for: 15m
         labels: { severity: warning }
-        annotations: { summary: "Shards of the set {{ $labels.set }} do not run. Run tumen shards." }
-      - alert: TumenDegraded
-        expr: tumen_health > 0
-        for: 10m
+        annotations:
+          summary: "The {{ $labels.work }} {{ $labels.kind }}{{ with $labels.method }}.{{ . }}{{ end }} fails more than once for every ten successes. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenworkoftenfails
+      - alert: TumenWorkRejected
+        expr: max by (job, work, kind, method) (tumen_work_rejections_in_a_row) unless sum by (job, work, kind, method) (increase(tumen_work_successes_total[2m])) > 0
+        for: 1m
         labels: { severity: warning }
-        annotations: { summary: "Something is missing. tumen health names it." }
-      - alert: TumenMarginShort
-        expr: tumen_margin_short == 1
-        for: 5m
+        annotations:
+          summary: "Each run of the {{ $labels.work }} {{ $labels.kind }}{{ with $labels.method }}.{{ . }}{{ end }} is rejected. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenworkrejected
+      - alert: TumenWorkPaused
+        expr: max by (job, what, name) (tumen_paused)
+        for: 1h
         labels: { severity: warning }
-        annotations: { summary: "The cluster survives fewer failures than it could, or than before a loss. Run tumen doctor." }
+        annotations:
+          summary: "An operator has paused {{ $labels.what }}{{ with $labels.name }} {{ . }}{{ end }} for over an hour. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenworkpaused
+      - alert: TumenKeyKeepsFailing
+        expr: max by (job, role, kind) (tumen_calls_failing_keys < 3)
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Calls to one or two entities of the kind {{ $labels.kind }} keep failing. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenkeykeepsfailing
       - alert: TumenCallsFail
         expr: sum without (outcome) (rate(tumen_call_seconds_count{outcome!~"ok|rejected"}[5m])) / sum without (outcome) (rate(tumen_call_seconds_count[5m])) > 0.01
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "More than 1 % of the calls fail." }
-      - alert: TumenCallsKeepFailing
-        expr: tumen_calls_failing_ratio > 0
-        for: 1m
-        labels: { severity: critical }
-        annotations: { summary: "Calls to the kind {{ $labels.kind }} on {{ $labels.peer }} keep failing. Run tumen doctor." }
+        annotations:
+          summary: "More than 1 % of the calls from {{ $labels.instance }} fail. Run tumen doctor and tumen top."
+          runbook_url: docs/operations/runbooks.md#tumencallsfail
       - alert: TumenMessagesStuck
-        expr: tumen_messages_oldest_seconds > 300 or tumen_messages_dead > 0
+        expr: max by (job, code) (tumen_health_reasons{code=~"messages_stuck|dead_letters|projection_stuck"})
+        for: 3m
+        labels: { severity: warning }
+        annotations:
+          summary: "Sent messages, effects or projections are not handled ({{ $labels.code }}). Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenmessagesstuck
+      - alert: TumenActorsTroubled
+        expr: tumen_actors_troubled > 0
         for: 1m
         labels: { severity: warning }
-        annotations: { summary: "Sent messages wait or are dead letters. Run tumen messages status." }
+        annotations:
+          summary: "Actors of the kind {{ $labels.kind }} have a problem ({{ $labels.trouble }}), as {{ $labels.instance }} reports. Run tumen actors."
+          runbook_url: docs/operations/runbooks.md#tumenactorstroubled
+      - alert: TumenShardsMissing
+        expr: max by (job, set) (tumen_shards_wanted - tumen_shards_running) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "Shards of the set {{ $labels.set }} do not run. Run tumen shards show {{ $labels.set }}."
+          runbook_url: docs/operations/runbooks.md#tumenshardsmissing
+      - alert: TumenNodeDown
+        expr: up{job="tumen"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes. Run tumen nodes."
+          runbook_url: docs/operations/runbooks.md#tumennodedown
+      # Each process of a node has another label `boot`.
+      - alert: TumenNodeRestarts
+        expr: count by (job, node) (count_over_time(tumen_info[10m])) >= 4
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} has restarted at least three times in 10 minutes. Run tumen doctor, and read the end of its last log."
+          runbook_url: docs/operations/runbooks.md#tumennoderestarts
+      - alert: TumenNodeLeft
+        expr: tumen_health_reasons{code="node_left"}
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has left the cluster, and still runs. Stop its process, and check with tumen nodes."
+          runbook_url: docs/operations/runbooks.md#tumennodeleft
+      - alert: TumenClockSkewed
+        expr: max by (job, node) (tumen_health_reasons{code="clock_skewed"})
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The clock of {{ $labels.node }} differs from those of the other nodes. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenclockskewed
+      # Each other reason that has no rule of its own.
+      - alert: TumenDegraded
+        expr: max by (job, code, node) (tumen_health_reasons{status="degraded", code!~"actor_.*|calls_failing|clock_skewed|dead_letters|disk_full|disk_stalled|memory_full|messages_stuck|no_plan|node_left|not_member|projection_stuck|work_failing"})
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "The cluster is degraded: {{ $labels.code }}{{ with $labels.node }} on {{ . }}{{ end }}. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumendegraded
+      - alert: TumenMarginShort
+        expr: tumen_margin_short == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reports that the cluster tolerates fewer failures than it could, or than before a loss. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenmarginshort
+      - alert: TumenLimitNear
+        expr: tumen_capacity_used_ratio > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has used more than 80 % of the limit {{ $labels.limit }}. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumenlimitnear
       - alert: TumenDiskSlow
         expr: histogram_quantile(0.99, rate(tumen_fsync_seconds_bucket[5m])) > 0.25
         for: 10m
         labels: { severity: warning }
-        annotations: { summary: "Commits take longer than 250 ms, which delays failovers." }
+        annotations:
+          summary: "Commits to the disk of {{ $labels.instance }} take longer than 250 ms. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumendiskslow
       # A cluster that never had a backup has no such series.
       - alert: TumenBackupStale
         expr: min without (instance) (tumen_backup_age_seconds) > 26 * 3600
         for: 5m
         labels: { severity: warning }
-        annotations: { summary: "The last complete backup is older than 26 hours. Check the nightly job." }
+        annotations:
+          summary: "The last complete backup of the job {{ $labels.job }} is older than 26 hours. Run tumen backup DIR, and check the nightly job."
+          runbook_url: docs/operations/runbooks.md#tumenbackupstale
       - alert: TumenCertificateExpires
         expr: tumen_certificate_expiry_timestamp_seconds - time() < 14 * 86400
         for: 1h
         labels: { severity: warning }
-        annotations: { summary: "The certificate or its authority expires within 14 days. Run tumen doctor." }
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} or its authority expires within 14 days. Run tumen doctor."
+          runbook_url: docs/operations/runbooks.md#tumencertificateexpires
