@@ -16,7 +16,7 @@ use tumen_core::cluster::health::outcomes::{
 use tumen_core::ids::NodeName;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::CallError;
-use tumen_core::supervision::Role;
+use tumen_core::supervision::{KEYS_MAX, Role, shortened};
 
 use crate::striped::{STRIPES, Striped, own_stripe};
 use crate::transport::Deadline;
@@ -29,6 +29,9 @@ const PROBES: usize = 8;
 const OTHERS: usize = PLACES;
 /// The key of a free place.
 const FREE: u64 = 0;
+
+/// Number of rounds for which a failed entity is remembered. A caller that waits for each timeout meets few keys.
+const KEY_ROUNDS: u32 = 120;
 
 /// Calls that can become late use the counter of the round in which they began. They end before it is used again.
 const RING: u32 = 15;
@@ -59,6 +62,24 @@ struct Counters {
     failed: AtomicU32,
     waited_rounds: AtomicU32,
     has_late_answer: AtomicBool,
+    failed_entities: Mutex<FailedEntities>,
+}
+
+#[derive(Default)]
+struct FailedEntities {
+    /// Up to [`KEYS_MAX`] ids, each with the round of its last failure. The latest comes last.
+    ids: Vec<(String, u32)>,
+    /// The last failure, for people.
+    example: String,
+}
+
+/// The entities of one receiver to which calls have failed in the last minute.
+#[derive(Clone, Debug)]
+pub struct FailingKeys {
+    /// Their number, up to [`KEYS_MAX`].
+    pub count: usize,
+    /// One of them with its error, for people.
+    pub example: String,
 }
 
 struct Tenant {
@@ -112,6 +133,15 @@ impl CallOutcomes {
         self.verdict.lock().clone()
     }
 
+    /// Returns the entities to which calls have failed, so that one bad record can be told from an outage.
+    pub fn failing_keys(&self, receiver: &Receiver) -> Option<FailingKeys> {
+        let place = self.tenants.lock().iter().find(|it| it.receiver == *receiver)?.place;
+        let failed = self.places[place].counters.get()?.failed_entities.lock();
+        let round = self.round.load(Relaxed);
+        let count = failed.ids.iter().filter(|(_, at)| round.saturating_sub(*at) < KEY_ROUNDS).count();
+        (count > 0).then(|| FailingKeys { count, example: failed.example.clone() })
+    }
+
     #[inline]
     pub(crate) fn begin(
         &self,
@@ -156,6 +186,9 @@ impl CallOutcomes {
 
             // A call that has just found this place counts for its next receiver. One call changes no verdict.
             place.key.store(FREE, Relaxed);
+            if let Some(counters) = place.counters.get() {
+                counters.failed_entities.lock().ids.clear();
+            }
             tenant.place == OTHERS
         });
 
@@ -235,6 +268,26 @@ impl CountedCall<'_> {
             }
         }
         std::mem::forget(self);
+    }
+
+    /// Notes the entity for which the call has failed.
+    #[cold]
+    pub(crate) fn note_entity(&self, id: &str, error: &CallError) {
+        // Under overload many threads fail at once, and a sample of their keys is enough.
+        let Some(mut failed) = self.counters().failed_entities.try_lock() else { return };
+        let round = self.outcomes.round.load(Relaxed);
+        let is_known = failed.ids.iter().any(|(other, at)| other == id && *at == round);
+        let is_complete = failed.ids.len() == KEYS_MAX && failed.ids[0].1 == round;
+        if is_known || is_complete {
+            return;
+        }
+
+        failed.ids.retain(|(other, _)| other != id);
+        if failed.ids.len() == KEYS_MAX {
+            failed.ids.remove(0);
+        }
+        failed.ids.push((id.to_owned(), round));
+        failed.example = format!("{:?}: {}", shortened(id), shortened(&error.to_string()));
     }
 
     /// The call stays open. The result must be passed to [`CallOutcomes::resume`] once.

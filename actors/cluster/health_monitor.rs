@@ -25,7 +25,7 @@ use tumen_core::Moment;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
-use tumen_core::supervision::TroubleReport;
+use tumen_core::supervision::{FailingWork, TroubleReport};
 
 use crate::clock::Clock;
 use crate::task;
@@ -93,6 +93,10 @@ struct HealthParts {
     http: Mutex<Option<Reason>>,
     /// Set while the calls of some member keep failing.
     calls: Mutex<Option<Reason>>,
+    /// The background work that keeps failing on any member.
+    work: Mutex<Vec<FailingWork>>,
+    /// The members whose wall clocks are wrong.
+    clocks: Mutex<Vec<Reason>>,
     /// What this node knows about its arbiter.
     arbiter: Mutex<Vec<Reason>>,
     /// Set while the arbiter pauses this node.
@@ -136,6 +140,8 @@ impl Health {
                 directory: Mutex::default(),
                 http: Mutex::default(),
                 calls: Mutex::default(),
+                work: Mutex::default(),
+                clocks: Mutex::default(),
                 arbiter: Mutex::default(),
                 pause: Mutex::default(),
                 disks,
@@ -209,6 +215,29 @@ impl Health {
         *present = reason;
     }
 
+    /// Sets the background work that keeps failing, and requests a check if some begins or ends.
+    pub fn report_work(&self, failing: Vec<FailingWork>) {
+        let mut present = self.shared.work.lock();
+        if present.len() != failing.len() {
+            self.request_check();
+        }
+        *present = failing;
+    }
+
+    /// Returns the background work that keeps failing on any member.
+    pub fn failing_work(&self) -> Vec<FailingWork> {
+        self.shared.work.lock().clone()
+    }
+
+    /// Sets the members whose wall clocks are wrong, and requests a check if those are others than before.
+    pub fn report_clocks(&self, reasons: Vec<Reason>) {
+        let mut present = self.shared.clocks.lock();
+        if present.iter().map(Reason::node).ne(reasons.iter().map(Reason::node)) {
+            self.request_check();
+        }
+        *present = reasons;
+    }
+
     /// Sets the members that are short of room, and requests a check if more than their numbers has changed.
     pub fn report_shortages(&self, problems: Vec<Reason>) {
         let mut present = self.shared.shortages.lock();
@@ -272,6 +301,8 @@ impl Health {
         reported.extend(self.shared.directory.lock().clone());
         reported.extend(self.shared.http.lock().clone());
         reported.extend(self.shared.calls.lock().clone());
+        reported.extend(FailingWork::reason(&self.shared.work.lock()));
+        reported.extend_from_slice(&self.shared.clocks.lock());
         reported.extend_from_slice(&self.shared.arbiter.lock());
         reported.extend(self.shared.pause.lock().clone());
         reported.extend_from_slice(&self.shared.disks.lock());

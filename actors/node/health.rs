@@ -11,3 +11,4 @@ pub(crate) mod partition_reports;
 pub(crate) mod periodic_checks;
 pub(crate) mod projection_reports;
 pub(crate) mod retained_report;
+pub(crate) mod work_reports;

@@ -27,6 +27,8 @@ const COUNTERS_MAX: usize = 1024;
 const OTHER: &str = "(other)";
 /// Number of failing actors of one counter that are remembered.
 const STREAKS_MAX: usize = 64;
+/// Time for which the last failure is shown.
+const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(300);
 /// Each counter logs at most one rejection in this time.
 const LOG_REJECTION_EVERY: Duration = Duration::from_secs(60);
 
@@ -73,6 +75,8 @@ pub struct WorkTotals {
     pub failing: Option<FailingWork>,
     /// Set while nothing but rejections occur.
     pub rejected: Option<FailingWork>,
+    /// The key and the error of its last failure, if that was in the last 5 minutes.
+    pub last_failure: Option<(String, String)>,
 }
 
 /// The outcomes of one node's background work.
@@ -102,6 +106,13 @@ struct Problems {
     failing: SortedMap<String, Failing>,
     rejected: Option<WorkStreak>,
     logged_at: Option<Moment>,
+    last_failure: Option<LastFailure>,
+}
+
+struct LastFailure {
+    at: Moment,
+    key: String,
+    error: String,
 }
 
 struct Failing {
@@ -245,17 +256,18 @@ impl Counter {
         let mut problems = self.problems.lock();
         problems.failing.retain(|_, it| !it.has_left());
         let failing = problems.failing.values().filter_map(|it| it.streak.as_failures(now, kind, method));
+        let recent = problems.last_failure.as_ref().filter(|it| now.since(it.at) < FAILURE_SHOWN_FOR);
 
-        let successes = self.successes.load(Relaxed);
         WorkTotals {
             work: *work,
             kind: kind.clone(),
             method: method.clone(),
-            successes,
+            successes: self.successes.load(Relaxed),
             failures: problems.failures,
             rejections: problems.rejections,
             succeeded_at: Some(UnixMillis(self.succeeded_at.load(Relaxed))).filter(|at| at.0 > 0),
             failing: FailingWork::merge(failing).pop(),
+            last_failure: recent.map(|it| (it.key.clone(), it.error.clone())),
             rejected: problems.rejected.as_ref().and_then(|it| it.as_rejections(now, kind, method)),
         }
     }
@@ -264,6 +276,8 @@ impl Counter {
 impl Problems {
     fn add_failure(&mut self, now: Moment, run: WorkRun<'_>, error: &str) {
         self.failures += 1;
+        self.last_failure = Some(LastFailure { at: now, key: shortened(run.key), error: shortened(error) });
+
         if self.failing.len() >= STREAKS_MAX && !self.failing.contains_key(run.unit()) {
             // Only a streak that has gone quiet makes room. Otherwise many failing actors would displace each other forever.
             let quiet = self.failing.iter().find(|(_, it)| it.streak.is_quiet(now));
@@ -287,7 +301,15 @@ impl Problems {
             self.logged_at = Some(now);
             let WorkRun { work, kind, method, key, .. } = run;
             let total = self.rejections;
-            tracing::info!(work = work.as_str(), kind, method, ?key, why = shortened(why), total, "work rejected");
+            tracing::info!(
+                work = work.as_str(),
+                kind,
+                method,
+                ?key,
+                why = shortened(why),
+                total,
+                "work rejected"
+            );
         }
     }
 }

@@ -161,7 +161,8 @@ impl Alive {
             let signal = self.tasks.signal().clone();
             let counter = counter.clone();
             let on_progress = move || counter.record(&WorkOutcome::Succeeded);
-            future = Box::pin(async move { watchdog.watch(future, || signal.is_stopping(), on_progress).await });
+            future =
+                Box::pin(async move { watchdog.watch(future, || signal.is_stopping(), on_progress).await });
         }
 
         let begun_at = Instant::now();

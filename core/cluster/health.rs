@@ -14,6 +14,7 @@
 pub(crate) mod actor_problems;
 mod balance;
 mod change;
+mod clocks;
 mod damage;
 pub mod margin;
 pub mod outcomes;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::balance::Balance;
 pub use self::change::Change;
+pub use self::clocks::skewed_clocks;
 pub use self::damage::Stage;
 pub use self::partitions::{PartitionHealth, Standing, Told};
 use self::reason::ReasonKey;
@@ -247,6 +249,11 @@ impl Monitor {
             found.retain(|it| {
                 !matches!(it, Reason::NoLease | Reason::NoLeader | Reason::PartitionsUnserved(_))
             });
+        }
+        if reported.contains(&Reason::NodeLeft) {
+            // Nobody tells such a node about the cluster any more, so all else that it finds is outdated.
+            found = vec![Reason::NodeLeft];
+            self.findings.retain(|_, finding| finding.reason == Reason::NodeLeft);
         }
         self.record_findings(seen.now, !seen.leased, found);
 

@@ -82,7 +82,15 @@ impl WorkStreak {
     /// Creates a streak without a failure.
     pub const fn new(work: Work, now: Moment) -> Self {
         let keys = Vec::new();
-        Self { work, first: now, last: now, longest_gap: Duration::ZERO, count: 0, keys, error: String::new() }
+        Self {
+            work,
+            first: now,
+            last: now,
+            longest_gap: Duration::ZERO,
+            count: 0,
+            keys,
+            error: String::new(),
+        }
     }
 
     /// Adds a failure of the actor with this key.
@@ -158,11 +166,17 @@ pub struct FailingWork {
 }
 
 impl FailingWork {
+    /// Names a work for people, such as `effect order.charge`.
+    pub fn name_of(work: &str, kind: &str, method: &str) -> String {
+        if method.is_empty() { format!("{work} {kind}") } else { format!("{work} {kind}.{method}") }
+    }
+
     /// Adds up the entries about the same work, such as those of several nodes.
     pub fn merge(all: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let mut merged: Vec<Self> = Vec::new();
         for next in all {
-            let is_same = |it: &&mut Self| it.work == next.work && it.kind == next.kind && it.method == next.method;
+            let is_same =
+                |it: &&mut Self| it.work == next.work && it.kind == next.kind && it.method == next.method;
             let Some(same) = merged.iter_mut().find(is_same) else {
                 merged.push(next);
                 continue;
@@ -192,8 +206,7 @@ impl FailingWork {
 impl fmt::Display for FailingWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { work, kind, method, count, seconds, keys, error } = self;
-        let dot = if method.is_empty() { "" } else { "." };
-        write!(f, "{work} {kind}{dot}{method} ({count} times in {seconds} s, ")?;
+        write!(f, "{} ({count} times in {seconds} s, ", Self::name_of(work, kind, method))?;
 
         let key = keys.last().map_or("", String::as_str);
         match keys.len() {

@@ -141,7 +141,7 @@ impl Node {
         let has_kinds = !replicated_kinds.is_empty();
         let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
         let inquiries = Arc::new(Inquiries {
-            loads: Loads::new(cluster.clone()),
+            loads: Loads::new(cluster.clone(), entities.entity_kinds().clone()),
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             margins: Margins::new(cluster.clone()),
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
@@ -242,10 +242,8 @@ fn start_tasks(
     if node.config().rebalance_by_load {
         task::spawn(stopping.clone().run_until_cancelled_owned(follow_load(node.clone())));
     }
-    if has_http_port {
-        let measuring = Arc::clone(&node.inner.round_trips).measure();
-        task::spawn(stopping.clone().run_until_cancelled_owned(measuring));
-    }
+    let measuring = Arc::clone(&node.inner.round_trips).measure(has_http_port);
+    task::spawn(stopping.clone().run_until_cancelled_owned(measuring));
     task::spawn(stopping.run_until_cancelled_owned(warn_about_node_count(node.clone(), node.subscribe())));
 }
 

@@ -50,6 +50,9 @@ pub struct NodeView {
     /// Number of its connections to each node that delivered nothing and were replaced, in the last 10 minutes.
     #[serde(default)]
     pub dead_connections: BTreeMap<String, u32>,
+    /// Its background work that is only rejected, or has failed lately without being a reason of health, for people.
+    #[serde(default)]
+    pub work_notes: Vec<String>,
 }
 
 /// The recent calls of one node to the actors of one kind on one node.
@@ -66,4 +69,7 @@ pub struct RecentCalls {
     pub calls: u64,
     /// Number of them that failed, or are about to. 0 if that is less than 5 %.
     pub failed: u64,
+    /// For entities: the key and the error of a call that failed, for people.
+    #[serde(default)]
+    pub example: Option<String>,
 }

@@ -1,9 +1,9 @@
 //! Figures about the letters of the partitions that a node leads, for metrics and health.
 
 use parking_lot::Mutex;
-use tumen_core::SortedMap;
 use tumen_core::entities::messages::requests::Backlog;
 use tumen_core::entities::projections::{Lag, Missing};
+use tumen_core::{SortedMap, UnixMillis};
 
 /// The last report of each running entity worker that has to do with letters, by a number of its own.
 #[derive(Debug, Default)]
@@ -18,7 +18,10 @@ struct Reports {
 
 #[derive(Debug)]
 struct Report {
-    backlog: Backlog,
+    /// The sent messages.
+    messages: Backlog,
+    /// The effects and projections.
+    effects: Backlog,
     /// The used part of the limit of its fullest kind of effect.
     effects_ratio: f64,
     lags: Vec<Lag>,
@@ -27,10 +30,15 @@ struct Report {
 impl Backlogs {
     /// The sum over all partitions. It is up to a quarter of a second old.
     pub fn total(&self) -> Backlog {
-        self.0.lock().by_worker.values().map(|report| report.backlog).sum()
+        self.0.lock().by_worker.values().flat_map(|report| [report.messages, report.effects]).sum()
     }
 
-    /// The same for the projection with this name.
+    /// The time of the oldest sent message that waits. Effects don't count.
+    pub(crate) fn oldest_message(&self) -> Option<UnixMillis> {
+        self.0.lock().by_worker.values().filter_map(|report| report.messages.oldest).min()
+    }
+
+    /// The sum for the projection with this name.
     pub fn lag_of(&self, name: &str) -> Lag {
         Lag::total(name, self.0.lock().by_worker.values().flat_map(|report| &report.lags))
     }
@@ -56,8 +64,15 @@ impl Backlogs {
         reports.last_worker
     }
 
-    pub(crate) fn report(&self, worker: u64, backlog: Backlog, effects_ratio: f64, lags: Vec<Lag>) {
-        self.0.lock().by_worker.insert(worker, Report { backlog, effects_ratio, lags });
+    pub(crate) fn report(
+        &self,
+        worker: u64,
+        messages: Backlog,
+        effects: Backlog,
+        effects_ratio: f64,
+        lags: Vec<Lag>,
+    ) {
+        self.0.lock().by_worker.insert(worker, Report { messages, effects, effects_ratio, lags });
     }
 
     pub(crate) fn remove(&self, worker: u64) {

@@ -356,6 +356,11 @@ impl MessageStore {
     }
 
     pub(crate) fn backlog(&self, table: &Table) -> Backlog {
+        let messages = self.backlog_without_effects(table);
+        [messages, self.shared.effects().backlog()].into_iter().sum()
+    }
+
+    fn backlog_without_effects(&self, table: &Table) -> Backlog {
         let outbox = self.shared.outbox();
         let inboxes = &self.inboxes;
         let (sent, sent_len) = outbox.size();
@@ -368,7 +373,7 @@ impl MessageStore {
         let has_any = |tray| table.all_items(tray).next().is_some();
         let has_letters =
             self.next_delayed.is_some() || dead > 0 || [Tray::OUTBOX, Tray::INBOX].into_iter().any(has_any);
-        let messages = Backlog {
+        Backlog {
             waiting: (sent + accepted) as u64,
             waiting_len: (sent_len + accepted_len) as u64,
             oldest: outbox.oldest().into_iter().chain(inboxes.oldest()).min(),
@@ -377,8 +382,7 @@ impl MessageStore {
             delayed,
             dead,
             is_used: has_letters || self.marks.has_sent || !self.marks.accepted.is_empty(),
-        };
-        [messages, self.shared.effects().backlog()].into_iter().sum()
+        }
     }
 
     /// Updates the node's figures if that is due. Returns the time at which to call this again.
@@ -388,7 +392,9 @@ impl MessageStore {
             self.shared.full_inboxes().clone_from(self.inboxes.full());
             let effects_ratio = self.shared.effects().used_ratio();
             let lags = self.shared.effects().lags();
-            self.hosting.backlogs.report(self.reporter, self.backlog(table), effects_ratio, lags);
+            let effects = self.shared.effects().backlog();
+            let messages = self.backlog_without_effects(table);
+            self.hosting.backlogs.report(self.reporter, messages, effects, effects_ratio, lags);
             self.report_at = Some(now + REPORT_EVERY);
         }
         if self.has_changed { self.report_at } else { None }

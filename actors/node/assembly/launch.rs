@@ -164,6 +164,8 @@ fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: b
     let calls = Box::pin(reports::calls(parts).follow());
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), calls);
 
+    lifecycle.spawn_until_stopping(reports::work(parts).follow());
+
     // A simulated node has no threads of its own.
     let control = parts.transport.control_runtime();
     if control.id() != Handle::current().id() {

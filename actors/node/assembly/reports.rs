@@ -9,6 +9,7 @@ use crate::node::health::actor_reports::ActorTroubles;
 use crate::node::health::call_reports::CallReports;
 use crate::node::health::link_reports::LinkReports;
 use crate::node::health::partition_reports::PartitionReports;
+use crate::node::health::work_reports::WorkReports;
 use crate::node::parts::NodeParts;
 use crate::node::placement::placement_reports::PlacementReports;
 use crate::node::replication::capacity::CapacityReports;
@@ -44,6 +45,14 @@ pub(super) fn calls(parts: &NodeParts) -> CallReports {
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
         counts: Arc::clone(parts.runtime.router.outcomes()),
+    }
+}
+
+pub(super) fn work(parts: &NodeParts) -> WorkReports {
+    WorkReports {
+        hub: parts.hub.clone(),
+        view: Arc::clone(&parts.view),
+        overseer: parts.runtime.lease_guard.overseer().clone(),
     }
 }
 

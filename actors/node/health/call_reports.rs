@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use tumen_core::cluster::health::Reason;
-use tumen_core::cluster::health::outcomes::{Failures, Outcomes, ROUND};
+use tumen_core::cluster::health::outcomes::{Failures, Outcomes, ROUND, Verdict};
 use tumen_core::ids::NodeBoot;
 
 use super::retained_report::RetainedReport;
@@ -49,13 +49,23 @@ impl CallReports {
                 }
             }
 
-            own = self.counts.end_round(&mut outcomes).failures;
+            own = self.with_example(self.counts.end_round(&mut outcomes));
             let is_due = own.is_none() || failing_rounds.is_multiple_of(REFRESH_ROUNDS);
             if is_due && let Err(error) = retained.replace(own.clone()) {
                 tracing::debug!(%error, "report about calls not published, retrying");
             }
             failing_rounds = if own.is_some() { failing_rounds + 1 } else { 0 };
         }
+    }
+
+    /// Returns the lasting failures, with an entity and its error if the worst receiver has any.
+    fn with_example(&self, Verdict { receivers, failures }: Verdict) -> Option<Failures> {
+        let mut failures = failures?;
+        let worst = receivers.iter().max_by_key(|it| it.failed);
+        if let Some(keys) = worst.and_then(|it| self.counts.failing_keys(&it.receiver)) {
+            failures.worst = format!("{}, such as {}", failures.worst, keys.example);
+        }
+        Some(failures)
     }
 
     fn reason(&self, own: Option<&Failures>, retained: &RetainedReport<Failures>) -> Option<Reason> {

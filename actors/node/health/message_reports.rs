@@ -10,9 +10,11 @@ use super::projection_reports::{ProjectionReports, STUCK_AFTER};
 use super::retained_report::RetainedReport;
 use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
+use crate::restore_pause::RestorePause;
 
 pub(crate) struct LetterReports {
     kinds: EntityKinds,
+    pause: RestorePause,
     retained: RetainedReport<Backlog>,
     /// The sum of the reports of all members.
     total: Mutex<Backlog>,
@@ -20,10 +22,11 @@ pub(crate) struct LetterReports {
 }
 
 impl LetterReports {
-    pub(crate) fn new(kinds: EntityKinds, hub: &Hub) -> Self {
+    pub(crate) fn new(kinds: EntityKinds, pause: RestorePause, hub: &Hub) -> Self {
         let projections = ProjectionReports::new(kinds.clone(), hub);
         Self {
             kinds,
+            pause,
             retained: RetainedReport::new(hub, "stuck-messages"),
             total: Mutex::default(),
             projections,
@@ -35,12 +38,16 @@ impl LetterReports {
         self.publish(now);
         let total: Backlog = self.retained.collect(|it| snapshot.names(it)).map(|(_, backlog)| backlog).sum();
         let has_changed = std::mem::replace(&mut *self.total.lock(), total) != total;
-        self.projections.refresh(snapshot, now) || has_changed
+        self.projections.refresh(snapshot, now, self.pause.holds_effect(true)) || has_changed
     }
 
     fn publish(&self, now: UnixMillis) {
         let hosting = &self.kinds.hosting;
         let mut all = hosting.backlogs.total();
+        if self.pause.effects_hold().is_some() {
+            // Effects that an operator holds are not stuck.
+            all.oldest = hosting.backlogs.oldest_message();
+        }
         all.full += hosting.letter_budget.full_count() as u64;
         let is_stuck = all.full > 0 || all.age(now) >= STUCK_AFTER;
         let own = if is_stuck { all } else { Backlog { dead: all.dead, ..Backlog::default() } };

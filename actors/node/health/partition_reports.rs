@@ -13,12 +13,14 @@
 
 mod conditions;
 mod damage;
+mod departure;
 mod lagging;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::departure::OwnDeparture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tumen_core::Moment;
@@ -84,6 +86,7 @@ pub(crate) struct PartitionReports {
     view: Arc<ClusterView>,
     replication: Replication,
     restore_pause: RestorePause,
+    departure: OwnDeparture,
     entities: EntityReports,
     letters: LetterReports,
     health: RetainedReport<HealthReport>,
@@ -104,9 +107,10 @@ impl PartitionReports {
         restore_pause: RestorePause,
         entity_kinds: EntityKinds,
     ) -> Self {
-        let letters = LetterReports::new(entity_kinds.clone(), hub);
+        let letters = LetterReports::new(entity_kinds.clone(), restore_pause.clone(), hub);
         let entities = EntityReports::new(entity_kinds, hub);
         Self {
+            departure: OwnDeparture::new(id.clone()),
             id,
             clock,
             view,
@@ -152,6 +156,10 @@ impl PartitionReports {
         let others = restore.into_iter().chain(self.view.link_reasons.borrow().clone());
         let others = others.chain(self.letters.reasons(self.clock.unix()));
         let others = others.chain(self.collect_damage());
+        let has_left = snapshot
+            .as_ref()
+            .is_some_and(|it| self.departure.has_left(it, configuration, connectivity.cut_off));
+        let others = others.chain(has_left.then_some(Reason::NodeLeft));
 
         let pins = snapshot.as_ref().map(|it| Pins::of(configuration, &it.members)).unwrap_or_default();
         let has_pinned_primaries = pins.partitions().next().is_some();

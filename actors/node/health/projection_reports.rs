@@ -42,9 +42,10 @@ impl ProjectionReports {
     }
 
     /// Publishes this node's report and collects those of the members. Returns true if the reasons have changed.
-    pub(crate) fn refresh(&self, snapshot: &Snapshot, now: UnixMillis) -> bool {
-        let is_stuck =
-            |since: &UnixMillis| Duration::from_millis(now.0.saturating_sub(since.0)) >= STUCK_AFTER;
+    pub(crate) fn refresh(&self, snapshot: &Snapshot, now: UnixMillis, are_held: bool) -> bool {
+        let is_stuck = |since: &UnixMillis| {
+            !are_held && Duration::from_millis(now.0.saturating_sub(since.0)) >= STUCK_AFTER
+        };
         let backlogs = &self.kinds.hosting.backlogs;
         let infos = self.kinds.all.iter().flat_map(|kind| &kind.projections);
         let own =

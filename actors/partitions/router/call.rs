@@ -128,7 +128,9 @@ impl Future for RunningCall<'_> {
         let this = self.get_mut();
         let reply = ready!(this.router.poll_call(this.call, this.deadline, &mut this.progress, cx));
         if let Some(entry) = this.counted.take() {
-            this.router.outcomes().resume(entry, this.deadline).end(reply.as_ref().is_err_and(is_fault));
+            let counted = this.router.outcomes().resume(entry, this.deadline);
+            let has_failed = reply.as_ref().is_err_and(|error| note_fault(this.call, &counted, error));
+            counted.end(has_failed);
         }
 
         if let Err(error) = &reply {
@@ -149,6 +151,19 @@ impl Drop for RunningCall<'_> {
             self.router.report_dropped(self.call);
         }
     }
+}
+
+/// Returns whether an error counts against health. If so, it notes the call's entity.
+#[cold]
+fn note_fault(call: &Call<'_>, counted: &CountedCall<'_>, error: &CallError) -> bool {
+    let is_fault = is_fault(error);
+    if is_fault
+        && [CALL, QUERY].contains(&call.message)
+        && let Some(envelope) = Envelope::decode(&call.body)
+    {
+        counted.note_entity(envelope.id, error);
+    }
+    is_fault
 }
 
 /// Outcome of a try, and the version of the routing table that it used.

@@ -622,7 +622,9 @@ impl Reason {
             Self::ProjectionStuck { seconds, .. } | Self::ClockSkewed { seconds, .. } => {
                 vec![("seconds", *seconds)]
             }
-            Self::WorkFailing { failures, seconds, .. } => vec![("failures", *failures), ("seconds", *seconds)],
+            Self::WorkFailing { failures, seconds, .. } => {
+                vec![("failures", *failures), ("seconds", *seconds)]
+            }
             Self::DeadLetters { letters } => vec![("letters", *letters)],
             Self::CallsFailing { failed, calls, .. } => vec![("calls", *calls), ("failed", *failed)],
             Self::HttpConnectionsFull { limit } => vec![("limit", *limit)],

@@ -12,6 +12,7 @@ mod projections;
 mod shards;
 mod storage;
 mod streams;
+mod work;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -36,6 +37,7 @@ use tumen_core::sorting::CollectOrdered;
 use self::page::{Kind, Page, Seconds};
 use crate::http::app::AppState;
 use crate::http::shapes::NodeStorage;
+use crate::node::health::cluster_health::two_clusters;
 use crate::node::{Node, PartitionStats};
 
 /// Content type of the response.
@@ -64,6 +66,7 @@ fn page(app: &AppState) -> String {
     put_backlogs(&mut page, node);
     projections::put(&mut page, node);
     actors::put(&mut page, node);
+    work::put(&mut page, node);
     shards::put(&mut page, node);
     streams::put(&mut page, node);
     storage::put(&mut page, &NodeStorage::of(node.runtime()));
@@ -346,6 +349,9 @@ fn put_health(page: &mut Page, node: &Node) {
         let code = reason.code();
         let node = reason.node().map_or("", |node| node.as_str());
         page.sample(&[("code", code), ("status", reason.status().name()), ("node", node)], 1);
+    }
+    if let Some(rival) = two_clusters(node.runtime(), &node.config().cluster) {
+        page.sample(&[("code", &rival.code), ("status", rival.status.name()), ("node", "")], 1);
     }
 
     page.family("tumen_health_nodes", Kind::Gauge, "Members by health status.");

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tumen_actors::calls::call_durations::Outcome;
+use tumen_actors::entities::EntityKinds;
 use tumen_actors::histogram::BUCKETS;
+use tumen_actors::supervision::WorkTotals;
 use tumen_actors::{platform, task};
 use tumen_core::sorting::SharedSort;
 
@@ -22,11 +24,12 @@ const BUSY_KEYS_MAX: usize = 10;
 /// The part of a node that reports its load, and collects those of the others.
 pub(crate) struct Loads {
     cluster: ClusterClient,
+    entity_kinds: EntityKinds,
 }
 
 impl Loads {
-    pub(crate) const fn new(cluster: ClusterClient) -> Self {
-        Self { cluster }
+    pub(crate) const fn new(cluster: ClusterClient, entity_kinds: EntityKinds) -> Self {
+        Self { cluster, entity_kinds }
     }
 
     /// The loads of the live nodes that answer. An older node may lack this service.
@@ -57,6 +60,7 @@ impl Loads {
         let snapshot = self.cluster.snapshot();
         let receiving = transfers.filter(|handover| handover.to == *self.cluster.own_name());
         let receiving = receiving.filter_map(|handover| Some(snapshot.as_ref()?.name_of(handover.partition)));
+        let backlog = self.entity_kinds.hosting.backlogs.total();
 
         json!({
             "boot": format!("{:x}", self.cluster.runtime().id().boot.0),
@@ -74,7 +78,24 @@ impl Loads {
             "fullness": runtime.lease_guard().overseer().usage().fullness(),
             "busy_keys": self.busy_keys(),
             "storage": NodeStorage::of(runtime),
+            "work": self.work(),
+            "backlog": { "waiting": backlog.waiting, "failing": backlog.failing, "dead": backlog.dead },
         })
+    }
+
+    fn work(&self) -> Vec<Value> {
+        let totals = self.cluster.runtime().lease_guard().overseer().work().totals();
+        let shape = |it: &WorkTotals| {
+            json!({
+                "work": it.work.as_str(),
+                "kind": it.kind,
+                "method": it.method,
+                "successes": it.successes,
+                "failures": it.failures,
+                "rejections": it.rejections,
+            })
+        };
+        totals.iter().map(shape).collect()
     }
 
     /// The entities of this node that get the most messages, the busiest first.

@@ -9,11 +9,16 @@ use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::Question;
 use crate::reports::views::{NodeView, RecentCalls};
 
+use tumen_actors::supervision::WorkTotals;
 use tumen_actors::task;
 use tumen_core::sorting::CollectOrdered;
+use tumen_core::supervision::FailingWork;
 
 /// Maximum wait for another node's view.
 const VIEW_WITHIN: Duration = Duration::from_secs(1);
+
+/// Number of notes about background work in a view.
+const WORK_NOTES_MAX: usize = 8;
 
 /// The part of a node that reports its view of the cluster, and collects those of the others.
 pub(crate) struct Views {
@@ -69,14 +74,33 @@ impl Views {
             reasons: rival.into_iter().chain(reasons).collect(),
             lacks_crash_record: self.is_findable && !self.cluster.runtime().records_crashes(),
             calls: self.recent_calls(),
+            work_notes: self.work_notes(),
             threads_busy_percent: (100.0 * usage.threads_busy()) as u8,
             dead_connections: dead_connections.map(|(peer, count)| (peer.to_string(), count)).collect_map(),
         }
     }
 
+    fn work_notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        for totals in self.cluster.runtime().lease_guard().overseer().work().totals() {
+            let WorkTotals { work, kind, method, failing, rejected, last_failure, .. } = totals;
+            if let Some(rejected) = rejected {
+                notes.insert(0, format!("each run is rejected: {rejected}"));
+            }
+            if let (None, Some((key, error))) = (failing, last_failure) {
+                let name = FailingWork::name_of(work.as_str(), &kind, &method);
+                notes.push(format!("the {name} has failed in the last 5 minutes, for {key:?}: {error}"));
+            }
+        }
+        notes.truncate(WORK_NOTES_MAX);
+        notes
+    }
+
     fn recent_calls(&self) -> Vec<RecentCalls> {
-        let receivers = self.cluster.runtime().router().outcomes().verdict().receivers;
+        let outcomes = self.cluster.runtime().router().outcomes();
+        let receivers = outcomes.verdict().receivers;
         let shapes = receivers.into_iter().map(|it| RecentCalls {
+            example: outcomes.failing_keys(&it.receiver).map(|keys| keys.example),
             node: it.receiver.node.map(|node| node.to_string()),
             role: it.receiver.role.to_owned(),
             kind: it.receiver.kind,

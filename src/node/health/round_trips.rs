@@ -1,4 +1,5 @@
-//! Measures the round trips to other nodes, for the metrics. One request is sent each second, whatever the cluster's size.
+//! Measures the round trips to other nodes for the metrics, and compares their wall clocks for health. One request is sent at a
+//! time, whatever the cluster's size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,20 +8,32 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_actors::transport::LaneError;
-use tumen_core::NodeName;
+use tumen_actors::upkeep;
+use tumen_core::cluster::health::skewed_clocks;
+use tumen_core::{NodeName, UnixMillis};
 
 use crate::node::membership::cluster_client::ClusterClient;
 use crate::node::membership::peer_query::Question;
 
 /// Pause between two measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
+/// The same for a node without an HTTP port. It exports no round trips, and only needs the clocks.
+const COMPARE_EVERY: Duration = Duration::from_secs(10);
 /// Longest measurement. A slower round trip counts as this long.
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(5);
 
-/// The part of a node that measures round trips. It does so only if the node has an HTTP port.
+/// The part of a node that measures round trips and clocks.
 pub(crate) struct RoundTrips {
     cluster: ClusterClient,
-    latest: Mutex<BTreeMap<NodeName, Duration>>,
+    latest: Mutex<BTreeMap<NodeName, Measurement>>,
+}
+
+struct Measurement {
+    round_trip: Duration,
+    /// The middle of the round trip. The peer's clock was read within half of it, which is less than a skew.
+    at: Instant,
+    /// An older node sends none.
+    clock: Option<UnixMillis>,
 }
 
 impl RoundTrips {
@@ -29,17 +42,18 @@ impl RoundTrips {
     }
 
     /// Measures the connected nodes in turn, until it is cancelled.
-    pub(crate) async fn measure(self: Arc<Self>) {
+    pub(crate) async fn measure(self: Arc<Self>, has_http_port: bool) {
         let mut last = None;
         loop {
-            tokio::time::sleep(MEASURE_EVERY).await;
+            upkeep::sleep(if has_http_port { MEASURE_EVERY } else { COMPARE_EVERY }).await;
             let peers = self.forget_disconnected();
             last = peers.iter().find(|peer| Some(*peer) > last.as_ref()).or_else(|| peers.first()).cloned();
-            let Some(peer) = &last else { continue };
-            let begun = Instant::now();
-            let reply = self.cluster.ask(peer, Question::Ping, &[], ROUND_TRIP_MAX);
-            if matches!(reply.await, Ok(_) | Err(LaneError::Timeout)) {
-                self.latest.lock().insert(peer.clone(), begun.elapsed());
+            if let Some(peer) = &last {
+                self.measure_one(peer).await;
+            }
+            // With only some of the clocks, a node whose own is wrong would blame another.
+            if last.as_ref() == peers.last() {
+                self.compare_clocks();
             }
         }
     }
@@ -47,7 +61,33 @@ impl RoundTrips {
     /// Returns the last round trip to each connected node.
     pub(crate) fn latest(&self) -> BTreeMap<NodeName, Duration> {
         self.forget_disconnected();
-        self.latest.lock().clone()
+        self.latest.lock().iter().map(|(peer, it)| (peer.clone(), it.round_trip)).collect()
+    }
+
+    async fn measure_one(&self, peer: &NodeName) {
+        let begun = Instant::now();
+        let clock = match self.cluster.ask(peer, Question::Ping, &[], ROUND_TRIP_MAX).await {
+            Ok(reply) => reply[..].try_into().ok().map(|bytes| UnixMillis(u64::from_be_bytes(bytes))),
+            Err(LaneError::Timeout) => None,
+            Err(_) => return,
+        };
+
+        let round_trip = begun.elapsed();
+        // This process may have been frozen since the reply.
+        let clock = clock.filter(|_| round_trip <= ROUND_TRIP_MAX);
+        self.latest
+            .lock()
+            .insert(peer.clone(), Measurement { round_trip, at: begun + round_trip / 2, clock });
+    }
+
+    fn compare_clocks(&self) {
+        let runtime = self.cluster.runtime();
+        let mut clocks = vec![(self.cluster.own_name().clone(), runtime.lease_guard().clock().unix())];
+        for (peer, Measurement { at, clock, .. }) in self.latest.lock().iter() {
+            let since_ms = at.elapsed().as_millis() as u64;
+            clocks.extend(clock.map(|clock| (peer.clone(), UnixMillis(clock.0.saturating_add(since_ms)))));
+        }
+        runtime.health().report_clocks(skewed_clocks(&clocks));
     }
 
     /// Returns the nodes that remain, sorted by name.

@@ -5,7 +5,7 @@
 pub(crate) enum Question {
     /// Its load.
     Load,
-    /// An empty answer, which measures the round trip.
+    /// Its wall clock, in milliseconds since 1970. The answer of an older node is empty. It also measures the round trip.
     Ping,
     /// The work of its actors, for placement by load.
     Work,

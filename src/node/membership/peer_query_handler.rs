@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
+use tumen_actors::clock::Clock;
 use tumen_actors::node::Runtime;
 use tumen_actors::task;
 use tumen_actors::transport::IncomingRequest;
@@ -41,22 +42,23 @@ impl Inquiries {
     pub(crate) fn serve(self: &Arc<Self>, runtime: &Runtime) {
         // The parts hold the runtime, so a strong reference would never be freed.
         let inquiries = Arc::downgrade(self);
+        let clock = runtime.lease_guard().clock();
         let serve = move |batch: &mut Vec<IncomingRequest>| {
             let Some(inquiries) = inquiries.upgrade() else { return };
             for request in batch.drain(..) {
-                Arc::clone(&inquiries).answer(request);
+                Arc::clone(&inquiries).answer(clock, request);
             }
         };
         runtime.transport().serve(questions::SERVICE, Arc::new(serve));
     }
 
     /// The connection's reader must not wait, so answers that take locks or read files get a task.
-    fn answer(self: Arc<Self>, IncomingRequest { body, reply, .. }: IncomingRequest) {
+    fn answer(self: Arc<Self>, clock: Clock, IncomingRequest { body, reply, .. }: IncomingRequest) {
         let (question, argument) = questions::decode(&body);
         let argument = argument.to_vec();
         match question {
             Question::Load => reply.send(self.loads.own().to_string().as_bytes()),
-            Question::Ping => reply.send(&[]),
+            Question::Ping => reply.send(&clock.unix().0.to_be_bytes()),
             Question::Singletons => reply.send(&self.declarations.answer()),
             Question::Work => {
                 task::spawn(async move {

@@ -14,6 +14,7 @@ mod quorums;
 mod reasons;
 mod salvage;
 mod survey;
+mod work;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -84,6 +85,10 @@ impl Finding {
 
 /// Queries the nodes and prints the detected problems.
 pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
+    if let Some(reason) = super::cluster_health::reasons(client, "node_left")?.pop() {
+        return report_departure(&reason.message, json);
+    }
+
     let (cluster, survey, differences) = compare_views(client)?;
     let stats = client.get::<PartitionStats>("/partitions/stats")?.value;
     let config = client.get::<NodeConfig>("/config")?.value;
@@ -171,6 +176,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
 
     // This comes last, so that nothing removes a finding that stands for a reason.
     let own_reasons = super::cluster_health::reasons_where(client, |_| true)?;
+    found.extend(work::findings(&own_reasons));
     arbiter::drop_effects(&mut found, &own_reasons);
     reasons::add_remaining(&mut found, &survey, &own_reasons);
     found.sort_by_key(arbiter::rank);
@@ -182,6 +188,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         settings::lease(client)?.filter(|lease| matches!(&*lease.reason, "lengthened" | "inherited"));
     let in_memory = arbiter::memory_note(&cluster, &config);
     let shedding = crate::commands::configuration::limits::shedding_off(client)?;
+    let notes = work::notes(client, &cluster, &survey);
 
     if json {
         let mut report = serde_json::json!({ "findings": found });
@@ -199,6 +206,9 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         }
         if let Some(state) = shedding {
             report["shedding"] = serde_json::json!(state);
+        }
+        if !notes.is_empty() {
+            report["notes"] = serde_json::json!(notes);
         }
         print_line(report)?;
     } else {
@@ -221,12 +231,27 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         if let Some(state) = shedding {
             print_line(format_args!("note: load shedding is {state}; see `tumen limits`"))?;
         }
+        for note in notes {
+            print_line(format_args!("note: {note}"))?;
+        }
         for (name, why) in &survey.not_asked {
             print_line(format_args!("note: the view of {name} is missing: {why}"))?;
         }
     }
 
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// A node that has left knows nothing about its former cluster, and all other checks would take it for cut off.
+fn report_departure(message: &str, json: bool) -> Result<ExitCode, CliError> {
+    let advice = "An operator has removed it with `tumen drain --leave`. To check the cluster, pass a member's address to --http.";
+    let finding = Finding::new("node_left", format!("Health: {message}."), advice);
+    if json {
+        print_line(serde_json::json!({ "findings": [finding] }))?;
+    } else {
+        print_line(format_args!("{}\n  {advice}", finding.what))?;
+    }
+    Ok(ExitCode::FAILURE)
 }
 
 /// Returns the cluster as the contacted node sees it, the views of all nodes, and their lasting differences.

@@ -35,6 +35,7 @@ const FILES: &[(&str, &str, &str)] = &[
     script!("timeline.js"),
     script!("top.js"),
     script!("tree.js"),
+    script!("work.js"),
 ];
 
 /// Returns the paths that an application cannot take: all but `/`.

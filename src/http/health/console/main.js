@@ -14,6 +14,7 @@ import { refreshSearch } from "./search.js";
 import { showTimeline } from "./timeline.js";
 import { refreshTop } from "./top.js";
 import { refreshTree } from "./tree.js";
+import { showWork } from "./work.js";
 
 /** The newest value of each part of the frames, and the rates by node. */
 let state = {};
@@ -27,6 +28,7 @@ function onFrame(frame, isFirst) {
   byId("panels").hidden = false;
   byId("login").hidden = true;
   if (frame.loads) state.rates = showLoad(state);
+  if (frame.loads) showWork(state);
   showHealth(state);
   refreshMargin();
   refreshBackup();

@@ -5,6 +5,7 @@ use tumen_actors::overload::queue_budget::QueueBudget;
 use tumen_actors::supervision::{Count, KindCount, KindMailboxes, Overseer};
 use tumen_actors::usage::{Row, Tally};
 use tumen_core::SortedMap;
+use tumen_core::cluster::health::outcomes::{Receiver, Verdict};
 use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};
 
 use super::page::{Kind, Page, Seconds};
@@ -158,16 +159,24 @@ fn put_queue_budget(page: &mut Page, budget: &QueueBudget) {
 fn put_failing_calls(page: &mut Page, node: &Node) {
     let help = "Share of this node's recent calls to a kind on a node that failed, while such failures last.";
     page.family("tumen_calls_failing_ratio", Kind::Gauge, help);
-    let verdict = node.runtime().router().outcomes().verdict();
-    if verdict.failures.is_none() {
-        return;
+    let outcomes = node.runtime().router().outcomes();
+    let Verdict { mut receivers, failures } = outcomes.verdict();
+    receivers.retain(|it| failures.is_some() && it.failed > 0);
+    for it in &receivers {
+        page.sample(&labels_of(&it.receiver), it.failed as f64 / it.calls as f64);
     }
 
-    for it in verdict.receivers.iter().filter(|it| it.failed > 0) {
-        let peer = it.receiver.node.as_ref().map_or("", |node| node.as_str());
-        let labels = [("peer", peer), ("role", it.receiver.role), ("kind", &it.receiver.kind)];
-        page.sample(&labels, it.failed as f64 / it.calls as f64);
+    let help = "Entities, up to 3, to which these calls have failed in the last minute.";
+    page.family("tumen_calls_failing_keys", Kind::Gauge, help);
+    for it in &receivers {
+        let Some(keys) = outcomes.failing_keys(&it.receiver) else { continue };
+        page.sample(&labels_of(&it.receiver), keys.count);
     }
+}
+
+fn labels_of(receiver: &Receiver) -> [(&str, &str); 3] {
+    let peer = receiver.node.as_ref().map_or("", |node| node.as_str());
+    [("peer", peer), ("role", receiver.role), ("kind", &receiver.kind)]
 }
 
 fn put_troubles(page: &mut Page, report: &TroubleReport) {

@@ -80,8 +80,10 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
 
     let failed: u64 = explained.iter().map(|path| path.calls.failed).sum();
     let calls: u64 = explained.iter().map(|path| path.calls.calls).sum();
+    let example = explained.iter().find_map(|path| path.calls.example.as_ref());
+    let example = example.map(|example| format!(", such as the call to {example}")).unwrap_or_default();
     let what = format!(
-        "Calls keep failing ({failed} of the last {calls}). The fault lies with {}.",
+        "Calls keep failing ({failed} of the last {calls}){example}. The fault lies with {}.",
         names.join(", or ")
     );
     let advice = match first {

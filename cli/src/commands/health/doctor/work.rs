@@ -1,0 +1,49 @@
+//! Findings and notes about background work: what fails, what is rejected, and what an operator has paused.
+
+use tumen::http::shapes::{Cluster, HealthReason, ShardSets};
+
+use super::Finding;
+use super::survey::Survey;
+use crate::commands::client::Client;
+
+/// Maximum number of notes about failures and rejections.
+const NOTES_MAX: usize = 8;
+
+/// Explains the reasons `work_failing` and `clock_skewed` of the contacted node.
+pub(super) fn findings(reasons: &[HealthReason]) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for HealthReason { code, message, node, .. } in reasons {
+        let (code, advice) = match code.as_str() {
+            "work_failing" => (
+                "work_failing",
+                "Fix the cause of the error; the report ends at the next success. If several keys fail, check what they share, \
+                 such as a password, another service or the last deploy.",
+            ),
+            "clock_skewed" => (
+                "clock_skewed",
+                "Repair the time synchronisation on that machine. Meanwhile `tumen drain NODE` moves its work away.",
+            ),
+            _ => continue,
+        };
+        found.push(Finding { code, what: format!("Health: {message}."), advice, node: node.clone() });
+    }
+    found
+}
+
+/// Returns what is no problem by itself: pauses, rejections, and failures between successes.
+pub(super) fn notes(client: &Client, cluster: &Cluster, survey: &Survey) -> Vec<String> {
+    let mut notes = Vec::new();
+    // An older node has no sets.
+    let sets = client.get::<ShardSets>("/cluster/shards").map(|it| it.value.sets).unwrap_or_default();
+    for name in sets.iter().filter(|set| set.resumes_with.is_some()).map(|set| &set.name) {
+        notes.push(format!("the set {name} is paused until `tumen shards resume {name}`"));
+    }
+    for name in cluster.nodes.iter().filter(|node| node.state == "leaving").map(|node| &node.name) {
+        notes.push(format!("{name} is drained or stopping; `tumen undrain {name}` ends a drain"));
+    }
+
+    let of_nodes =
+        survey.views.values().flat_map(|view| view.work_notes.iter().map(|note| (&view.name, note)));
+    notes.extend(of_nodes.take(NOTES_MAX).map(|(node, note)| format!("on {node}, {note}")));
+    notes
+}
