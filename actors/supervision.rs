@@ -27,7 +27,7 @@ mod watched;
 mod work;
 
 #[cfg(feature = "testing")]
-pub use self::explorer::{Choice, CodeMoment, Explorer, Loss};
+pub use self::explorer::{Choice, CodeMoment, Explorer, FinalFailure, Loss};
 pub use self::failure::{Failure, Panic};
 pub use self::ledger::{Count, KindCount};
 pub(crate) use self::observed::{Counted, RuntimeActor, counted_message};

@@ -1,8 +1,10 @@
 //! The moments at which a test that explores may strike. The runtime asks at each, and carries out the answer.
 
-use std::sync::Arc;
+use std::any::Any;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
+use tumen_core::entities::effects::EffectPolicy;
 use tumen_core::supervision::ActorName;
 
 /// Chooses what goes wrong on one simulated node.
@@ -15,6 +17,9 @@ pub trait Explorer: Send + Sync {
 
     /// Returns whether this loss hits the work now.
     fn loses(&self, loss: Loss, actor: &str, work: &str) -> bool;
+
+    /// The first attempt of an effect with a result handler begins. Returns how the effect fails permanently, if it does.
+    fn begin_effect(&self, entity: &str, effect: &str, policy: &EffectPolicy) -> Option<FinalFailure>;
 
     /// Runs the last step of an attempt that was given up, at a later time.
     fn run_late(&self, actor: &str, work: &str, step: BoxFuture<'static, ()>);
@@ -30,6 +35,8 @@ pub struct CodeMoment<'a> {
     pub step: Option<u32>,
     /// True if the code may be [dropped](Choice::Drop), or delayed for long.
     pub may_fail: bool,
+    /// The explorer's own notes about this run of the code. They are dropped with the run.
+    pub notes: &'a OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 /// What happens to the code. Code that has returned can only be dropped.
@@ -45,12 +52,27 @@ pub enum Choice {
 /// Something that gets lost on its way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// A call or a save times out, and has not arrived.
+    /// A call times out, and has not arrived.
     Request,
+    /// A call is shed, because its receiver is overloaded.
+    Overload,
+    /// A save times out, and has not arrived.
+    Save,
     /// A call or a save times out, although it has succeeded.
     Reply,
     /// An attempt of an effect or a projection, or a scheduled run, is repeated, although it has succeeded.
     Success,
     /// An attempt of an effect or a projection is given up, while its next request is still on its way.
     Attempt,
+}
+
+/// The ways in which an effect can fail permanently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FinalFailure {
+    /// The other system rejects the first attempt.
+    Rejected,
+    /// All attempts time out, and none has arrived.
+    NotArrived,
+    /// All attempts time out, although the other system has acted.
+    Unanswered,
 }

@@ -535,6 +535,11 @@ impl Guard<'_> {
     /// Logs and counts an interruption.
     #[cold]
     fn record(&self, why: &Interrupted) {
+        #[cfg(feature = "testing")]
+        if self.explored.is_dropped {
+            return;
+        }
+
         let count = match why {
             Interrupted::Failed(_) | Interrupted::PassedOn(_) | Interrupted::Refused => return,
             // It has never begun.

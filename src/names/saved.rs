@@ -136,7 +136,7 @@ impl SavedState {
         let saved = Saved { name: self.name.clone(), number, sequence, state: state.into() };
         let request = Request::Save { saved, holder: self.holder.clone() };
         #[cfg(feature = "testing")]
-        self.explore(Loss::Request)?;
+        self.explore(Loss::Save)?;
         let sent = names.send(request, self.node.config().call_deadline).await;
         #[cfg(feature = "testing")]
         let sent = sent.and_then(|()| self.explore(Loss::Reply));

@@ -473,6 +473,7 @@ impl Node {
     /// # use tumen::prelude::*;
     /// # async fn f(node: Node, work: impl Future) {
     /// tokio::select! {
+    ///     biased;
     ///     () = node.stopping() => println!("continue on another node"),
     ///     _ = work => {}
     /// }

@@ -627,7 +627,7 @@ impl TestCluster {
 
     fn record(&self, step: fmt::Arguments<'_>) {
         if let Some(saboteur) = &self.saboteur {
-            saboteur.journal.add_fault("cluster", step);
+            saboteur.journal.add_node_fault("cluster", step);
         }
         self.state.lock().faults.push(format!("{:9.3} s  {step}", self.started_at.elapsed().as_secs_f64()));
     }

@@ -5,6 +5,7 @@
 //! 30 seeds and twins with 200, and the share of seeds that find each is printed.
 
 mod clients;
+mod correct;
 mod effects;
 mod memory;
 mod outside;
@@ -52,6 +53,7 @@ catalogue! {
     effects::effect_without_id, 0, "each order is charged once";
     effects::ordered_effect_without_sequence, 0, "the table has the last name";
     effects::projection_without_position, 1, "the table has the total";
+    effects::failed_charge_taken_for_none, 0, "only paid orders are charged";
     effects::mail_from_handler, 2, "each user gets one mail";
     clients::retry_without_key, 0, "each deposit counts once";
     clients::new_key_for_each_attempt, 0, "each deposit counts once";
@@ -61,9 +63,11 @@ catalogue! {
     clients::transfer_by_call, 0, "the money is all there";
     memory::timer_for_schedule, 0, "each hold ends";
     memory::state_only_handed_over, 0, "a ticket was given out twice";
+    memory::changed_before_save, 0, "each guest is on the list";
     memory::cast_taken_for_delivered, 0, "each job is done";
     unnoticed::timer_panics, 0, "divide by zero";
     unnoticed::sent_message_panics, 0, "divide by zero";
+    unnoticed::blocking_job_panics, 0, "divide by zero";
     unnoticed::dead_letter, 0, "is a dead letter";
     unnoticed::endless_wait, 0, "has not ended after";
 }

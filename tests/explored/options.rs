@@ -1,8 +1,11 @@
 //! The options of an exploration, its report, and the stand-in for a kind.
 
+use std::collections::BTreeSet;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tumen::prelude::*;
@@ -182,4 +185,121 @@ async fn a_stand_in_answers_for_the_kind_that_it_replaces() {
 
     let unknown = explore(|node| bombs(node).without_kind("rates"), async |_| {});
     assert!(failure_of(unknown, 1).await.unwrap().contains("the kind rates can't be removed"));
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Parcel {
+    /// `changed()` of each effect's error.
+    failures: Vec<Option<bool>>,
+}
+
+#[tumen::entity("parcel")]
+impl Parcel {
+    fn post(&mut self, cx: &mut EntityContext<Self>, is_limited: bool) -> Result<()> {
+        if is_limited { cx.effect().try_thrice() } else { cx.effect().try_for_an_hour() }
+    }
+
+    #[effect(then = thrice_tried, attempts = 3)]
+    async fn try_thrice() -> Result<()> {
+        Ok(())
+    }
+
+    #[effect(then = tried_for_an_hour)]
+    async fn try_for_an_hour() -> Result<()> {
+        Ok(())
+    }
+
+    fn thrice_tried(&mut self, result: Result<()>) {
+        self.failures.extend(result.err().map(|why| why.changed()));
+    }
+
+    fn tried_for_an_hour(&mut self, result: Result<()>) {
+        self.failures.extend(result.err().map(|why| why.changed()));
+    }
+
+    fn failures(&self) -> Vec<Option<bool>> {
+        self.failures.clone()
+    }
+}
+
+/// Returns the codes of the failed calls, and `changed()` of the failed effects.
+async fn outcomes(
+    is_limited: bool,
+    options: fn(Exploration) -> Exploration,
+) -> (BTreeSet<&'static str>, BTreeSet<Option<bool>>) {
+    let seen = Arc::new(Mutex::new((BTreeSet::new(), BTreeSet::new())));
+    let own_seen = Arc::clone(&seen);
+    let application = |node: Builder| node.mode(Mode::Sync).register::<Parcel>();
+    let exploration = explore(application, async move |cluster| {
+        let parcels: Vec<_> = (0..30).map(|key| cluster.client().entity::<Parcel>(key.to_string())).collect();
+        for parcel in &parcels {
+            if let Err(why) = parcel.post(is_limited).await {
+                own_seen.lock().0.insert(why.code());
+            }
+        }
+
+        cluster.end_faults().await;
+        for parcel in &parcels {
+            let failures = parcel.failures().await.unwrap();
+            own_seen.lock().1.extend(failures);
+        }
+    });
+
+    for seed in 0..4 {
+        assert_eq!(failure_of(options(exploration.clone()), seed).await, None);
+    }
+    seen.lock().clone()
+}
+
+#[tokio::test]
+async fn each_outcome_of_a_call_and_an_effect_occurs() {
+    let (calls, effects) = outcomes(true, |exploration| exploration).await;
+    assert!(calls.is_superset(&["overloaded", "timeout"].into()), "{calls:?}");
+    assert_eq!(effects, [None, Some(false)].into());
+}
+
+#[tokio::test]
+async fn a_test_chooses_which_effects_fail_permanently() {
+    assert_eq!(outcomes(true, |exploration| exploration.exhaust_effects(false)).await.1, [].into());
+    assert_eq!(outcomes(false, |exploration| exploration).await.1, [].into());
+    assert_ne!(outcomes(false, |exploration| exploration.exhaust_effects(true)).await.1, [].into());
+}
+
+struct Reader;
+
+#[tumen::child("reader")]
+impl Reader {
+    fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        let state = cx.saved_state();
+        cx.spawn("read", async move {
+            for cursor in 0_u64.. {
+                sleep(SECOND / 10).await;
+                drop(state.save(&cursor).await);
+            }
+            Ok(())
+        })?;
+        Ok(Self)
+    }
+}
+
+#[tokio::test]
+async fn a_report_says_where_a_fault_has_hit_a_task() {
+    let application = |node: Builder| node.mode(Mode::Sync).register::<Reader>().singleton::<Reader>("reader", ());
+    let exploration = explore(application, async |_| {
+        sleep(10 * SECOND).await;
+        panic!("to see the report");
+    });
+
+    let report = failure_of(exploration, 2).await.unwrap();
+    let mut interruptions = report.lines().filter(|line| line.contains("task read: interrupted"));
+    assert!(interruptions.any(|line| line.contains("its last request was in step")), "{report}");
+    assert!(!report.contains("no lease for too long"), "{report}");
+}
+
+#[tokio::test]
+async fn parallel_seeds_report_the_first_that_fails() {
+    let exploration = explore(bombs, async |cluster| assert_eq!(cluster.seed(), 0));
+    let run = AssertUnwindSafe(exploration.in_parallel().into_future());
+    let report = run.catch_unwind().await.unwrap_err().downcast::<String>().unwrap();
+    assert!(report.starts_with("seed 1 has failed"), "{report}");
 }

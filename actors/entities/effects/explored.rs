@@ -1,4 +1,4 @@
-//! Lets a test's [`Explorer`](crate::supervision::Explorer) end an attempt as a timeout does: its request has arrived, or will.
+//! Lets a test's [`Explorer`](crate::supervision::Explorer) make one attempt of an effect time out, or the whole effect fail.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -11,9 +11,10 @@ use tumen_core::entities::effects::Effect;
 use tumen_core::supervision::ActorName;
 
 use crate::entities::{AttemptInfo, EffectError, EffectKind};
-use crate::supervision::{Loss, Overseer};
+use crate::supervision::{Explorer, FinalFailure, Loss, Overseer, catch_panic};
 
-/// Returns the code of an attempt. Only a first one fails here, so that a test doesn't use up an effect's attempts.
+/// Returns the code of an attempt. Only a first attempt fails here, so an effect fails permanently only if the explorer
+/// chooses that.
 pub(super) fn code_of<'a>(
     kind: &'a Arc<EffectKind>,
     effect: &'a Effect,
@@ -23,6 +24,10 @@ pub(super) fn code_of<'a>(
     let Some(explorer) = overseer.explorer().filter(|_| info.id.attempt == 1) else {
         return kind.code.run(effect.letter(), info);
     };
+
+    if let Some(failure) = choose_final_failure(explorer, kind, effect) {
+        return fail_permanently(failure, kind, effect, info).boxed();
+    }
 
     let actor = ActorName::entity(effect.letter().from).to_string();
     let work = format!("effect {}", kind.name);
@@ -43,4 +48,28 @@ pub(super) fn code_of<'a>(
         let is_lost = result.is_ok() && explorer.loses(Loss::Success, &actor, &work);
         Poll::Ready(if is_lost { timed_out() } else { result })
     }))
+}
+
+/// Without a result handler, a final failure would become a dead letter, and the application could do nothing about it.
+fn choose_final_failure(explorer: &dyn Explorer, kind: &EffectKind, effect: &Effect) -> Option<FinalFailure> {
+    let result = catch_panic(|| kind.code.give_up(effect.letter(), &EffectError::Fatal(String::new())));
+    if !matches!(result, Ok(Ok(Some(_)))) {
+        return None;
+    }
+    explorer.begin_effect(effect.letter().from, kind.name, &kind.policy)
+}
+
+/// One attempt stands for all of them, so the test doesn't wait for the pauses between them.
+async fn fail_permanently(
+    failure: FinalFailure,
+    kind: &EffectKind,
+    effect: &Effect,
+    info: Arc<AttemptInfo>,
+) -> Result<Option<Bytes>, EffectError> {
+    match failure {
+        FinalFailure::Rejected => return Err(EffectError::Rejected("the test has rejected this effect".to_owned())),
+        FinalFailure::NotArrived => {}
+        FinalFailure::Unanswered => drop(kind.code.run(effect.letter(), info).await),
+    }
+    Err(EffectError::Fatal(format!("the test let all attempts of the effect {} time out", kind.name)))
 }

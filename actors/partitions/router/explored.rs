@@ -1,4 +1,4 @@
-//! Lets a test's [`Explorer`](crate::supervision::Explorer) lose the request or the reply of a call.
+//! Lets a test's [`Explorer`](crate::supervision::Explorer) shed a call, or lose its request or its reply.
 
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::request::CallError;
@@ -8,7 +8,8 @@ use super::call::{Call, Target};
 use crate::supervision::Loss;
 
 impl Router {
-    /// Returns the error of a call of the application that suffers this loss. Its caller can't tell the losses apart.
+    /// Returns the error of a call of the application that suffers this loss. Its caller can't tell a lost request
+    /// from a lost reply.
     pub(super) fn explore_call(&self, call: &Call<'_>, loss: Loss) -> Option<CallError> {
         let overseer = self.shared.lease_guard.overseer();
         let explorer = overseer.explorer()?;
@@ -25,6 +26,9 @@ impl Router {
             if [CALL, QUERY].contains(&call.message) { Envelope::decode(&call.body) } else { None };
         let work = format!("call {}", overseer.message_name(envelope.map_or(call.message, |it| it.message)));
         let actor = self.actor_of(call)?;
+        if loss == Loss::Request && explorer.loses(Loss::Overload, &actor, &work) {
+            return Some(CallError::Overloaded);
+        }
         explorer
             .loses(loss, &actor, &work)
             .then(|| CallError::Timeout { maybe_applied: self.may_change(call) })

@@ -1,5 +1,8 @@
 //! Asks a test's [`Explorer`](crate::supervision::Explorer) before each step of the application's code, and at its end.
 
+use std::any::Any;
+use std::sync::{Arc, OnceLock};
+
 use tumen_core::supervision::{Activity, Role};
 
 use super::{Guard, Interrupted, Run};
@@ -14,6 +17,9 @@ pub(super) struct Explored {
     /// True if the injected wait is a freeze.
     freezes: bool,
     is_attempt: bool,
+    /// True if the explorer has dropped the code. The explorer reports that itself.
+    pub(super) is_dropped: bool,
+    notes: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
 impl<F> Run<'_, F> {
@@ -39,18 +45,23 @@ impl Guard<'_> {
         let choice = self.ask_explorer(Some(self.explored.steps));
         self.explored.freezes = matches!(choice, Some(Choice::Freeze(_)));
         match choice {
-            Some(Choice::Drop) => return Err(Interrupted::LeaseLost),
+            Some(Choice::Drop) => return self.drop_explored(),
             Some(Choice::Wait(wait) | Choice::Freeze(wait)) => self.injected_wait = Some(wait),
             None => {}
         }
         Ok(())
     }
 
-    pub(super) fn explore_end(&self) -> Result<(), Interrupted> {
+    pub(super) fn explore_end(&mut self) -> Result<(), Interrupted> {
         match self.ask_explorer(None) {
-            Some(Choice::Drop) => Err(Interrupted::LeaseLost),
+            Some(Choice::Drop) => self.drop_explored(),
             Some(Choice::Wait(_) | Choice::Freeze(_)) | None => Ok(()),
         }
+    }
+
+    const fn drop_explored(&mut self) -> Result<(), Interrupted> {
+        self.explored.is_dropped = true;
+        Err(Interrupted::LeaseLost)
     }
 
     fn ask_explorer(&self, step: Option<u32>) -> Option<Choice> {
@@ -73,6 +84,6 @@ impl Guard<'_> {
             _ => overseer.describe(self.activity),
         };
         let may_fail = self.needs_lease && !self.explored.is_attempt;
-        explorer.choose(&CodeMoment { actor: &actor, work: &work, step, may_fail })
+        explorer.choose(&CodeMoment { actor: &actor, work: &work, step, may_fail, notes: &self.explored.notes })
     }
 }

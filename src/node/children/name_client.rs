@@ -208,6 +208,9 @@ impl NameClient {
         let encoding = encoded.encoding();
         let MessageType { name, only_reads, .. } = encoded.message_type;
 
+        #[cfg(feature = "testing")]
+        self.explore_overload(to.name, name)?;
+
         let call = |id, body| self.call_encoded(to, id, body, options);
         let reply =
             encoded.send_with(&self.sender, call, |result| result.as_ref().ok()?.as_ref().err()).await?;
@@ -215,6 +218,17 @@ impl NameClient {
             changes::withdraw_call(options.is_repeatable());
         }
         ReplyBody::new(reply, encoding, name)
+    }
+
+    /// Fails if a test sheds this call.
+    #[cfg(feature = "testing")]
+    fn explore_overload(&self, child: &Name, message: &str) -> Result<()> {
+        let Some(explorer) = self.runtime().lease_guard().overseer().explorer() else { return Ok(()) };
+        let loss = tumen_actors::supervision::Loss::Overload;
+        if explorer.loses(loss, &child_label(child), &format!("call {message}")) {
+            return Err(PublicCallError::Overloaded.into());
+        }
+        Ok(())
     }
 
     pub(crate) fn call_encoded<'a>(

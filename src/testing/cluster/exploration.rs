@@ -10,6 +10,8 @@ mod cluster;
 mod journal;
 mod node_faults;
 mod saboteur;
+mod stored_work;
+mod trail;
 
 use std::any::Any;
 use std::fmt;
@@ -19,6 +21,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, stream};
+use tokio::runtime::Handle;
 use tumen_actors::upkeep;
 
 pub use self::cluster::ExploredCluster;
@@ -52,12 +56,14 @@ pub struct Exploration {
     resources: Vec<Arc<dyn Fn() -> Resource + Send + Sync>>,
     allows_panics: bool,
     allows_dead_letters: bool,
+    exhausts_effects: Option<bool>,
+    is_parallel: bool,
     within: Duration,
 }
 
 /// Runs a test with 30 seeds, each on a new cluster of three nodes that suffers what the guarantees allow: nodes crash and
-/// freeze, calls time out, and work is interrupted, repeated or late. The nodes have the mode `async`, as real ones do, unless
-/// `application` sets another.
+/// freeze, calls time out or are shed, effects fail permanently, and work is interrupted, repeated or late. The nodes have the
+/// mode `async`, as real ones do, unless `application` sets another.
 ///
 /// `TUMEN_TEST_SEEDS=200` in the environment sets the number of seeds, and `TUMEN_TEST_SEED=7` runs only that one.
 ///
@@ -101,6 +107,8 @@ pub fn explore(
         resources: Vec::new(),
         allows_panics: false,
         allows_dead_letters: false,
+        exhausts_effects: None,
+        is_parallel: false,
         within: WITHIN,
     }
 }
@@ -135,6 +143,22 @@ impl Exploration {
         self
     }
 
+    /// Chooses which effects fail permanently in some seeds. Only an effect with a result handler (`then`) ever does.
+    ///
+    /// - By default, those whose `attempts` are limited do, except for long work with `finishes_in_place`.
+    /// - With `true`, all do that could fail permanently on a real cluster, because `attempts` or `retry_for` is limited.
+    /// - With `false`, none does. Use this if your test expects every effect to succeed in the end.
+    pub const fn exhaust_effects(mut self, exhausts: bool) -> Self {
+        self.exhausts_effects = Some(exhausts);
+        self
+    }
+
+    /// Runs as many seeds concurrently as the machine has cores. Don't use it if your seeds share a `static` or a real server.
+    pub const fn in_parallel(mut self) -> Self {
+        self.is_parallel = true;
+        self
+    }
+
     /// Sets the virtual time that each seed may take, without what [`TestCluster::advance`] skips. Default 5 minutes.
     ///
     /// A seed also fails if its virtual time stands still for one to two real minutes. `Duration::MAX` turns both limits off, as a
@@ -144,8 +168,8 @@ impl Exploration {
         self
     }
 
-    /// Seeds run one after the other, because they share the program's statics.
-    fn run(&self) {
+    /// Results are read in the order of the seeds, so a parallel run reports the same seed as a sequential one.
+    async fn run(self) {
         let seeds = match number_in(SEED_VARIABLE).or(self.cluster.seed) {
             Some(seed) => seed..=seed,
             None => {
@@ -154,14 +178,27 @@ impl Exploration {
             }
         };
 
-        for seed in seeds {
-            let journal = Arc::new(Journal::default());
-            if let Err(why) = self.run_on_thread(seed, &journal) {
-                panic!(
-                    "seed {seed} has failed: {why}\n\n{journal}\nrepeat this run with {SEED_VARIABLE}={seed}"
-                );
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let concurrency = if self.is_parallel { cores } else { 1 };
+        let mut outcomes = stream::iter(seeds).map(|seed| self.clone().report_of(seed)).buffered(concurrency);
+        while let Some(outcome) = outcomes.next().await {
+            if let Err(report) = outcome {
+                panic!("{report}");
             }
         }
+    }
+
+    /// Leaves the test's own thread free, because the seed may need a task that runs there, such as a mock server.
+    async fn report_of(self, seed: u64) -> Result<(), String> {
+        let run = move || {
+            let journal = Arc::new(Journal::default());
+            self.run_on_thread(seed, &journal).map_err(|why| {
+                format!("seed {seed} has failed: {why}\n\n{journal}\nrepeat this run with {SEED_VARIABLE}={seed}")
+            })
+        };
+
+        let Ok(runtime) = Handle::try_current() else { return run() };
+        runtime.spawn_blocking(run).await.unwrap_or_else(|why| Err(format!("seed {seed} did not run: {why}")))
     }
 
     /// With a thread and a runtime of its own, a seed runs the same after other seeds as alone.
@@ -189,7 +226,11 @@ impl Exploration {
     }
 
     fn run_seed(&self, seed: u64, journal: &Arc<Journal>) -> Result<(), String> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build();
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        // These are the threads of `spawn_blocking`.
+        let own_journal = Arc::clone(journal);
+        builder.on_thread_start(move || own_journal.watch_panics());
+        let runtime = builder.enable_all().start_paused(true).build();
         let runtime = runtime.map_err(|why| format!("its runtime did not start: {why}"))?;
 
         let _watching = journal.watch_thread(self.allows_panics);
@@ -226,9 +267,8 @@ impl IntoFuture for Exploration {
     type Output = ();
     type IntoFuture = futures_util::future::BoxFuture<'static, ()>;
 
-    /// The future blocks its thread until the last seed has ended.
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.run() })
+        Box::pin(self.run())
     }
 }
 

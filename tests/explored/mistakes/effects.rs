@@ -165,3 +165,64 @@ pub(super) fn mail_from_handler(twin: Twin) -> Exploration {
         assert_eq!(cluster.get::<Outside>().data().sorted_orders(), KEYS, "each user gets one mail");
     })
 }
+
+#[derive(Default, Serialize, Deserialize)]
+struct Booking {
+    is_placed: bool,
+    is_paid: bool,
+}
+
+#[tumen::entity("booking")]
+impl Booking {
+    fn place(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        if std::mem::replace(&mut self.is_placed, true) {
+            return Ok(());
+        }
+        cx.effect().charge()
+    }
+
+    #[effect(then = charged, attempts = 10)]
+    async fn charge(cx: &EffectContext) -> Result<()> {
+        cx.get::<Outside>()?.update(cx.key(), Some(CHARGED.into()), |_| CHARGED).await;
+        Ok(())
+    }
+
+    fn charged(&mut self, cx: &mut EntityContext<Self>, result: Result<()>) -> Result<()> {
+        self.is_paid = result.is_ok();
+        let may_be_charged = result.is_err_and(|why| why.changed() != Some(false));
+        if may_be_charged && *cx.get::<Twin>()? == Twin::Correct {
+            return cx.effect().refund();
+        }
+        Ok(())
+    }
+
+    #[effect]
+    async fn refund(cx: &EffectContext) -> Result<()> {
+        cx.get::<Outside>()?.update(cx.key(), Some(REFUNDED.into()), |_| REFUNDED).await;
+        Ok(())
+    }
+
+    fn is_paid(&self) -> bool {
+        self.is_paid
+    }
+}
+
+/// The stages of a payment at its provider, which ignores a charge that arrives after the refund.
+const CHARGED: u64 = 1;
+const REFUNDED: u64 = 2;
+
+pub(super) fn failed_charge_taken_for_none(twin: Twin) -> Exploration {
+    explore(twin, Builder::register::<Booking>, async |cluster| {
+        let bookings = KEYS.map(|key| (key, cluster.client().entity::<Booking>(key)));
+        for (_, booking) in &bookings {
+            retry(async || booking.place().await).await;
+        }
+
+        cluster.end_faults().await;
+        let payments = cluster.get::<Outside>().data().rows;
+        for (key, booking) in &bookings {
+            let is_charged = payments.get(*key).is_some_and(|payment| payment.value() == CHARGED);
+            assert_eq!(is_charged, booking.is_paid().await.unwrap(), "only paid orders are charged");
+        }
+    })
+}

@@ -89,6 +89,47 @@ pub(super) fn state_only_handed_over(twin: Twin) -> Exploration {
     })
 }
 
+struct Guests(BTreeSet<String>);
+
+#[tumen::child("guests")]
+impl Guests {
+    fn start(cx: &mut ChildContext<Self>) -> Result<Self> {
+        Ok(Self(cx.saved()?.unwrap_or_default()))
+    }
+
+    async fn invite(&mut self, cx: &mut ChildContext<Self>, guest: String) -> Result<()> {
+        let mut longer = self.0.clone();
+        if !longer.insert(guest) {
+            return Ok(());
+        }
+
+        if *cx.get::<Twin>()? == Twin::Mistaken {
+            self.0 = longer.clone();
+        }
+        cx.save(&longer).await?;
+        self.0 = longer;
+        Ok(())
+    }
+
+    fn count(&self) -> usize {
+        self.0.len()
+    }
+}
+
+/// After a failed save, the retry finds the guest in memory and saves nothing.
+pub(super) fn changed_before_save(twin: Twin) -> Exploration {
+    let application = |node: Builder| node.register::<Guests>().singleton::<Guests>("guests", ());
+    explore(twin, application, async |cluster| {
+        let guests = cluster.client().child::<Guests>("guests");
+        for guest in KEYS {
+            retry(async || guests.invite(guest.into()).await).await;
+        }
+
+        cluster.end_faults().await;
+        assert_eq!(guests.count().await.unwrap(), KEYS.len(), "each guest is on the list");
+    })
+}
+
 struct Printer;
 
 #[tumen::child("printer")]

@@ -87,3 +87,11 @@ pub(super) fn endless_wait(twin: Twin) -> Exploration {
         }
     })
 }
+
+/// Nobody reads the result of the job, so only the panic shows the mistake.
+pub(super) fn blocking_job_panics(twin: Twin) -> Exploration {
+    let count = u64::from(twin == Twin::Correct);
+    explore(twin, Builder::register::<Ratings>, async move |_| {
+        drop(tokio::task::spawn_blocking(move || 5 / count).await);
+    })
+}

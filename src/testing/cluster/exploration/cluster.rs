@@ -8,25 +8,17 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tumen_actors::watch;
 use tumen_core::cluster::placement::snapshot::Mode;
-use tumen_core::entities::effects::is_effect;
 use tumen_lab::network::NetworkConditions;
 
 use super::journal::Journal;
 use super::saboteur::Saboteur;
+use super::stored_work::{EndlessEffects, LISTED_MAX, describe_all};
 use super::{CLIENT, Exploration};
-use crate::UndeliveredMessage;
-use crate::error::Result;
 use crate::node::Node;
 use crate::testing::cluster::{CHECK_EVERY, Operation, SETTLE_WITHIN, TestCluster};
 
 /// The number from which the client's address follows. No other node reaches it.
 const CLIENT_NUMBER: usize = 50_000;
-/// Longest interval at which a wait for stored work asks again.
-const ASK_EVERY_MAX: Duration = Duration::from_secs(30);
-/// Time that stored work has after the faults. It exceeds the longest default pause between two attempts.
-const STORED_WORK_WITHIN: Duration = Duration::from_secs(600);
-/// Number of undelivered messages that a failure lists.
-const LISTED_MAX: usize = 5;
 
 /// The cluster of one seed of [`explore`](super::explore). It suffers faults from the test's first line on, so each call can fail.
 ///
@@ -38,7 +30,8 @@ pub struct ExploredCluster {
     /// Held during each fault of a node, and each operation.
     pub(super) turn: tokio::sync::Mutex<()>,
     phase: watch::Sender<Phase>,
-    allows_dead_letters: bool,
+    pub(super) allows_dead_letters: bool,
+    pub(super) endless_effects: EndlessEffects,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,8 +44,7 @@ pub(super) enum Phase {
 
 impl ExploredCluster {
     pub(super) async fn start(exploration: &Exploration, seed: u64, journal: &Arc<Journal>) -> Self {
-        let resources = exploration.resources.iter().map(|create| create()).collect();
-        let saboteur = Arc::new(Saboteur::new(seed, Arc::clone(journal), resources));
+        let saboteur = Arc::new(Saboteur::new(exploration, seed, Arc::clone(journal)));
 
         let setup = Arc::clone(&exploration.application);
         let config = setup(Node::builder("test", "node-0")).peek_config();
@@ -67,6 +59,7 @@ impl ExploredCluster {
             turn: Default::default(),
             phase: watch::Sender::new(Phase::Calm),
             allows_dead_letters: exploration.allows_dead_letters,
+            endless_effects: EndlessEffects::default(),
         };
         journal.set_title(cluster.describe());
         cluster.start_client().await;
@@ -100,12 +93,15 @@ impl ExploredCluster {
         resource
     }
 
-    /// Lets the seed finish its faults of nodes, and waits until the cluster has settled. It then waits for sent messages, effects
-    /// and projections, and lets late requests arrive. It doesn't wait for tasks, timers, schedules and delayed messages.
+    /// Lets the seed finish its faults, and waits until the cluster has settled. It then waits for sent messages, effects and
+    /// projections, and lets late requests arrive. It doesn't wait for tasks, timers, schedules and delayed messages.
+    ///
+    /// It also waits for the work that follows from that work, such as the next steps of a saga, for up to 10 minutes of skipped
+    /// time. Work that never ends, such as a long poll whose result starts the next poll, is not a failure.
     ///
     /// # Panics
-    /// The cluster doesn't [settle](TestCluster::settle). Or that work is unfinished after 10 minutes of skipped time, and
-    /// [that isn't allowed](Exploration::allow_dead_letters).
+    /// The cluster doesn't [settle](TestCluster::settle). Or, after those 10 minutes, work from before this call is unfinished
+    /// or any work keeps failing, and [that isn't allowed](Exploration::allow_dead_letters).
     pub async fn end_faults(&self) {
         if self.phase() == Phase::Faults {
             self.record(format_args!("end the faults, after those that are due"));
@@ -120,6 +116,7 @@ impl ExploredCluster {
         if self.saboteur.finish_late_steps().await {
             self.wait_for_stored_work().await;
         }
+        self.saboteur.end_final_failures();
         self.record(format_args!("the faults have ended"));
     }
 
@@ -203,33 +200,6 @@ impl ExploredCluster {
         }
     }
 
-    /// Partitions answer at slightly different moments, so one count can miss a message on its way.
-    async fn wait_for_stored_work(&self) {
-        let begun = Instant::now();
-        let mut pause = CHECK_EVERY;
-        let mut was_idle = false;
-        while begun.elapsed() < STORED_WORK_WITHIN {
-            let backlog = self.any_node().admin().message_backlog().await;
-            let is_idle = backlog.is_ok_and(|backlog| backlog.waiting == 0);
-            if is_idle && was_idle {
-                return;
-            }
-
-            was_idle = is_idle;
-            pause = if is_idle { CHECK_EVERY } else { ASK_EVERY_MAX.min(2 * pause) };
-            self.skip(pause).await;
-        }
-
-        if !self.allows_dead_letters {
-            let failing = self.any_node().admin().failing_messages("", LISTED_MAX).await;
-            panic!(
-                "messages, effects or projections are unfinished {STORED_WORK_WITHIN:?} after the end of the faults\n{}If that \
-                 is intended, use `allow_dead_letters`.",
-                describe_all(failing, "still fails")
-            );
-        }
-    }
-
     fn describe(&self) -> String {
         let disks = if self.disk(0).is_some() { "with" } else { "without" };
         let clocks = if self.saboteur.do_clocks_differ() { "differ" } else { "agree" };
@@ -240,22 +210,6 @@ impl ExploredCluster {
         };
         format!("The nodes run {disks} disks, and their wall clocks {clocks}. The mode is {mode}.")
     }
-}
-
-/// Returns one line for each message.
-fn describe_all(messages: Result<Vec<UndeliveredMessage>>, fate: &str) -> String {
-    let messages = messages.unwrap_or_else(|why| panic!("the undelivered messages can't be listed: {why}"));
-    let describe = |UndeliveredMessage { name, to, from, error, returned, .. }| match returned {
-        Some(why) => {
-            let from = from.unwrap_or_default();
-            format!(
-                "{name} from {to} {fate}: {from} has rejected it ({why}), and its return has failed: {error}\n"
-            )
-        }
-        None if is_effect(&to) => format!("{name} of {} {fate}: {error}\n", from.unwrap_or_default()),
-        None => format!("{name} to {to} {fate}: {error}\n"),
-    };
-    messages.into_iter().map(describe).collect()
 }
 
 impl Deref for ExploredCluster {

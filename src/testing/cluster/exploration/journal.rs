@@ -15,7 +15,9 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::util::SubscriberInitExt;
 use tumen_actors::{task, upkeep};
 
-const FAULTS_KEPT: usize = 40;
+/// Each sort of line has a list of its own, so that a series of freezes doesn't displace the fault that did the damage.
+const NODE_FAULTS_KEPT: usize = 20;
+const FAULTS_KEPT: usize = 30;
 const LOG_LINES_KEPT: usize = 15;
 /// The log's filter without `RUST_LOG`. What each start and each fault causes would displace the application's lines.
 const FILTER: &str = "info,tumen=warn,tumen::builder=error,tumen::node::assembly=error,\
@@ -41,7 +43,8 @@ struct State {
     begun_at: Option<Instant>,
     /// The virtual time that was last seen, for another thread.
     time: Duration,
-    /// Each line has its number, which orders the two lists.
+    /// Each line has its number, which orders the lists.
+    node_faults: VecDeque<(u64, String)>,
     faults: VecDeque<(u64, String)>,
     log: VecDeque<(u64, String)>,
     line_count: u64,
@@ -56,7 +59,7 @@ impl Journal {
     /// Receives the panics of this thread from now on, and its log until the result is dropped.
     pub(super) fn watch_thread(self: &Arc<Self>, allows_panics: bool) -> impl Sized + use<> {
         install_panic_hook();
-        WATCHING.set(Some(Arc::clone(self)));
+        self.watch_panics();
 
         let chosen = std::env::var("RUST_LOG").ok();
         self.state.lock().prints_each_line = chosen.is_some();
@@ -67,6 +70,11 @@ impl Journal {
         let filter = EnvFilter::new(chosen.as_deref().unwrap_or(FILTER));
         let lines = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time();
         (second, lines.with_writer(Arc::clone(self)).set_default())
+    }
+
+    /// Receives the panics of this thread from now on.
+    pub(super) fn watch_panics(self: &Arc<Self>) {
+        WATCHING.set(Some(Arc::clone(self)));
     }
 
     /// Starts its clock, inside the seed's runtime.
@@ -94,7 +102,13 @@ impl Journal {
         self.state.lock().time
     }
 
-    pub(in crate::testing::cluster) fn add_fault(&self, node: &str, fault: fmt::Arguments<'_>) {
+    /// Adds a fault of a whole node, or a step of the test.
+    pub(in crate::testing::cluster) fn add_node_fault(&self, node: &str, fault: fmt::Arguments<'_>) {
+        self.add(node, fault, |state| &mut state.node_faults, NODE_FAULTS_KEPT);
+    }
+
+    /// Adds a fault that hits a single piece of work.
+    pub(super) fn add_fault(&self, node: &str, fault: fmt::Arguments<'_>) {
         self.add(node, fault, |state| &mut state.faults, FAULTS_KEPT);
     }
 
@@ -183,7 +197,7 @@ impl io::Write for &Journal {
 impl fmt::Display for Journal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let state = self.state.lock();
-        let mut lines: Vec<_> = state.faults.iter().chain(&state.log).collect();
+        let mut lines: Vec<_> = state.node_faults.iter().chain(&state.faults).chain(&state.log).collect();
         lines.sort();
 
         writeln!(f, "{}\nThe last faults and lines of the log:", state.title)?;

@@ -63,7 +63,19 @@ impl ExploredCluster {
                 pause_max_ms = pause_max_ms.saturating_mul(3);
                 pause_ms = self.saboteur.draw(pause_max_ms);
             }
+            self.replace_unsaved_children().await;
             self.set_phase(Phase::Calm);
+        }
+    }
+
+    /// Comes last, so that the test's checks see what a child has failed to save.
+    async fn replace_unsaved_children(&self) {
+        for number in self.saboteur.take_nodes_with_unsaved() {
+            let _turn = self.turn.lock().await;
+            if self.numbers().contains(&number) {
+                self.freeze_for(number, self.draw_length(LONG_MS)).await;
+                self.settle().await;
+            }
         }
     }
 
@@ -168,6 +180,7 @@ impl ExploredCluster {
             Fault::Crash | Fault::BreakConnections | Fault::Stop | Fault::KillAll => SHORT_MS,
         });
 
+        self.saboteur.note_hit_code(number);
         match fault {
             Fault::Crash => self.crash_for(number, length).await,
             Fault::Freeze => self.freeze_for(number, length).await,
