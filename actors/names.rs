@@ -1,5 +1,5 @@
-//! Cluster-wide names, supervised children and singletons. Directories record who holds each name; a directory is replicated
-//! like any other partition.
+//! Cluster-wide names, supervised children and singletons. Name directories record who has each name, and are replicated like any
+//! other partition.
 //!
 //! ```text
 //!  claim, start_child ─▶ DirectoryWorker (primary) ─ log ─▶ replicas ─▶ NameTable, on every node ◀─ lookup, meta
@@ -10,19 +10,13 @@
 //!                        DistributedSupervisor of a node ─▶ ChildActor × n ◀─ call by name
 //! ```
 //!
-//! | Part | State and task |
+//! | Folder | Job |
 //! |---|---|
-//! | [`table`], `log_follower` | all names of the cluster, read without waiting |
-//! | `directory_client` | requests to the directories |
-//! | [`registry`], `local_actors` | actors of this node, and the names that they hold |
-//! | `messenger`, `queue` | messages to actors, queued while a name has no holder |
-//! | [`mailbox`] | the limit of the messages that wait for one actor |
-//! | `children`, [`distributed_supervisor`] | children: requests from any node, and those that run on this one |
-//! | [`mover`], `start_gate` | the pace at which children move and start |
-//! | [`trees`], [`name_monitor`] | children that own children, and the ends of a name's holders |
-//! | `reclaim` | claims names again after the node has joined another cluster, or a directory has lost them |
-//! | `roll_call` | delays the starts after such a loss |
-//! | [`aliases`] | the former names of singletons that wait for their rename |
+//! | [`registry`] | registers and looks up names |
+//! | [`children`] | starts, restarts, moves and stops supervised children |
+//! | [`delivery`] | delivers calls and casts to the actor under a name |
+//!
+//! This file creates and connects their parts. Each folder adds its methods to [`Names`] in its `api.rs`.
 
 pub mod children;
 pub mod delivery;
@@ -33,21 +27,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use dashmap::DashMap;
-use futures_util::future::BoxFuture;
-use ractor::ActorCell;
-use tokio::sync::broadcast;
-use tumen_core::call_chain::CallChain;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
+use tumen_core::ids::{NodeBoot, NodeName, PartitionId};
 use tumen_core::names::children::placement_registry::PlacementRegistry;
-use tumen_core::names::registry::directory::DirectoryEvent;
-use tumen_core::names::registry::request::Request;
-use tumen_core::names::{ActorAddress, Claim, FencingToken, Meta, Name, Reason, Specification};
-use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::ActorName;
 
 use self::children::aliases::Aliases;
 use self::children::child::ChildKinds;
@@ -62,15 +46,12 @@ use self::children::roll_call::RollCall;
 use self::children::start_gate::StartGate;
 use self::children::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
 use self::children::trees::Trees;
-use self::delivery::mailbox::hosted::{Converted, HostedMailbox};
 use self::delivery::messenger::Messenger;
 pub use self::delivery::messenger::{Recipient, is_called_by_set};
 pub use self::failure::{NameFailure, WAITING_ON_NODE_BYTES_MAX, WAITING_ON_NODE_MAX};
-use self::registry::conflicts::NameLost;
 use self::registry::directory_client::DirectoryClient;
 use self::registry::local_actors::LocalActors;
 use self::registry::log_follower::LogFollower;
-use self::registry::name_monitor::NameMonitor;
 pub(crate) use self::registry::peer_requests::StopStage;
 use self::registry::peer_requests::{PeerReply, PeerRequest, PeerRequests};
 use self::registry::pending_reclaims::PendingReclaims;
@@ -78,19 +59,15 @@ use self::registry::reclaim::Reclaimer;
 pub use self::registry::table::{NameEntry, NameHolder, NameTable};
 use self::registry::{Registry, RegistryActor, RegistryMsg};
 use crate::actor_port::ActorPort;
-use crate::caller::changes;
-use crate::calls::delivery::Delivery;
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::cluster::config_store::ConfigStore;
 use crate::cluster::snapshots::Snapshots;
 use crate::opaque::Opaque;
-use crate::partitions::router::CallOptions;
 use crate::partitions::{Router, WorkerTable};
 use crate::supervision::Overseer;
-use crate::task::boxed_in_place;
-use crate::transport::{Deadline, Service, Transport};
+use crate::transport::{Service, Transport};
 
 /// The cluster's names, as one node serves them. Cheap to clone.
 #[derive(Clone)]
@@ -433,543 +410,6 @@ impl Names {
     /// Returns whether a child that another node could run is running here or starting.
     pub(crate) fn has_children_for_others(&self) -> bool {
         self.parts.children.has_children_for_others()
-    }
-}
-
-/// Local reads of what the directories have recorded.
-impl Names {
-    /// Returns this node's replica of all names.
-    pub fn table(&self) -> &NameTable {
-        &self.parts.table
-    }
-
-    /// Subscribes to changes of names.
-    pub fn events(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
-        self.parts.table.events()
-    }
-
-    /// Monitors a name from now on.
-    pub fn monitor_name(&self, name: Name) -> NameMonitor {
-        NameMonitor::new(name, self.parts.directories.clone())
-    }
-
-    /// Returns the actor that answers under a name.
-    pub fn lookup(&self, name: &Name) -> Option<NameHolder> {
-        self.parts.table.lookup(name)
-    }
-
-    /// Returns the names with this prefix and their claims, in order, at most `limit`.
-    pub fn select(&self, prefix: &[u8], limit: usize) -> Vec<(Name, Claim)> {
-        self.parts.table.select(prefix, limit, |_, _| true)
-    }
-
-    /// Returns the children whose names have this prefix, in order, at most `limit`.
-    pub fn children(&self, prefix: &[u8], limit: usize) -> Vec<(Name, Claim)> {
-        self.parts.table.select(prefix, limit, |_, entry| entry.child().is_some())
-    }
-
-    /// Returns the metadata of a key. Keys are separate from names.
-    pub fn meta(&self, key: &Name) -> Option<Meta> {
-        self.parts.table.meta(key)
-    }
-
-    /// The first `limit` keys with this prefix, in order, with their metadata.
-    pub fn select_meta(&self, prefix: &[u8], limit: usize) -> Vec<(Name, Meta)> {
-        self.parts.table.select_meta(prefix, limit)
-    }
-
-    /// Present figures of this node.
-    pub fn figures(&self) -> Figures {
-        let Parts { table, actors, supervisor, supervision_link, .. }: &Parts = &self.parts;
-        let (children, singletons) = supervisor.running_counts();
-        Figures {
-            known: table.len(),
-            held: actors.count(),
-            children,
-            singletons,
-            directories: supervision_link.agents.len(),
-            refused: table.counters().refused(),
-            restarts: table.counters().restarts(),
-        }
-    }
-}
-
-/// Metadata of the cluster: small values under keys. The directory of a key changes them, and each node reads them from its
-/// own table.
-impl Names {
-    /// Sets the metadata of a key. After it returns, this node reads the new value, and other nodes do a moment later.
-    /// [`Self::await_visible`] waits for all of them. Repeating the call has no further effect.
-    ///
-    /// # Errors
-    /// The value is too long, the directory is full, or it was unreachable.
-    pub fn put_meta<'a>(
-        &'a self,
-        key: &'a Name,
-        value: Bytes,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<FencingToken, NameFailure>> {
-        Box::pin(self.parts.directories.put_meta(key, value, within))
-    }
-
-    /// Stores the record of a child's schedules for its instance with this number.
-    ///
-    /// # Errors
-    /// That instance has been replaced, or as [`Self::put_meta`].
-    pub fn put_schedules(
-        &self,
-        child: &Name,
-        number: FencingToken,
-        value: Bytes,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<(), NameFailure>> {
-        self.send(Request::PutSchedules { name: child.clone(), number, value }, within)
-    }
-
-    /// Sends a request to its directory, and waits until this node has applied the result.
-    ///
-    /// # Errors
-    /// The directory refused it, or was unreachable.
-    pub fn send(&self, request: Request, within: Duration) -> BoxFuture<'_, Result<(), NameFailure>> {
-        Box::pin(async move {
-            self.parts.directories.send(&request, Deadline::after(within).instant()).await.map(drop)
-        })
-    }
-
-    /// Waits until this node has applied all that a directory has logged until now.
-    ///
-    /// # Errors
-    /// The directory was unreachable.
-    pub fn catch_up(
-        &self,
-        directory: PartitionId,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<(), NameFailure>> {
-        Box::pin(self.parts.directories.catch_up(directory, Deadline::after(within).instant()))
-    }
-
-    /// Removes the metadata of a key. Returns whether there was any.
-    ///
-    /// # Errors
-    /// The directory was unreachable.
-    pub fn remove_meta<'a>(
-        &'a self,
-        key: &'a Name,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<bool, NameFailure>> {
-        Box::pin(self.parts.directories.remove_meta(key, within))
-    }
-
-    /// Waits until every member has applied all that this node knows about a name now.
-    ///
-    /// # Errors
-    /// [`NameFailure::NotVisible`]: a member did not confirm it in time.
-    pub fn await_visible<'a>(
-        &'a self,
-        name: &'a Name,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(async move { self.parts.peers.await_visible(name, within).await })
-    }
-}
-
-/// Actors of this node and their names.
-impl Names {
-    /// Gives an actor of this node a number by which other nodes reach it. `deliver` passes a message to the actor, and
-    /// answers it if that fails. The actor's replies leave only while this node has a lease.
-    pub fn host(&self, deliver: impl Fn(Delivery) + Send + Sync + 'static) -> ActorAddress {
-        self.parts.registry.host(deliver)
-    }
-
-    /// Like [`Self::host`], for a ractor actor whose mailbox and handlers are watched under `kind`.
-    pub fn host_watched(
-        &self,
-        cell: ActorCell,
-        kind: String,
-        convert: impl Fn(&Delivery) -> Result<Converted, CallError> + Send + Sync + 'static,
-    ) -> (ActorAddress, Arc<HostedMailbox>) {
-        self.parts.registry.host_watched(cell, kind, convert)
-    }
-
-    /// An actor of this node ended, so its names are released.
-    pub fn unhost(&self, actor: u64, reason: Reason) {
-        self.parts.registry.unhost(actor, reason);
-    }
-
-    /// Monitors a hosted actor until `until` completes. If the actor ends before that, its names are released.
-    pub fn monitor_hosted(
-        &self,
-        cell: &ActorCell,
-        actor: u64,
-        until: impl Future<Output = ()> + Send + 'static,
-    ) {
-        self.parts.registry.monitor_hosted(cell, actor, until);
-    }
-
-    /// Waits until an actor has ended, on any node, and returns the reason. It is [`Reason::NodeDown`] if the actor's node,
-    /// or that boot of it, is no longer a member.
-    pub fn monitor<'a>(&'a self, holder: &'a ActorAddress) -> BoxFuture<'a, Reason> {
-        Box::pin(self.parts.peers.monitor(holder))
-    }
-
-    /// Claims a name for an actor of this node.
-    ///
-    /// # Errors
-    /// Another actor holds it, or the directory was unreachable; see [`NameFailure`].
-    pub fn claim<'a>(
-        &'a self,
-        actor: u64,
-        name: &'a Name,
-        value: Bytes,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<FencingToken, NameFailure>> {
-        Box::pin(self.parts.registry.claim(actor, name, value, within))
-    }
-
-    /// Releases a name that an actor of this node holds. Does nothing if the actor doesn't hold it.
-    ///
-    /// # Errors
-    /// The directory was unreachable. It releases the name later, when it checks the holder on this node.
-    pub fn release<'a>(
-        &'a self,
-        actor: u64,
-        name: &'a Name,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.registry.release(actor, name, within))
-    }
-
-    /// Changes the value of a name. An actor of this node must hold it, or run as the child of that name.
-    ///
-    /// # Errors
-    /// The actor doesn't hold the name, or the directory was unreachable.
-    pub fn update<'a>(
-        &'a self,
-        actor: u64,
-        name: &'a Name,
-        value: Bytes,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.registry.update(actor, name, value, within))
-    }
-
-    /// Names that an actor of this node holds or is claiming, sorted.
-    pub fn names_of(&self, actor: u64) -> Vec<Name> {
-        self.parts.actors.names_of(actor)
-    }
-
-    /// Subscribes to the names that an actor of this node loses to others. `None`: there is no such actor.
-    pub fn subscribe_lost_names(&self, actor: u64) -> Option<broadcast::Receiver<NameLost>> {
-        self.parts.actors.subscribe_lost_names(actor)
-    }
-}
-
-/// Messages to actors.
-impl Names {
-    /// Calls the holder of a name on any node. While a child moves or is starting, the call waits. Messages from this
-    /// node to one name keep their order.
-    ///
-    /// # Errors
-    /// As [`Self::call_with`].
-    pub fn call<'a>(
-        &'a self,
-        name: &'a Name,
-        message: MessageId,
-        body: Bytes,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
-        self.call_with(name, message, body, CallOptions { within, ..CallOptions::default() })
-    }
-
-    /// Like [`Self::call`], with options. If they declare the message idempotent, it is also sent again after a try
-    /// that may have been handled. Such a message may be handled after later ones.
-    ///
-    /// # Errors
-    /// [`CallError::NoPartition`]: the name is not registered. [`NameFailure::QueueFull`] and [`NameFailure::Overtaken`]:
-    /// nothing changed. For the others see [`CallError`].
-    pub fn call_with<'a>(
-        &'a self,
-        name: &'a Name,
-        message: MessageId,
-        body: Bytes,
-        options: CallOptions,
-    ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
-        let call = self.call_to(name.into(), message, body, options);
-        Box::pin(async move { Ok(call.await??) })
-    }
-
-    /// As [`Self::call_with`], also for a shard. The receiver's own error stays in the reply, with all its details.
-    ///
-    /// # Errors
-    /// As [`Self::call_with`].
-    pub fn call_to<'a>(
-        &'a self,
-        to: Recipient<'a>,
-        message: MessageId,
-        body: Bytes,
-        options: CallOptions,
-    ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
-        self.call_for(CallChain::EMPTY, to, message, body, options)
-    }
-
-    /// As [`Self::call_to`], for the handlers that wait for this call.
-    ///
-    /// # Errors
-    /// As [`Self::call_with`].
-    pub fn call_for<'a>(
-        &'a self,
-        callers: CallChain,
-        to: Recipient<'a>,
-        message: MessageId,
-        body: Bytes,
-        options: CallOptions,
-    ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
-        let Some(former) = self.parts.aliases.get(to.name) else {
-            return boxed_in_place(|| self.parts.messenger.call(to, message, body, callers, options));
-        };
-        Box::pin(async move {
-            let deadline = Deadline::after(options.within).instant();
-            let name = children::aliases::resolve(self.table(), to.name, &former, deadline).await;
-            let within = deadline.saturating_duration_since(tokio::time::Instant::now());
-            self.parts
-                .messenger
-                .call(Recipient { name, ..to }, message, body, callers, CallOptions { within, ..options })
-                .await
-        })
-    }
-
-    /// Sends a message to the holder of a name without waiting for an answer. `Ok`: the message is on its way to the
-    /// holder's node, or waits for the next instance, without a deadline. Casts and calls of one sender
-    /// keep their order. The sender doesn't learn whether the message was handled.
-    ///
-    /// # Errors
-    /// As [`Self::call_with`], if the failure is known immediately. The message was not sent.
-    pub fn cast(
-        &self,
-        name: &Name,
-        message: MessageId,
-        body: Bytes,
-        options: CallOptions,
-    ) -> Result<(), NameFailure> {
-        let Err(body) = self.cast_directly(name.into(), message, body, &options) else { return Ok(()) };
-        self.cast_to(name.into(), message, body, options)
-    }
-
-    /// The quick way of [`Self::cast_to`], for a running child with room, behind no waiting message.
-    ///
-    /// # Errors
-    /// Returns the body in any other case.
-    pub fn cast_directly(
-        &self,
-        to: Recipient<'_>,
-        message: MessageId,
-        body: Bytes,
-        options: &CallOptions,
-    ) -> Result<(), Bytes> {
-        self.parts.messenger.cast_directly(to, message, body, options)
-    }
-
-    /// As [`Self::cast`], also for a shard.
-    ///
-    /// # Errors
-    /// As [`Self::cast`].
-    pub fn cast_to(
-        &self,
-        to: Recipient<'_>,
-        message: MessageId,
-        body: Bytes,
-        options: CallOptions,
-    ) -> Result<(), NameFailure> {
-        if let Some(former) = self.parts.aliases.get(to.name)
-            && self.table().claim(to.name).is_none()
-        {
-            return self.parts.messenger.cast(Recipient { name: &former, ..to }, message, body, options);
-        }
-        self.parts.messenger.cast(to, message, body, options)
-    }
-
-    /// Calls one actor on one boot of a node, and never one of a later boot.
-    ///
-    /// # Errors
-    /// [`CallError::Fenced`]: the actor has ended, and nothing changed. For the others see [`CallError`].
-    pub fn call_actor<'a>(
-        &'a self,
-        holder: &'a ActorAddress,
-        message: MessageId,
-        body: Bytes,
-        deadline: Deadline,
-    ) -> BoxFuture<'a, Reply> {
-        Box::pin(self.parts.messenger.call_actor(holder, message, body, deadline))
-    }
-
-    /// Sends a message to one actor on one boot of a node without waiting for an answer.
-    ///
-    /// # Errors
-    /// The message was not sent; see [`CallError`].
-    pub fn cast_actor(
-        &self,
-        holder: &ActorAddress,
-        message: MessageId,
-        body: Bytes,
-        within: Duration,
-    ) -> Result<(), CallError> {
-        self.parts.messenger.cast_actor(holder, message, body, within).inspect(|()| changes::add())
-    }
-
-    /// Lets messages wait for a set of shards that this node is going to declare.
-    pub fn expect_set(&self, set: Name) {
-        self.parts.messenger.expect_set(set);
-    }
-
-    /// Returns each receiver of this node's casts that have not ended, with their number, in any order.
-    pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
-        self.parts.messenger.waiting_casts()
-    }
-
-    /// Number of this node's messages that wait for the next holders of their names.
-    pub fn queued_messages(&self) -> usize {
-        self.parts.messenger.queued_messages()
-    }
-}
-
-/// Children on any node.
-impl Names {
-    /// Starts a child under a name on some node, and waits until it runs. Repeating the request has no further effect.
-    ///
-    /// # Errors
-    /// As [`Self::start_with_timeouts`]. It also fails if the child has already ended, because there is no holder then.
-    pub fn start<'a>(
-        &'a self,
-        name: &'a Name,
-        spec: Specification,
-        value: Bytes,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
-        Box::pin(async move {
-            let holder = self.start_with_timeouts(name, spec, value, within, within).await?;
-            holder.ok_or(NameFailure::NoSuchActor)
-        })
-    }
-
-    /// Like [`Self::start`], with a limit of its own for the directory's answer: `request_within`. The limit for the
-    /// whole start is `within`. `None`: the child has started, and has already ended.
-    ///
-    /// # Errors
-    /// See [`NameFailure`]: the name is taken, no node can start the child, its factory failed or decided that it
-    /// should not run, or the deadline has passed.
-    pub fn start_with_timeouts<'a>(
-        &'a self,
-        name: &'a Name,
-        spec: Specification,
-        value: Bytes,
-        request_within: Duration,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<Option<NameHolder>, NameFailure>> {
-        Box::pin(self.parts.children.start(name, spec, value, None, request_within, within))
-    }
-
-    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
-    ///
-    /// # Errors
-    /// The name is taken, or the directory was unreachable.
-    pub fn keep_running<'a>(
-        &'a self,
-        name: &'a Name,
-        spec: Specification,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.children.keep_running(name, spec, within))
-    }
-
-    /// Ends a child for good, and waits until it no longer runs.
-    ///
-    /// # Errors
-    /// There is no child of that name, or the directory was unreachable.
-    pub fn terminate<'a>(
-        &'a self,
-        name: &'a Name,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.trees.terminate(name, within))
-    }
-
-    /// Moves a child to another node, if there is a suitable one. The child may hand over data. Doesn't wait for the
-    /// move.
-    ///
-    /// # Errors
-    /// The directory was unreachable.
-    pub fn relocate<'a>(
-        &'a self,
-        name: &'a Name,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.children.relocate(name, within))
-    }
-
-    /// Restarts a child in good order with another specification. It keeps its records. Needs [`Self::is_upgraded`].
-    ///
-    /// # Errors
-    /// The directory was unreachable, or the present instance did not end in time.
-    pub fn respecify<'a>(
-        &'a self,
-        name: &'a Name,
-        spec: &'a Specification,
-        within: Duration,
-    ) -> BoxFuture<'a, Result<(), NameFailure>> {
-        Box::pin(self.parts.children.respecify(name, spec, Deadline::after(within).instant()))
-    }
-
-    /// Returns whether all members know saved state, named arguments and declarations.
-    pub fn is_upgraded(&self) -> bool {
-        self.parts.children.is_upgraded()
-    }
-
-    /// Returns the part that moves children.
-    pub fn mover(&self) -> &Mover {
-        &self.parts.mover
-    }
-
-    /// Returns the former names of the singletons that wait for their rename.
-    pub fn aliases(&self) -> &Aliases {
-        &self.parts.aliases
-    }
-
-    /// Returns the children that own children.
-    pub fn trees(&self) -> &Trees {
-        &self.parts.trees
-    }
-
-    /// The kinds of this node that keep the states of ended children only for a time, each with that time.
-    pub fn state_retentions(&self) -> Vec<(Kind, Duration)> {
-        let kinds = &self.parts.children.kinds;
-        kinds.iter().filter_map(|kind| Some((kind.clone(), kinds.policy(kind).state_retention()?))).collect()
-    }
-
-    /// Kinds of children for which some member has a factory, sorted.
-    pub fn child_kinds(&self) -> Vec<Kind> {
-        self.parts.children.child_kinds()
-    }
-
-    /// Members with a factory for a kind of child.
-    pub fn hosts_of(&self, kind: &Kind) -> Vec<NodeName> {
-        self.parts.children.hosts_of(kind)
-    }
-
-    /// The members that accept a child, have its required labels, and meet most of its preferences.
-    pub fn fitting_hosts(&self, spec: &Specification) -> Vec<NodeName> {
-        self.parts.children.fitting_hosts(spec)
-    }
-
-    /// Says for people which node a child waits for, if it requires labels and no member accepts it.
-    pub fn missing_labels(&self, spec: &Specification) -> Option<String> {
-        self.parts.children.missing_labels(spec)
-    }
-
-    /// Checks that all members would respect a child's labels and zone.
-    ///
-    /// # Errors
-    /// It has some, and a member's version knows none.
-    pub fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
-        self.parts.children.check_needs(spec)
     }
 }
 

@@ -8,18 +8,18 @@
 //!                                               └──────▶ Router ◀─ calls
 //! ```
 //!
-//! The modules form no circle, which `tests/runtime/layers.rs` checks. Each layer uses only those below it:
+//! Each folder is one feature, and carries out the decisions of the folder with the same name in [`tumen_core::cluster`]. The other
+//! modules serve all features: `assembly` starts the node, `supervision` runs its actors, `stopping` stops it, and [`Runtime`] is its handle.
+//!
+//! The files form no circle, which `tests/runtime/layers.rs` checks. Each layer uses only those below it:
 //!
 //! ```text
-//!  handle      runtime                                   the public methods
-//!  assembly    assembly, supervision, stopping           start and end the node
-//!  procedures  sessions, snapshot_distribution           react to peers and to new snapshots
-//!              arbitration                               renews the arbiter's record, or takes over
-//!              founding, recovering, side_changes        move the node from one cluster to another
-//!              raft_events, …                            does the leader's work
-//!  parts       parts                                     lists the state, for code that coordinates several services
-//!  reports     partition_reports, capacity, …            exchange facts between nodes, each with the handles that it reads
-//!  state       lifecycle, cluster_view, raft_node, …     services, which know nothing of the code that coordinates them
+//!  handle      runtime                                         the public methods
+//!  assembly    assembly, supervision, stopping                 start and stop the node
+//!  procedures  membership/sessions, arbiter/arbitration, …     react to peers and to new snapshots
+//!  parts       parts                                           lists the state, for code that coordinates several services
+//!  reports     health/partition_reports, …                     exchange facts between nodes, each with the handles that it reads
+//!  state       lifecycle, membership/cluster_view, …           services, which know nothing of the code that coordinates them
 //! ```
 
 pub(crate) mod arbiter;

@@ -10,6 +10,7 @@
 
 mod cuts;
 mod held_worker;
+pub mod manager_messages;
 pub mod partition_manager;
 pub mod partition_worker;
 pub mod promotions;

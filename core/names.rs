@@ -1,35 +1,11 @@
-//! Names, supervised children and singletons: which actor holds a name, and how the name survives the failure of its
-//! node.
+//! Names and supervised children: which actor has a name, and how the name survives the failure of its node.
 //!
-//! ```text
-//! claim               the entry under a name: a plain holder, or a child with its specification and stage
-//! meta                cluster-wide metadata, under keys that are separate from names
-//! directory           replicated state of one partition of names, and the rules for claims in it
-//! commands            commands from the directory's primary to the nodes, repeated until the nodes match the directory
-//! running_children    children that one node runs for all directories: starts, stops and reports
-//! specification       how a child is started, restarted and placed
-//! given_up            the record of a child that exceeded its limit of restarts
-//! schedules           the record of a child's schedules, and when their runs begin
-//! saved               the record of a child's saved state
-//! handover            the record of a handover that is too large for the log
-//! ending              the one rule for when saved state and schedules end
-//! declaration         the record of a builder's singleton, and its rename
-//! shards              the record of a set of shards, and its resize
-//! records             what these records have in common
-//! era                 the time between two losses of a directory
-//! fences              fencing tokens that keep rising through such losses
-//! kept                what the arbiter keeps of a directory, and its restore
-//! cluster_copy        the arbiter's copy of all directories and of the configuration
-//! planner             which children move, and where to
-//! pace                when these moves begin
-//! tree                children that own children, and the orders that end and restart them together
-//! conflict            a name with a holder on each of two sides of the cluster, and which holder keeps it
-//! needs               the labels and the zone that a child asks of its node
-//! placement           selection of a node for a child
-//! placement_registry  placements that a node offers: the built-in ones and the user's own
-//! request             requests to a directory, and its replies
-//! queue               order in which one node's messages reach the actor under a name
-//! ```
+//! | Module | Decides |
+//! |---|---|
+//! | [`registry`] | who has each name. The state of one name directory, and the requests that change it |
+//! | [`children`] | when and where a supervised child starts, restarts, moves and stops |
+//! | [`queue`] | the order in which one node's messages reach the actor under a name |
+//! | [`arbiter`] | what the arbiter stores of the directories, so that children outlive all nodes |
 //!
 //! ```text
 //!  start_child ─▶ Directory: ChildAdded ─held by W─▶ select a node ─▶ Assigned{node, number} ─held by W─▶ Start{number}

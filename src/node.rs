@@ -1,4 +1,4 @@
-//! The handle of a running node.
+//! A running node: its handle, and the parts behind it.
 //!
 //! ```text
 //!  Node::builder ─▶ Config ─▶ ports bound ─▶ runtime ─▶ HTTP ─▶ Node
@@ -7,11 +7,13 @@
 //!                                                         drop: nothing stops, `stop` does
 //! ```
 //!
-//! [`Node`] and [`Admin`] have the public methods, in `api` and `hand_written`. The work behind them is done by parts, which `assembly.rs` creates
-//! and `handle.rs` lists. A part has private fields and holds the parts that it needs, never the node. The modules form no circle:
-//! parts, then the handle, the tasks that hold it, the API, and the assembly.
+//! [`Node`] and [`Admin`] have the public methods, in `api` and `hand_written`. The work behind them is done by
+//! parts, with one folder for each feature. `assembly.rs` creates the parts and `handle.rs` lists them. A part has private fields and
+//! holds the parts that it needs, never the node. The files form no circle: parts, then the handle, the tasks that hold it, the API,
+//! and the assembly.
 
-// The parts.
+pub(crate) mod application;
+mod assembly;
 pub(crate) mod backup;
 pub(crate) mod children;
 pub(crate) mod configuration;
@@ -28,11 +30,6 @@ mod server;
 mod sockets;
 pub(crate) mod topics;
 pub(crate) mod workers;
-
-// The tasks and registrations that hold the node.
-pub(crate) mod application;
-
-mod assembly;
 
 // rustdoc lists the methods of `Node` in the order of these modules.
 mod api;
@@ -99,7 +96,7 @@ pub use self::{
     health::cluster_event::{
         ClusterEvent, EventKind, MoveReason, NodeDownReason, PartitionRef, RebalanceTrigger, Rejoined,
     },
-    messages::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage},
+    messages::client::{MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage},
     security::secrets::SecretsReloaded,
     topics::{
         subscription::AssignmentsUpdated,

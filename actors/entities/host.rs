@@ -51,7 +51,7 @@ use super::partition::suspects::Suspects;
 pub(super) use super::partition::{Now, Partition};
 use super::projections::writes::Projections;
 use super::schedules::due::Schedule;
-use super::watches::long_polls::Watches;
+use super::watches::long_polls::LongPolls;
 use super::watches::waits::Waits;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::calls::delivery::Delivery;
@@ -83,7 +83,7 @@ pub(super) struct EntityHost {
     indexes: Indexes,
     waits: Waits,
     projections: Projections,
-    watches: Watches,
+    watches: LongPolls,
     reads: Reads,
     long_queries: LongQueries,
     woken: Woken,
@@ -119,7 +119,7 @@ impl EntityHost {
             indexes: Indexes::new(&partition),
             waits: Waits::default(),
             projections: Projections::new(&partition),
-            watches: Watches::default(),
+            watches: LongPolls::default(),
             reads: Reads::new(records.table().clone()),
             long_queries: LongQueries::new(),
             woken: Arc::default(),

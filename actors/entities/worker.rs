@@ -14,7 +14,7 @@ use crate::alarm::Alarm;
 use crate::calls::WorkerInfo;
 use crate::cluster::LeaseGuard;
 use crate::partitions::Router;
-use crate::partitions::partition_worker::PartitionWorkerMsg;
+use crate::partitions::worker_table::PartitionWorkerMsg;
 use crate::replication::Replication;
 use crate::replication::WorkerLog;
 

@@ -1,11 +1,23 @@
-//! The names that this node's actors hold. The directories record them; this file claims and releases them.
+//! The registry: which actor has each name. This file claims and releases the names of this node's actors.
 //!
 //! ```text
 //!  claim ─▶ LocalActors: wanted ─▶ directory: held
 //!  the actor ends ─┬─ supervision event, with a reason ─▶ RegistryActor ─▶ its names are released, with the reason
 //!                  └─ its cell ended, reason unknown ───────────┘
 //! ```
+//!
+//! The way of a registration:
+//!
+//! 1. `local_actors` notes that the actor wants the name, and `directory_client` sends the claim to the name's directory.
+//! 2. The [`directory_worker`] on the primary logs the claim.
+//! 3. Each node adds the claim to its [`table`]. A node without a replica of that directory reads the log with `log_follower`, and
+//!    assembles its first copy in `partial_directory`.
+//! 4. [`name_monitor`] tells subscribers when the actor exits.
+//!
+//! After the node has joined another cluster, `reclaim` and `pending_reclaims` register its names again, and [`conflicts`] resolves
+//! duplicates. `peer_requests` carries the remaining requests between nodes.
 
+mod api;
 pub mod conflicts;
 pub(crate) mod directory_client;
 pub mod directory_worker;

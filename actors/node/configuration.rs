@@ -1,4 +1,7 @@
-//! Configuration.
+//! The settings of this node, and the configuration that the whole cluster shares.
+//!
+//! `settings` is fixed when the node starts. A write to the cluster configuration goes through `cluster_config` to the leader, which
+//! commits it. The same file then brings the change to every node.
 
 pub(crate) mod cluster_config;
 pub(crate) mod settings;

@@ -1,4 +1,12 @@
-//! Consensus.
+//! Runs this node's part in Raft.
+//!
+//! The way of a request to the leader:
+//!
+//! 1. `leader_requests` sends the request to the leader, or handles it if this node leads.
+//! 2. `raft_node` commits the command through openraft.
+//! 3. `raft_events` sees the new state, and passes it to the coordinator and the other nodes.
+//!
+//! `lease_setting` follows the cluster's lease length, which `known_lease` stores. `votes_scrub` checks the file of votes for damage.
 
 pub(crate) mod known_lease;
 pub(crate) mod leader_requests;

@@ -1,4 +1,7 @@
-//! Deploys.
+//! Keeps nodes that would misread the cluster's data out of it.
+//!
+//! When a snapshot changes the data format or its requirements, `known_stage` records that, and `older_nodes` closes the sessions with
+//! the nodes that are too old.
 
 pub(crate) mod known_stage;
 pub(crate) mod older_nodes;

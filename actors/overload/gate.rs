@@ -18,7 +18,7 @@ use tumen_core::overload::{Request, Sort, Tenant, overdue_after};
 
 use super::backlog::Backlog;
 use super::limits::{DeclaredLimit, LimitedMethod, Permit};
-use super::threads::{Line, Threads};
+use super::threads::{RunQueueId, Threads};
 use crate::caller::{Caller, Callers};
 
 /// The wait before a handler's next step.
@@ -183,7 +183,7 @@ impl Gate {
         &mut self,
         cx: &mut Context<'_>,
         threads: &Arc<Threads>,
-        line: Line,
+        line: RunQueueId,
     ) -> Poll<bool> {
         let now = Instant::now();
         let deadline = self.deadline().filter(|_| self.sheds);

@@ -65,9 +65,9 @@ struct Waiting {
 
 /// The first steps of a method's handlers, or their later ones. So a handler that has begun doesn't wait behind new calls.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Line(usize);
+pub(crate) struct RunQueueId(usize);
 
-impl Line {
+impl RunQueueId {
     pub(crate) const fn of(method: MessageId, has_begun: bool) -> Self {
         Self(method.0 as usize % (LINES / 2) * 2 + has_begun as usize)
     }
@@ -97,7 +97,7 @@ impl Threads {
     }
 
     /// Returns whether the steps of this line may have to wait.
-    pub(crate) fn is_long(&self, line: Line) -> bool {
+    pub(crate) fn is_long(&self, line: RunQueueId) -> bool {
         self.are_full() && self.costs[line.0].load(Ordering::Relaxed) >= LONG_FROM
     }
 
@@ -105,7 +105,7 @@ impl Threads {
     /// its call has left, if it may be refused.
     pub(crate) fn enter(
         self: &Arc<Self>,
-        line: Line,
+        line: RunQueueId,
         within: Option<Duration>,
     ) -> Result<Option<oneshot::Receiver<()>>, CallError> {
         if !self.is_long(line) {
@@ -133,7 +133,7 @@ impl Threads {
     }
 
     /// A step has taken this long. Quick methods write nothing, so that they share no memory between the threads.
-    pub(crate) fn record(&self, line: Line, took: Duration) {
+    pub(crate) fn record(&self, line: RunQueueId, took: Duration) {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         let cost = self.costs[line.0].load(Ordering::Relaxed);
         if micros.max(cost) >= LONG_FROM {

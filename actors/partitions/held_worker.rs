@@ -7,8 +7,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::CallError;
 
-use super::partition_worker::PartitionWorkerMsg;
-use super::worker_table::WorkerSlot;
+use super::worker_table::{PartitionWorkerMsg, WorkerSlot};
 use crate::calls::merging;
 use crate::calls::request_counters::BatchCounters;
 

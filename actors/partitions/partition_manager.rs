@@ -30,10 +30,11 @@ use tumen_core::supervision::{ActorName, Supervision};
 
 pub use self::progress::Progress;
 use super::held_worker::HeldWorker;
-use super::partition_worker::{PartitionWorker, PartitionWorkerMsg};
+use super::manager_messages::PartitionManagerMsg;
+use super::partition_worker::PartitionWorker;
 use super::promotions::Promotions;
 use super::stop_hooks;
-use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
+use super::worker_table::{Mailbox, PartitionWorkerMsg, WorkerSlot, WorkerTable};
 use crate::calls::inbox::Inbox;
 use crate::calls::merging;
 use crate::calls::worker::{KindsByGroup, WorkerInfo, WorkerKind};
@@ -78,57 +79,6 @@ pub trait ManagerListener: Send + Sync + 'static {
     /// The releases that no snapshot has answered yet. They outlive the manager, because a release is final.
     fn unanswered_releases(&self) -> Vec<Release>;
 }
-
-/// Messages of the partition manager.
-#[derive(Debug)]
-pub enum PartitionManagerMsg {
-    /// A snapshot was committed. The manager ignores it if it knows a newer one.
-    Snapshot(Arc<Snapshot>),
-    /// This node is leaving its cluster. The manager answers once no worker runs here.
-    LeaveCluster(oneshot::Sender<()>),
-    /// The leader requests the release of these partitions.
-    RequestRelease(Vec<Release>),
-    /// The workers of a partition have ended.
-    WorkersStopped {
-        /// Their partition.
-        partition: PartitionId,
-        /// Epoch under which they served.
-        epoch: Epoch,
-    },
-    /// An instance of a [`PartitionWorker`] has started.
-    WorkerStarted {
-        /// Actor of the worker.
-        actor: ActorId,
-        /// Its kind.
-        kind: Kind,
-    },
-    /// The starts of a [`PartitionWorker`] keep failing. It continues to try.
-    WorkerFailsToStart {
-        /// Actor of the worker.
-        actor: ActorId,
-        /// Its kind.
-        kind: Kind,
-        /// The last error.
-        why: String,
-    },
-    /// An actor couldn't be started. ractor sends a supervisor no event for a child that ends before it has started.
-    WorkerNotStarted {
-        /// Actor of the worker.
-        actor: ActorId,
-        /// Reason for the failure.
-        why: String,
-    },
-    /// The wait after a failure is over. The manager restarts the partition's workers if this node still has to serve
-    /// it.
-    Restart {
-        /// Partition of the workers.
-        partition: PartitionId,
-        /// Epoch under which they serve.
-        epoch: Epoch,
-    },
-}
-
-crate::supervision::counted_message!(PartitionManagerMsg);
 
 /// Runs the workers of all partitions on one node, and supervises them.
 pub struct PartitionManager {

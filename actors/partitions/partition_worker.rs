@@ -12,7 +12,6 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::call_chain::{ActorLabel, CallChain, worker_label};
 use tumen_core::partitions::entry::KindIndex;
@@ -20,13 +19,12 @@ use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::Activity;
 
 use self::life::{AbsentWorker, Failures, Life};
-use super::partition_manager::PartitionManagerMsg;
-use super::worker_table::WorkerSlot;
+use super::manager_messages::PartitionManagerMsg;
+use super::worker_table::{PartitionWorkerMsg, WorkerSlot};
 use crate::alarm::{Alarm, is_timer_due};
 use crate::call_chain;
 use crate::calls::cast_order::CastOrder;
 use crate::calls::delivery::Delivery;
-use crate::calls::inbox::Ticket;
 use crate::calls::merging::MergeCounters;
 use crate::calls::state_machine::ChangeBuffer;
 use crate::calls::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
@@ -39,27 +37,6 @@ use crate::tasks::Tasks;
 
 /// Interval at which a due timer that must not run is checked again.
 const SUSPENDED_TIMER_CHECK_EVERY: Duration = Duration::from_secs(1);
-
-/// Messages of a worker's actor.
-#[derive(Debug)]
-pub enum PartitionWorkerMsg {
-    /// The next batch of messages. Each receives exactly one answer.
-    Deliver(Ticket<Delivery>),
-    /// The worker slot under which the worker replies. This is always the first message.
-    AssignSlot(Arc<WorkerSlot>),
-    /// The partition is about to stop, and the stop signal is raised. The worker drops the channel once its running handlers
-    /// have ended. From then on its slot decides which calls begin. The message may be repeated.
-    Finish(oneshot::Sender<()>),
-    /// The slot admits no further message. The worker drops the channel once its hooks have ended.
-    HandOver(oneshot::Sender<()>),
-    /// The node stops, and no other node takes the partition over. The worker drops the channel once its active entities
-    /// have been deactivated.
-    NodeStopping(oneshot::Sender<()>),
-    /// A timer may be due.
-    Alarm,
-}
-
-impl ractor::Message for PartitionWorkerMsg {}
 
 /// One partition's worker of one kind.
 #[derive(Debug)]

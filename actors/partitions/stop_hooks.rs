@@ -16,8 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::entry::Changes;
 
-use super::partition_worker::PartitionWorkerMsg;
-use super::worker_table::{Mailbox, WorkerSlot, WorkerTable};
+use super::worker_table::{Mailbox, PartitionWorkerMsg, WorkerSlot, WorkerTable};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::calls::state_machine::DurableLog;
 use crate::cluster::lease_guard::LeaseGuard;

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dashmap::DashMap;
 use parking_lot::{Mutex, MutexGuard};
 use ractor::{ActorId, ActorRef};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 use tumen_core::Moment;
@@ -23,10 +24,9 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
 use super::cuts::Cuts;
-use super::partition_worker::PartitionWorkerMsg;
 use super::promotions::Promotions;
 use crate::calls::delivery::Delivery;
-use crate::calls::inbox::Inbox;
+use crate::calls::inbox::{Inbox, Ticket};
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::calls::merging::{self, MergeCounters};
 use crate::calls::request_counters::{PartitionCounters, RequestCounters};
@@ -52,6 +52,27 @@ pub(crate) struct ReleaseRequest {
     pub(crate) urgency: Urgency,
     pub(crate) at: Instant,
 }
+
+/// Messages of a worker's actor.
+#[derive(Debug)]
+pub enum PartitionWorkerMsg {
+    /// The next batch of messages. Each receives exactly one answer.
+    Deliver(Ticket<Delivery>),
+    /// The worker slot under which the worker replies. This is always the first message.
+    AssignSlot(Arc<WorkerSlot>),
+    /// The partition is about to stop, and the stop signal is raised. The worker drops the channel once its running handlers
+    /// have ended. From then on its slot decides which calls begin. The message may be repeated.
+    Finish(oneshot::Sender<()>),
+    /// The slot admits no further message. The worker drops the channel once its hooks have ended.
+    HandOver(oneshot::Sender<()>),
+    /// The node stops, and no other node takes the partition over. The worker drops the channel once its active entities
+    /// have been deactivated.
+    NodeStopping(oneshot::Sender<()>),
+    /// A timer may be due.
+    Alarm,
+}
+
+impl ractor::Message for PartitionWorkerMsg {}
 
 /// The worker slot: the place of a partition's workers on this node under one epoch, with one worker of each kind.
 #[derive(Debug)]

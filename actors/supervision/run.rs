@@ -32,7 +32,7 @@ use super::ledger::Count;
 use super::overseer::{Fault, Injector};
 use super::watched::{Order, Waiter, Watched};
 use crate::overload::gate::{Gate, Held};
-use crate::overload::threads::{Handler, Line};
+use crate::overload::threads::{Handler, RunQueueId};
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
 
 /// Why a handler or hook did not return.
@@ -127,7 +127,7 @@ struct Guard<'a> {
     /// Set if its later polls may wait for full threads.
     handler: Option<Box<Handler>>,
     /// Set if its next poll is timed.
-    line: Option<Line>,
+    line: Option<RunQueueId>,
     content: u64,
     /// Its key among the instance's waiters.
     waiter: Option<usize>,
@@ -355,7 +355,7 @@ impl Guard<'_> {
             Activity::Start | Activity::HandOver | Activity::Stop | Activity::Other => return Ok(true),
         };
 
-        let line = Line::of(method, self.has_begun);
+        let line = RunQueueId::of(method, self.has_begun);
         let turn = self.poll_gate(cx, line);
         self.record_turn(line, turn);
         match turn {
@@ -384,7 +384,7 @@ impl Guard<'_> {
     }
 
     /// Tells the threads that the handler begins, or that one of its later steps waits.
-    fn record_turn(&mut self, line: Line, turn: Poll<bool>) {
+    fn record_turn(&mut self, line: RunQueueId, turn: Poll<bool>) {
         // It may have begun before the threads were full.
         if self.handler.is_none() && (self.has_begun || turn == Poll::Ready(true)) {
             let deadline = self.gate.as_ref().and_then(|gate| gate.deadline());
@@ -399,7 +399,7 @@ impl Guard<'_> {
     }
 
     #[cold]
-    fn record_step(&mut self, line: Line, took: Duration) {
+    fn record_step(&mut self, line: RunQueueId, took: Duration) {
         self.watched.overseer().threads().record(line, took);
         if let Some(handler) = &mut self.handler {
             handler.record(line, took);
@@ -407,7 +407,7 @@ impl Guard<'_> {
     }
 
     /// Waits for the permit, and then for a thread. `false`: the handler never begins.
-    fn poll_gate(&mut self, cx: &mut Context<'_>, line: Line) -> Poll<bool> {
+    fn poll_gate(&mut self, cx: &mut Context<'_>, line: RunQueueId) -> Poll<bool> {
         let overseer = self.watched.overseer();
         let signal = self.watched.stop_signal();
         let gate = self.gate.get_or_insert_default();

@@ -18,6 +18,7 @@ mod demo;
 mod deploys;
 mod entities;
 pub(crate) mod health;
+mod help;
 mod interrupt;
 mod membership;
 mod messages;
@@ -36,7 +37,7 @@ use std::error::Error;
 use std::path::Path;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tumen_actors::transport::tls::TlsFiles;
 use tumen_bench::command as bench;
 use tumen_core::NodeName;
@@ -81,7 +82,9 @@ enum Command {
 pub fn main(allocations: fn() -> u64) -> ExitCode {
     // The demonstration and the benchmarks open hundreds of connections too.
     tumen_actors::platform::open_files::raise_limit();
-    match Cli::parse().command {
+    let matches = help::with_groups(Cli::command()).get_matches();
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|why| why.format(&mut Cli::command()).exit());
+    match cli.command {
         Command::Node(args) => match (args.has_bank, args.apply_early_flags().config(std::env::vars_os())) {
             (has_bank, Ok(config)) => run_async(node::run_node(config, has_bank)),
             (_, Err(why)) => {

@@ -1,4 +1,17 @@
-//! Children.
+//! Supervised children and singletons: when and where they start, restart, move and stop.
+//!
+//! The way of a child:
+//!
+//! 1. A [`specification`] says how to start and restart the child, and [`needs`] lists the labels that its node must have. A
+//!    singleton from the builder also has a [`declaration`].
+//! 2. On the directory's primary, [`commands`] picks a node by a [`placement`] from the [`placement_registry`], and repeats the start
+//!    command until that node reports.
+//! 3. On that node, [`running_children`] carries out each start once, and reports each exit.
+//! 4. The child writes [`records`] into its directory: [`saved`] state, [`schedules`], and a [`handover`] for its next instance.
+//! 5. The [`planner`] decides which children move, and [`pace`] decides when.
+//! 6. A child that exceeds its restart limit is recorded in [`given_up`]. [`ending`] decides when its records are deleted.
+//!
+//! [`shards`] are numbered children that share one record, and a [`tree`] consists of children that are parents of other children.
 
 pub mod commands;
 pub mod declaration;

@@ -19,13 +19,13 @@ const SLICE_MAX: Duration = Duration::from_millis(50);
 #[derive(Debug)]
 pub struct Slices<T> {
     /// One for each method that has a waiting step, or has used more time than the others.
-    lines: Vec<Line<T>>,
+    lines: Vec<RunQueue<T>>,
     /// The time that the line of the last step had used before it. No line saves up time below this.
     used: Duration,
 }
 
 #[derive(Debug)]
-struct Line<T> {
+struct RunQueue<T> {
     method: usize,
     used: Duration,
     steps: VecDeque<Step<T>>,
@@ -73,7 +73,7 @@ impl<T> Slices<T> {
             return false;
         }
 
-        let work_of = |line: &Line<T>| cost(line.method) * line.steps.len() as u32;
+        let work_of = |line: &RunQueue<T>| cost(line.method) * line.steps.len() as u32;
         let ahead: Duration = self.lines.iter().map(|line| work_of(line).min(work_of(own))).sum();
         ahead / threads > within / 2
     }
@@ -125,10 +125,10 @@ impl<T> Slices<T> {
         self.lines.iter().all(|line| line.steps.is_empty())
     }
 
-    fn line(&mut self, method: usize) -> &mut Line<T> {
+    fn line(&mut self, method: usize) -> &mut RunQueue<T> {
         let at = self.lines.iter().position(|line| line.method == method).unwrap_or(self.lines.len());
         if at == self.lines.len() {
-            self.lines.push(Line {
+            self.lines.push(RunQueue {
                 method,
                 used: self.used,
                 steps: VecDeque::new(),

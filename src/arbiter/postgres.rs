@@ -79,14 +79,14 @@ impl Location for DatabaseUrl {
         for server in &self.servers {
             self.read_credentials(&server.host)?;
         }
-        let line = Line::new(self.clone(), window, Purpose::Record, Arc::default());
+        let line = ConnectionSlot::new(self.clone(), window, Purpose::Record, Arc::default());
         Ok(Arc::new(Row { line, key: cluster.to_string() }))
     }
 }
 
 /// One row. The text gives the version, because a counter would repeat after a restore.
 struct Row {
-    line: Arc<Line>,
+    line: Arc<ConnectionSlot>,
     key: String,
 }
 
@@ -96,8 +96,8 @@ enum Purpose {
     Copy,
 }
 
-/// One connection after another. The copy has a line of its own, so that it delays no renewal.
-struct Line {
+/// One connection after another. The copy has a slot of its own, so that it delays no renewal.
+struct ConnectionSlot {
     url: DatabaseUrl,
     window: Duration,
     purpose: Purpose,
@@ -146,8 +146,8 @@ impl Arbiter for Row {
     }
 
     fn copy_store(&self) -> Option<CopyStore> {
-        let Line { url, window, failover, .. } = &*self.line;
-        let line = Line::new(url.clone(), *window, Purpose::Copy, Arc::clone(failover));
+        let ConnectionSlot { url, window, failover, .. } = &*self.line;
+        let line = ConnectionSlot::new(url.clone(), *window, Purpose::Copy, Arc::clone(failover));
         let row = |key| Self { line: Arc::clone(&line), key };
         let key = format!("{}{COPY_SUFFIX}", self.key);
         Some(
@@ -177,7 +177,7 @@ impl Row {
     }
 }
 
-impl Line {
+impl ConnectionSlot {
     fn new(
         url: DatabaseUrl,
         window: Duration,

@@ -18,7 +18,7 @@ use crate::message::backup::Parts;
 use crate::message::{decode, encode};
 use crate::node::backup::entity_export::entity_parts;
 use crate::node::entities::entity_records::EntityClient;
-use crate::node::messages::CONCURRENCY;
+use crate::node::messages::client::CONCURRENCY;
 use crate::node::workers::partition_client::PartitionClient;
 
 /// The part of a node that takes such cuts.

@@ -39,7 +39,7 @@ use super::{Entity, EntityContext};
 use crate::error::{Error, Result, TypedError};
 use crate::message::Message;
 use crate::methods::errors::MethodError;
-pub use crate::node::messages::effect_id::EffectId;
+pub use crate::node::messages::client::effect_id::EffectId;
 use crate::node::{Application, NodeCell, all_control_effects};
 
 /// The parameters of an effect.

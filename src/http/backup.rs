@@ -22,21 +22,21 @@
 
 mod cuts;
 mod keys;
-pub(crate) mod restore;
-pub(crate) mod state;
-// Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
 pub mod lost_rows;
 mod records;
+pub(crate) mod restore;
 mod restoring;
-// Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
 pub mod salvage;
 mod selection;
 mod settings;
+pub(crate) mod state;
 mod text;
 mod workers;
 
+// Only for the package `tumen-cli`; it may change in every version.
+#[doc(hidden)]
+// Only for the package `tumen-cli`; it may change in every version.
+#[doc(hidden)]
 use std::convert::Infallible;
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
-//! Children.
+//! Routes for children, singletons and sets of shards.
+//!
+//! An operator starts or moves a child with `management`, calls it with `child_messages`, and inspects or restarts it with `supervision`.
+//! `shards` does the same for whole sets.
 
 pub(crate) mod child_messages;
 pub(crate) mod management;

@@ -1,4 +1,7 @@
-//! Entities.
+//! Routes that read entities.
+//!
+//! An operator finds a key with `listing` or `indexes`, reads the stored form with `stored_entities`, and follows its changes with
+//! `entity_events` or `waiting_queries`. After a deletion, `purge` removes the data from all files.
 
 pub(crate) mod entity_events;
 pub(crate) mod indexes;

@@ -1,3 +1,3 @@
-//! Topics.
+//! Routes for topics and groups. `routes` lists them, and publishes a message.
 
 pub(crate) mod routes;

@@ -35,7 +35,7 @@ use super::entities::entity_events::EventRequests;
 use super::entities::entity_records::EntityClient;
 use super::entities::index_client::IndexClient;
 use super::entities::purge::Purges;
-use super::entities::wait_channels::Lines;
+use super::entities::wait_channels::WaitChannels;
 use super::entities::waiting_queries::WaitingQueries;
 use super::handle::{HttpRouters, Inner, Node};
 use super::health::events::EventLog;
@@ -47,7 +47,7 @@ use super::health::round_trips::RoundTrips;
 use super::health::top::Tops;
 use super::membership::cluster_client::ClusterClient;
 use super::membership::http_discovery::HttpDiscovery;
-use super::membership::peer_query_handler::Inquiries;
+use super::membership::peer_query_handler::PeerQueryHandler;
 use super::messages::Letters;
 use super::placement::draining::NodeOrders;
 use super::placement::load_balancer::follow_load;
@@ -140,7 +140,7 @@ impl Node {
         ));
         let has_kinds = !replicated_kinds.is_empty();
         let backups = Arc::new(Backups::new(partitions.clone(), entity_copies.clone(), replicated_kinds));
-        let inquiries = Arc::new(Inquiries {
+        let inquiries = Arc::new(PeerQueryHandler {
             loads: Loads::new(cluster.clone(), entities.entity_kinds().clone()),
             views: Views::new(cluster.clone(), Arc::clone(&readiness), config.is_findable()),
             margins: Margins::new(cluster.clone()),
@@ -154,7 +154,7 @@ impl Node {
             restarts: Restarts::new(cluster.clone(), partitions.clone(), entities.clone()),
         });
 
-        let lines = Lines::new(partitions.clone());
+        let lines = WaitChannels::new(partitions.clone());
         let subjects = Subject::all(&singletons, &sets);
         let inner = Inner {
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),

@@ -1,4 +1,10 @@
-//! Backup.
+//! Reads and writes the cluster's data for backups and restores.
+//!
+//! The way of a backup and its restore:
+//!
+//! 1. `consistent_snapshots` makes all partitions copy their data at one moment, and reads those copies.
+//! 2. `worker_state` and `entity_export` read the state of workers and entities without knowing their types.
+//! 3. `restores` pauses the application while `worker_state` writes the records back, and resumes it afterwards.
 
 pub(crate) mod consistent_snapshots;
 pub(crate) mod entity_export;

@@ -1,4 +1,13 @@
-//! Children.
+//! The children, singletons and sets of shards that this node starts and calls.
+//!
+//! The way of a singleton from the builder:
+//!
+//! 1. `child_kind` registers its type, and `declarations` learns what the other members declare.
+//! 2. `singletons` requests the start once the node is ready. `shard_keeper` and `shards` do the same for a set of shards.
+//! 3. `name_client` sends calls to the running instance.
+//! 4. `redeclare` applies a changed declaration after a deploy.
+//!
+//! `supervision` lists and restarts actors for operators, and `child_states` reports saved state that has outlived its child.
 
 pub(crate) mod child_kind;
 pub(crate) mod child_states;

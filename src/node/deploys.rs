@@ -1,4 +1,11 @@
-//! Deploys.
+//! This node's part in a deploy.
+//!
+//! The way of a node with a new version:
+//!
+//! 1. `readiness` decides when the node may receive requests.
+//! 2. The `rollout` check tries the new version's actors. `rollout_blockers` keeps the node unready if they can't start.
+//! 3. `changed_methods` keeps queries working while two versions disagree about a method.
+//! 4. When the previous node stops, `stop_report` logs what it has dropped.
 
 pub(crate) mod changed_methods;
 pub(crate) mod readiness;

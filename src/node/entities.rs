@@ -1,4 +1,9 @@
-//! Entities.
+//! Reads entities from any node, without knowing their types.
+//!
+//! The way of a reader that waits for an entity's next event: `entity_events` reads the stored events, and then registers a wait in
+//! `wait_channels`, which keeps one request open for each partition. `waiting_queries` uses the same channels.
+//!
+//! `entity_records` reads and deletes stored entities, `index_client` looks them up by a field, and `purge` removes deleted data from files.
 
 pub(crate) mod entity_events;
 pub(crate) mod entity_records;

@@ -34,8 +34,8 @@ use super::entities::waiting_queries::WaitingQueries;
 use super::health::events::EventLog;
 use super::health::round_trips::RoundTrips;
 use super::membership::cluster_client::ClusterClient;
-use super::membership::peer_query_handler::Inquiries;
-use super::messages::Letters;
+use super::membership::peer_query_handler::PeerQueryHandler;
+use super::messages::client::Letters;
 use super::placement::draining::NodeOrders;
 use super::resources::Resources;
 use super::security::secrets::Secrets;
@@ -87,7 +87,7 @@ pub(super) struct Inner {
     pub(super) config_client: ConfigClient,
     pub(super) orders: NodeOrders,
     pub(super) readiness: Arc<Readiness>,
-    pub(super) inquiries: Arc<Inquiries>,
+    pub(super) inquiries: Arc<PeerQueryHandler>,
     pub(super) round_trips: Arc<RoundTrips>,
     pub(super) worker_client: WorkerClient,
     pub(super) name_client: Arc<NameClient>,
@@ -167,7 +167,7 @@ impl Node {
     }
 
     #[inline]
-    pub(crate) fn inquiries(&self) -> &Inquiries {
+    pub(crate) fn inquiries(&self) -> &PeerQueryHandler {
         &self.inner.inquiries
     }
 

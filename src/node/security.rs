@@ -1,4 +1,7 @@
-//! Security.
+//! The secrets of a node.
+//!
+//! The way of a rotation: `secrets` reads the cookies, tokens and certificates again from their files. `certificates` triggers that when
+//! a certificate file changes, and warns before it expires. `token_role` says what each HTTP token may do.
 
 pub(crate) mod certificates;
 pub(crate) mod secrets;

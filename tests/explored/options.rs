@@ -284,7 +284,8 @@ impl Reader {
 
 #[tokio::test]
 async fn a_report_says_where_a_fault_has_hit_a_task() {
-    let application = |node: Builder| node.mode(Mode::Sync).register::<Reader>().singleton::<Reader>("reader", ());
+    let application =
+        |node: Builder| node.mode(Mode::Sync).register::<Reader>().singleton::<Reader>("reader", ());
     let exploration = explore(application, async |_| {
         sleep(10 * SECOND).await;
         panic!("to see the report");

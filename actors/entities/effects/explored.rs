@@ -67,7 +67,9 @@ async fn fail_permanently(
     info: Arc<AttemptInfo>,
 ) -> Result<Option<Bytes>, EffectError> {
     match failure {
-        FinalFailure::Rejected => return Err(EffectError::Rejected("the test has rejected this effect".to_owned())),
+        FinalFailure::Rejected => {
+            return Err(EffectError::Rejected("the test has rejected this effect".to_owned()));
+        }
         FinalFailure::NotArrived => {}
         FinalFailure::Unanswered => drop(kind.code.run(effect.letter(), info).await),
     }

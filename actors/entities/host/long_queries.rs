@@ -16,7 +16,7 @@ use crate::calls::delivery::turns::{Turn, TurnEntity};
 use crate::calls::delivery::{Answer, Delivery};
 use crate::entities::handlers::concurrency::WAITING_MAX;
 use crate::entities::replies::malformed;
-use crate::overload::threads::Line;
+use crate::overload::threads::RunQueueId;
 use crate::usage::Limit;
 
 /// The queries that wait at their gates.
@@ -37,7 +37,7 @@ impl EntityHost {
             return delivery.reply(Err(malformed()));
         };
         let overseer = self.partition.watched.overseer();
-        let line = Line::of(message, false);
+        let line = RunQueueId::of(message, false);
         if !overseer.threads().is_long(line) {
             return self.run_query(delivery, message);
         }
@@ -87,7 +87,7 @@ impl EntityHost {
     fn run_query(&self, delivery: Delivery, method: MessageId) {
         let begun_at = Instant::now();
         let reply = self.partition.records.query_all(std::slice::from_ref(&delivery)).pop().flatten();
-        self.partition.watched.overseer().threads().record(Line::of(method, false), begun_at.elapsed());
+        self.partition.watched.overseer().threads().record(RunQueueId::of(method, false), begun_at.elapsed());
 
         match reply {
             Some(reply) => self.partition.log.finish_reads(vec![Answer { delivery, reply }]),

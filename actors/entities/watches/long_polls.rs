@@ -24,7 +24,7 @@ const PARKED_MAX: usize = 4096;
 const PARKED_FOR: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
-pub(crate) struct Watches {
+pub(crate) struct LongPolls {
     by_id: SortedMap<String, Vec<Parked>>,
     count: usize,
     sweep_at: Option<Instant>,
@@ -36,7 +36,7 @@ struct Parked {
     since: Instant,
 }
 
-impl Watches {
+impl LongPolls {
     pub(crate) const fn are_waiting(&self) -> bool {
         self.count > 0
     }

@@ -38,14 +38,14 @@ const LINE_KEPT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Waits {
-    lines: SortedMap<u64, Line>,
+    lines: SortedMap<u64, WaitChannel>,
     by_entity: foldhash::HashMap<String, Vec<Group>>,
     /// True if a line may have both answers and a request for them.
     has_answers: bool,
     sweep_at: Option<Instant>,
 }
 
-struct Line {
+struct WaitChannel {
     next_round: u64,
     request: Option<Delivery>,
     requested_at: Instant,
@@ -163,7 +163,7 @@ impl Waits {
 
         if round == 0 {
             self.end_line(line);
-            self.lines.insert(line, Line::new(now));
+            self.lines.insert(line, WaitChannel::new(now));
             return delivery.reply(encode_reply(&Some(Collected::default())));
         }
         let Some(own_line) = self.lines.get_mut(&line).filter(|it| it.next_round == round) else {
@@ -263,7 +263,7 @@ impl Waits {
     }
 }
 
-impl Line {
+impl WaitChannel {
     fn new(now: Instant) -> Self {
         Self {
             next_round: 1,

@@ -39,7 +39,7 @@ use crate::node::consensus::raft_events;
 use crate::node::health::events::Event;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::partitions::partition_manager::PartitionManagerMsg;
+use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::partitions::router::RouterMsg;
 use crate::replication::LoadedReplicas;
 use crate::store::Store;

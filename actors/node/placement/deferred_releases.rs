@@ -15,7 +15,7 @@ use tumen_core::ids::GroupId;
 use super::placement_reports::failed_starts;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::partitions::partition_manager::PartitionManagerMsg;
+use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::partitions::worker_table::{ReleaseRequest, WorkerSlot};
 use crate::task;
 

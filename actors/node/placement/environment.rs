@@ -22,7 +22,8 @@ use crate::cluster::lease_keeper::LeaseKeeperMsg;
 use crate::node::membership::cluster_view::SnapshotConsumer;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::partitions::partition_manager::{ManagerListener, PartitionManagerMsg};
+use crate::partitions::manager_messages::PartitionManagerMsg;
+use crate::partitions::partition_manager::ManagerListener;
 use crate::replication::{EpochReleaser, InSyncUpdateSender};
 
 /// Deadline for the empty command that follows all proposals, and the delay before it is repeated.

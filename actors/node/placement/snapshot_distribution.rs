@@ -31,7 +31,7 @@ use crate::node::membership::{lost_members, side_changes};
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering;
 use crate::opaque::Opaque;
-use crate::partitions::partition_manager::PartitionManagerMsg;
+use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::partitions::router::RouterMsg;
 use crate::replication::Replication;
 use crate::transport;

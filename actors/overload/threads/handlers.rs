@@ -8,19 +8,19 @@ use tokio::time::Instant;
 use tumen_core::ids::MessageId;
 use tumen_core::overload::Progress;
 
-use super::{Line, Threads};
+use super::{RunQueueId, Threads};
 
 /// A handler that counts as [begun](tumen_core::overload::Begun) until it is dropped.
 pub(crate) struct Handler {
     threads: Arc<Threads>,
     /// That of its later steps.
-    line: Line,
+    line: RunQueueId,
     progress: Progress,
 }
 
 impl Threads {
     /// Returns whether a call with this time is refused, because of the waits that would follow its first step.
-    pub(crate) fn refuses_to_begin(&self, line: Line, within: Duration) -> bool {
+    pub(crate) fn refuses_to_begin(&self, line: RunQueueId, within: Duration) -> bool {
         let line = line.later();
         self.is_long(line)
             && self.begun.lock().get_mut(&line.0).is_some_and(|begun| begun.refuses(self.now(), within))
@@ -28,7 +28,7 @@ impl Threads {
 
     /// Returns whether a handler of this method may be late only because its later steps have waited.
     pub(crate) fn explain_delay(&self, method: MessageId, late_by: Duration) -> bool {
-        let line = Line::of(method, true);
+        let line = RunQueueId::of(method, true);
         !late_by.is_zero()
             && self.begun.lock().get(&line.0).is_some_and(|begun| begun.longest_wait(self.now()) >= late_by)
     }
@@ -36,7 +36,7 @@ impl Threads {
     /// Counts the handler of a step in this line. `None`: the later steps of its method never wait.
     pub(crate) fn count_handler(
         self: &Arc<Self>,
-        line: Line,
+        line: RunQueueId,
         deadline: Option<Instant>,
     ) -> Option<Box<Handler>> {
         let line = line.later();
@@ -59,7 +59,7 @@ impl Handler {
     }
 
     /// A step in this line has taken this long.
-    pub(crate) fn record(&mut self, line: Line, took: Duration) {
+    pub(crate) fn record(&mut self, line: RunQueueId, took: Duration) {
         if line.0 != self.line.0 {
             return;
         }
@@ -89,7 +89,7 @@ mod tests {
     async fn waits_explain_a_delay_until_the_threads_have_caught_up() {
         let second = Duration::from_secs(1);
         let method = MessageId(7);
-        let line = Line::of(method, true);
+        let line = RunQueueId::of(method, true);
         let threads = Arc::new(Threads::new());
         threads.are_full.store(true, Ordering::Relaxed);
         threads.record(line, second);
@@ -112,7 +112,7 @@ mod tests {
 
     #[test]
     fn a_run_of_short_steps_leaves_their_line_long() {
-        let line = Line::of(MessageId(7), true);
+        let line = RunQueueId::of(MessageId(7), true);
         let threads = Arc::new(Threads::new());
         threads.are_full.store(true, Ordering::Relaxed);
         threads.record(line, Duration::from_millis(10));

@@ -22,7 +22,7 @@ use tumen_core::supervision::{Activity, Supervision, Trouble};
 use super::{PartitionWorker, PartitionWorkerState, log_changes, panic_text};
 use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo};
 use crate::clock::random_u64;
-use crate::partitions::partition_manager::PartitionManagerMsg;
+use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::replication::WorkerLog;
 use crate::supervision::{Count, Failure, Interrupted, Reported};
 

@@ -11,7 +11,7 @@
 //! could be overtaken.
 
 mod batch;
-mod line;
+mod cast_queue;
 mod run;
 
 use std::collections::BTreeMap;
@@ -36,7 +36,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
-use self::line::Line;
+use self::cast_queue::CastQueue;
 use self::run::{FailedTry, RUN_LEN_MAX};
 use super::{Call, CallOptions, Router, Target};
 use crate::call_chain;
@@ -71,7 +71,7 @@ pub struct Cast {
 
 /// The casts that have not ended.
 pub(super) struct Casts {
-    lines: Mutex<BTreeMap<LineId, Line>>,
+    lines: Mutex<BTreeMap<LineId, CastQueue>>,
     /// Changed under the lock of the lines. Each call reads it.
     bytes: AtomicUsize,
     budget: Arc<QueueBudget>,

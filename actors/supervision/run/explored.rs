@@ -84,6 +84,12 @@ impl Guard<'_> {
             _ => overseer.describe(self.activity),
         };
         let may_fail = self.needs_lease && !self.explored.is_attempt;
-        explorer.choose(&CodeMoment { actor: &actor, work: &work, step, may_fail, notes: &self.explored.notes })
+        explorer.choose(&CodeMoment {
+            actor: &actor,
+            work: &work,
+            step,
+            may_fail,
+            notes: &self.explored.notes,
+        })
     }
 }

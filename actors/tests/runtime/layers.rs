@@ -41,7 +41,10 @@ const FEATURE_FOLDERS: [(&str, &str); 7] = [
     ("actors/names", "failure"),
     ("src/node", "api application assembly hand_written handle resources server sockets"),
     ("src/http", "app openapi operations requests routes server shapes testing"),
-    ("cli/src/commands", "client completions confirmation demo interrupt node operator output paths runtime"),
+    (
+        "cli/src/commands",
+        "client completions confirmation demo help interrupt node operator output paths runtime",
+    ),
 ];
 
 /// Number of files in the largest circle under `entities`.
@@ -125,12 +128,17 @@ fn no_module_of_src_uses_a_higher_one() {
 
 #[test]
 fn the_modules_of_actors_node_form_no_circle() {
-    assert_no_circle("actors");
+    assert_no_circle("actors", "node");
+}
+
+#[test]
+fn the_modules_of_actors_partitions_form_no_circle() {
+    assert_no_circle("actors", "partitions");
 }
 
 #[test]
 fn the_modules_of_src_node_form_no_circle() {
-    assert_no_circle("src");
+    assert_no_circle("src", "node");
 }
 
 #[test]
@@ -236,8 +244,8 @@ fn assert_layers(folder: &str, order: &str) {
     assert!(upward.is_empty(), "move the shared item down, or let a higher module pass it in: {upward:#?}");
 }
 
-fn assert_no_circle(folder: &str) {
-    let uses = Source::of_crate(folder).uses_within("node", 1);
+fn assert_no_circle(folder: &str, top: &str) {
+    let uses = Source::of_crate(folder).uses_within(top, 1);
     let circles = circles(&uses);
     assert!(
         circles.is_empty(),

@@ -1,4 +1,6 @@
-//! Children.
+//! Commands for supervised actors.
+//!
+//! An operator finds a failing actor with `actors`, sees its place with `tree`, and stops or moves it with `names` or `shards`.
 
 pub(crate) mod actors;
 pub(crate) mod names;

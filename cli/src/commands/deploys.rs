@@ -1,3 +1,3 @@
-//! Deploys.
+//! Commands for upgrades. `upgrade` switches the data format once all nodes run the new version.
 
 pub(crate) mod upgrade;

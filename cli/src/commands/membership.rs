@@ -1,4 +1,5 @@
-//! Membership.
+//! Commands for the cluster as a whole. `cluster` parses `tumen cluster`, and `bootstrap` handles a node that may not create or rejoin a
+//! cluster without an operator.
 
 pub(crate) mod bootstrap;
 pub(crate) mod cluster;

@@ -1,4 +1,4 @@
-//! Replication.
+//! Commands for replicas. `transfers` lists the running transfers and compares all replicas, and `storage` shows the free space of each node.
 
 pub(crate) mod storage;
 pub(crate) mod transfers;

@@ -1,3 +1,3 @@
-//! Topics.
+//! Commands for topics and groups. `publishing` lists them, and publishes a message.
 
 pub(crate) mod publishing;

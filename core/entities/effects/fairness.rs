@@ -57,7 +57,7 @@ impl Rank {
 #[derive(Debug, Default)]
 pub(super) struct Turns {
     shares: SortedMap<Arc<str>, Share>,
-    lines: [Lines; Rank::ALL.len()],
+    lines: [TenantQueues; Rank::ALL.len()],
     /// `None`: all entities have the same.
     pub(super) tenants: Option<Arc<dyn Tenants>>,
     last_ticket: u64,
@@ -67,7 +67,7 @@ pub(super) struct Turns {
 
 /// The entities that may have an attempt of one rank.
 #[derive(Debug, Default)]
-struct Lines {
+struct TenantQueues {
     /// Each tenant's, by their tickets. Only [`Turns::next`] removes a tenant.
     by_tenant: BTreeMap<Tenant, BTreeMap<u64, Arc<str>>>,
     /// The tenants that were added since [`Turns::take_new_tenants`].
@@ -159,7 +159,7 @@ impl Turns {
         let find_tenant = || self.tenants.as_ref().map_or(Tenant::Background, |it| it.of_entity(entity));
         let tenant = share.tenant.get_or_insert_with(find_tenant);
         for &rank in ranks {
-            let Lines { by_tenant, new } = &mut self.lines[rank as usize];
+            let TenantQueues { by_tenant, new } = &mut self.lines[rank as usize];
             let line = by_tenant.entry(tenant.clone()).or_insert_with(|| {
                 new.push(tenant.clone());
                 BTreeMap::new()

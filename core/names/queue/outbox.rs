@@ -53,7 +53,7 @@ pub struct Unfinished<T> {
 pub struct Outbox<T> {
     messages: Numbered<Outgoing<T>>,
     /// The actors with messages that a later one could overtake.
-    lines: BTreeMap<u64, Line>,
+    lines: BTreeMap<u64, ReceiverQueue>,
     /// The actor with which the next batch begins, so that each gets its turn.
     next_actor: u64,
     usage_by_actor: BTreeMap<u64, Usage>,
@@ -61,7 +61,7 @@ pub struct Outbox<T> {
 }
 
 #[derive(Debug)]
-struct Line {
+struct ReceiverQueue {
     unsent: VecDeque<u64>,
     has_offered_casts: bool,
     paused_until: Moment,
@@ -112,7 +112,7 @@ impl<T> Outbox<T> {
     pub fn add(&mut self, message: Outgoing<T>) -> bool {
         self.usage.add(message.bytes);
         self.usage_by_actor.entry(message.actor).or_default().add(message.bytes);
-        let line = self.lines.entry(message.actor).or_insert_with(Line::new);
+        let line = self.lines.entry(message.actor).or_insert_with(ReceiverQueue::new);
         line.unsent.push_back(self.messages.push(message));
         line.unsent.len() == 1
     }
@@ -151,7 +151,7 @@ impl<T> Outbox<T> {
     pub fn handle_answer(&mut self, now: Moment, refused: &[u64]) {
         for number in refused.iter().rev() {
             let Some(message) = self.messages.get(*number) else { continue };
-            let line = self.lines.entry(message.actor).or_insert_with(Line::new);
+            let line = self.lines.entry(message.actor).or_insert_with(ReceiverQueue::new);
             line.unsent.push_front(*number);
             line.paused_until = now + REFUSAL_PAUSE;
             line.share = 1;
@@ -209,7 +209,7 @@ impl<T> Outbox<T> {
     }
 }
 
-impl Line {
+impl ReceiverQueue {
     const fn new() -> Self {
         Self {
             unsent: VecDeque::new(),

@@ -8,7 +8,7 @@ use tumen_actors::entities::AttemptInfo;
 
 use crate::entity::{Entity, EntityRef};
 use crate::error::Result;
-use crate::node::messages::effect_id::EffectId;
+use crate::node::messages::client::effect_id::EffectId;
 use crate::node::{Node, OwnNode};
 
 /// Context of an *effect*: a function of an entity that acts outside the cluster, while the entity handles other messages.

@@ -5,7 +5,7 @@ use tumen_core::entities::messages::requests::{Backlog, Order};
 use super::admin::Admin;
 use crate::error::{Error, Result};
 use crate::node::handle::Node;
-use crate::node::messages::{
+use crate::node::messages::client::{
     MessageBacklog, PendingEffect, ProjectionStatus, UndeliveredMessage, needs_release,
 };
 use tumen_core::ConfigVersion;

@@ -20,7 +20,7 @@ use super::shards::DeclaredSet;
 use crate::compat::declarations::{hash_of, hash_of_set};
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 
 /// Maximum wait of a ready node for the names of its singletons.
 const NAMES_WITHIN: Duration = Duration::from_secs(5);
@@ -152,7 +152,7 @@ impl Declarations {
             return !self.held_back.lock().contains(name);
         }
         let answer: Option<Declared> =
-            self.cluster.ask_json(&eldest.node, Question::Singletons, &[], ANSWER_WITHIN).await;
+            self.cluster.ask_json(&eldest.node, PeerQuery::Singletons, &[], ANSWER_WITHIN).await;
         answer.is_none_or(|answer| !answer.held_back.contains(name))
     }
 
@@ -198,7 +198,7 @@ impl Declarations {
     async fn of_boot(&self, boot: &NodeBoot) -> Option<Arc<Declared>> {
         if !self.others.lock().contains_key(boot) {
             let declared: Declared =
-                self.cluster.ask_json(&boot.node, Question::Singletons, &[], ANSWER_WITHIN).await?;
+                self.cluster.ask_json(&boot.node, PeerQuery::Singletons, &[], ANSWER_WITHIN).await?;
             self.others.lock().insert(declared.by.clone(), Arc::new(declared));
         }
         self.others.lock().get(boot).cloned()

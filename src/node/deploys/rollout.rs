@@ -18,7 +18,7 @@ use tumen_core::names::Name;
 use self::first_partition::awaited_partition;
 pub(crate) use self::own_failures::{report_own_failures, unfit_hosts};
 use self::trials::Trials;
-use super::rollout_blockers::{Obstacle, STEADY_FOR, failing_worker, untried_workers};
+use super::rollout_blockers::{RolloutBlocker, STEADY_FOR, failing_worker, untried_workers};
 use crate::node::handle::Node;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -48,7 +48,7 @@ pub(crate) async fn follow(node: Node, singletons: Vec<Name>) {
             return;
         } else if let Some(former) = rollout.obstacle.lock().as_mut() {
             // The end of an outage must not take the node out of the load balancer.
-            former.text = Obstacle::too_early().text;
+            former.text = RolloutBlocker::too_early().text;
         }
         sleep(CHECK_EVERY).await;
     }

@@ -19,7 +19,7 @@ pub(crate) const STEADY_FOR: Duration = Duration::from_secs(3);
 
 /// A reason not to stop the next node.
 #[derive(Clone)]
-pub(crate) struct Obstacle {
+pub(crate) struct RolloutBlocker {
     pub(crate) text: String,
     /// False if nothing points to the release, as when the eldest node fails too. This node then stays in the load balancer.
     pub(crate) is_of_release: bool,
@@ -29,31 +29,31 @@ pub(crate) struct Obstacle {
 pub(crate) struct Rollout {
     /// A trial restarts a child, so none begins unless a probe has asked for it.
     pub(crate) probed: Notify,
-    pub(crate) obstacle: Mutex<Option<Obstacle>>,
+    pub(crate) obstacle: Mutex<Option<RolloutBlocker>>,
 }
 
 impl Default for Rollout {
     fn default() -> Self {
-        Self { probed: Notify::new(), obstacle: Mutex::new(Some(Obstacle::too_early())) }
+        Self { probed: Notify::new(), obstacle: Mutex::new(Some(RolloutBlocker::too_early())) }
     }
 }
 
 impl Rollout {
     /// Returns the last result. The first call begins the checks.
-    pub(crate) fn obstacle(&self) -> Option<Obstacle> {
+    pub(crate) fn obstacle(&self) -> Option<RolloutBlocker> {
         self.probed.notify_one();
         self.obstacle.lock().clone()
     }
 }
 
-impl Obstacle {
+impl RolloutBlocker {
     pub(crate) fn too_early() -> Self {
         Self { text: format!("the actors have not run for {STEADY_FOR:?} yet"), is_of_release: true }
     }
 }
 
 /// Returns a worker that doesn't start on this node, even if its partition has moved away since.
-pub(crate) fn failing_worker(runtime: &Runtime) -> Option<Obstacle> {
+pub(crate) fn failing_worker(runtime: &Runtime) -> Option<RolloutBlocker> {
     let snapshot = runtime.snapshots().newest()?;
     let reports = runtime.failed_starts();
     let eldest = eldest(up_members(&snapshot).filter(|member| member.info.weight > 0))?;
@@ -79,11 +79,11 @@ pub(crate) fn failing_worker(runtime: &Runtime) -> Option<Obstacle> {
     });
     let detail = troubled.map_or_else(|| "see its log".to_owned(), |actor| actor.detail);
     let text = format!("worker {} fails to start on {}: {detail}", worker.kind, host.node);
-    Some(Obstacle { text, is_of_release: !fails_on_eldest(worker) })
+    Some(RolloutBlocker { text, is_of_release: !fails_on_eldest(worker) })
 }
 
 /// Under manual rebalancing all primaries can gather on the eldest node, so that no other one has started a worker.
-pub(crate) fn untried_workers(runtime: &Runtime) -> Option<Obstacle> {
+pub(crate) fn untried_workers(runtime: &Runtime) -> Option<RolloutBlocker> {
     let snapshot = runtime.snapshots().newest()?;
     let eldest = eldest(up_members(&snapshot).filter(|member| member.info.weight > 0))?;
     let partitions = snapshot.users().assignments.len();
@@ -93,7 +93,7 @@ pub(crate) fn untried_workers(runtime: &Runtime) -> Option<Obstacle> {
     }
 
     let text = format!("only {} runs workers; if that lasts, run `tumen rebalance` or drain it", eldest.node);
-    Some(Obstacle { text, is_of_release: false })
+    Some(RolloutBlocker { text, is_of_release: false })
 }
 
 fn takes_partitions(runtime: &Runtime) -> bool {

@@ -25,7 +25,7 @@ use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::CallError;
 
 use super::entity_records::EntityClient;
-use super::wait_channels::{Lines, Progress, REQUEST_WITHIN};
+use super::wait_channels::{Progress, REQUEST_WITHIN, WaitChannels};
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::workers::partition_client::PartitionClient;
@@ -68,7 +68,7 @@ pub(crate) struct EventRequests {
     partitions: PartitionClient,
     entities: EntityClient,
     stopped: CancellationToken,
-    lines: Arc<Lines>,
+    lines: Arc<WaitChannels>,
     /// Permits for the requests that wait without a line.
     without_line: Arc<Semaphore>,
     under_way: Arc<Mutex<UnderWay>>,
@@ -78,7 +78,7 @@ impl EventRequests {
     pub(crate) fn new(
         partitions: PartitionClient,
         entities: EntityClient,
-        lines: Arc<Lines>,
+        lines: Arc<WaitChannels>,
         stopped: CancellationToken,
     ) -> Self {
         let without_line = Arc::new(Semaphore::new(WAITING_MAX));

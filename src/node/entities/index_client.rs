@@ -31,7 +31,7 @@ use crate::compat::questions;
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::message_names::is_unknown_type;
 use crate::node::workers::partition_client::PartitionClient;
 
@@ -146,7 +146,7 @@ impl IndexClient {
         let inquiry = Inquiry { find: find.clone(), partitions, within: within / 2 };
         if node != self.cluster.own_name()
             && let Ok(request) = encode(&inquiry, Encoding::Positional)
-            && let Ok(answer) = self.cluster.ask(node, Question::Find, &request, inquiry.within).await
+            && let Ok(answer) = self.cluster.ask(node, PeerQuery::Find, &request, inquiry.within).await
             && let Some(findings) = unpack(&answer)
         {
             return Ok(findings);
@@ -255,10 +255,10 @@ impl IndexClient {
 
 /// An answer repeats its question, because an older node answers with its load.
 fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
-    Some(questions::encode(Question::Find, &encode(value, Encoding::Positional).ok()?))
+    Some(questions::encode(PeerQuery::Find, &encode(value, Encoding::Positional).ok()?))
 }
 
 fn unpack<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (Question::Find, answer) = questions::decode(bytes) else { return None };
+    let (PeerQuery::Find, answer) = questions::decode(bytes) else { return None };
     decode(answer, Encoding::Positional).ok()
 }

@@ -21,7 +21,7 @@ use tumen_core::{ConfigVersion, NodeName, PartitionId};
 
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::message_names::is_unknown_type;
 use crate::node::workers::partition_client::PartitionClient;
 use crate::reports::purge::{ClusterPurge, NodePurge};
@@ -58,15 +58,15 @@ impl Purges {
 
     /// Begins a purge on all nodes. See [`Erase::has_all_keys`].
     pub(crate) async fn begin(&self, has_all_keys: bool) -> Result<ClusterPurge> {
-        self.ask_all(Question::BeginPurge { has_all_keys }).await
+        self.ask_all(PeerQuery::BeginPurge { has_all_keys }).await
     }
 
     /// Returns the last purge of all nodes.
     pub(crate) async fn status(&self) -> Result<ClusterPurge> {
-        self.ask_all(Question::LastPurge).await
+        self.ask_all(PeerQuery::LastPurge).await
     }
 
-    async fn ask_all(&self, request: Question) -> Result<ClusterPurge> {
+    async fn ask_all(&self, request: PeerQuery) -> Result<ClusterPurge> {
         let mut nodes = BTreeSet::from_iter(self.cluster.live_nodes());
         // A node that has been down for long is no member, but may still be a voter.
         nodes.extend(self.cluster.runtime().voters());
@@ -76,7 +76,7 @@ impl Purges {
         Ok(ClusterPurge { nodes: nodes.iter().map(ToString::to_string).zip(answers).collect() })
     }
 
-    async fn ask(&self, node: &NodeName, request: Question) -> NodePurge {
+    async fn ask(&self, node: &NodeName, request: PeerQuery) -> NodePurge {
         if node == self.cluster.own_name() {
             return self.answer(request);
         }
@@ -85,9 +85,9 @@ impl Purges {
     }
 
     /// Answers any of the requests.
-    pub(crate) fn answer(&self, request: Question) -> NodePurge {
+    pub(crate) fn answer(&self, request: PeerQuery) -> NodePurge {
         let mut progress = self.progress.lock();
-        if let Question::BeginPurge { has_all_keys } = request {
+        if let PeerQuery::BeginPurge { has_all_keys } = request {
             progress.is_requested = true;
             progress.has_all_keys |= has_all_keys;
             if !std::mem::replace(&mut progress.is_running, true) {

@@ -38,15 +38,15 @@ const SENDING_ON_LINE_MAX: usize = 32;
 const DROPPED_MAX: usize = 1 << 18;
 
 /// The lines of a node.
-pub(crate) struct Lines {
+pub(crate) struct WaitChannels {
     partitions: PartitionClient,
     /// The node's own. A reader's runtime may end before the other waits of its line.
     runtime: Handle,
     sending: Semaphore,
-    by_partition: Mutex<SortedMap<PartitionId, Line>>,
+    by_partition: Mutex<SortedMap<PartitionId, WaitChannel>>,
 }
 
-struct Line {
+struct WaitChannel {
     id: u64,
     /// It has no permits until the primary has opened the line.
     sending: Arc<Semaphore>,
@@ -76,7 +76,7 @@ struct Place {
 
 /// One wait on its line. Dropping it ends the wait.
 struct Ticket<'a> {
-    lines: &'a Lines,
+    lines: &'a WaitChannels,
     place: Place,
     sending: Arc<Semaphore>,
     answer: oneshot::Receiver<Reply>,
@@ -84,14 +84,14 @@ struct Ticket<'a> {
 
 /// Collects the answers of one line. Dropping it ends the line.
 struct Collector {
-    lines: Arc<Lines>,
+    lines: Arc<WaitChannels>,
     partition: PartitionId,
     line: u64,
     /// The error for its readers, unless the line has opened.
     failure: Option<CallError>,
 }
 
-impl Lines {
+impl WaitChannels {
     pub(crate) fn new(partitions: PartitionClient) -> Arc<Self> {
         let sending = Semaphore::new(SENDING_MAX);
         Arc::new(Self { partitions, runtime: Handle::current(), sending, by_partition: Mutex::default() })
@@ -150,7 +150,7 @@ impl Lines {
             return Err(CallError::Overloaded);
         }
 
-        let line = lines.entry(partition).or_insert_with(Line::new);
+        let line = lines.entry(partition).or_insert_with(WaitChannel::new);
         let (reader, answer) = oneshot::channel();
         line.last_number += 1;
         line.readers.insert(line.last_number, reader);
@@ -168,11 +168,16 @@ impl Lines {
     }
 
     /// Runs `act` on a line, unless that has ended.
-    fn with_line<T>(&self, partition: PartitionId, id: u64, act: impl FnOnce(&mut Line) -> T) -> Option<T> {
+    fn with_line<T>(
+        &self,
+        partition: PartitionId,
+        id: u64,
+        act: impl FnOnce(&mut WaitChannel) -> T,
+    ) -> Option<T> {
         self.by_partition.lock().get_mut(&partition).filter(|line| line.id == id).map(act)
     }
 
-    fn remove(&self, partition: PartitionId, id: u64) -> Option<Line> {
+    fn remove(&self, partition: PartitionId, id: u64) -> Option<WaitChannel> {
         let mut lines = self.by_partition.lock();
         if lines.get(&partition)?.id != id {
             return None;
@@ -196,7 +201,7 @@ impl Lines {
     }
 }
 
-impl Line {
+impl WaitChannel {
     fn new() -> Self {
         let sending = Arc::new(Semaphore::new(0));
         Self { id: random_u64(), sending, last_number: 0, readers: BTreeMap::new(), dropped: Vec::new() }

@@ -12,7 +12,7 @@ use tumen_core::encoding;
 use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::wait_channels::{Lines, Progress};
+use super::wait_channels::{Progress, WaitChannels};
 use crate::error::{Error, Result};
 use crate::node::workers::partition_client::{PartitionClient, is_transient};
 
@@ -22,11 +22,11 @@ const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_
 /// The part of a node that runs queries with `#[waits]`.
 pub(crate) struct WaitingQueries {
     partitions: PartitionClient,
-    lines: Arc<Lines>,
+    lines: Arc<WaitChannels>,
 }
 
 impl WaitingQueries {
-    pub(crate) const fn new(partitions: PartitionClient, lines: Arc<Lines>) -> Self {
+    pub(crate) const fn new(partitions: PartitionClient, lines: Arc<WaitChannels>) -> Self {
         Self { partitions, lines }
     }
 

@@ -12,7 +12,7 @@ use tumen_actors::{platform, task};
 use tumen_core::sorting::SharedSort;
 
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::storage::NodeStorage;
 
 /// Maximum wait for another node's load.
@@ -38,7 +38,7 @@ impl Loads {
             if name == *self.cluster.own_name() {
                 return Some((name.to_string(), self.own()));
             }
-            Some((name.to_string(), self.cluster.ask_json(&name, Question::Load, &[], LOAD_WITHIN).await?))
+            Some((name.to_string(), self.cluster.ask_json(&name, PeerQuery::Load, &[], LOAD_WITHIN).await?))
         });
         task::join_all(requests).await.into_iter().flatten().collect()
     }

@@ -15,7 +15,7 @@ use tumen_core::cluster::placement::coordinator::AskError;
 
 use crate::error::{Error, Result};
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 
 /// Interval between two looks at the cluster. The record of a departure lasts longer, so none passes for a loss.
 const CHECK_EVERY: Duration = Duration::from_secs(2);
@@ -90,7 +90,7 @@ impl Margins {
         }
 
         let query = serde_json::to_vec(query).unwrap_or_default();
-        let answer = self.cluster.ask(&leader, Question::Margin, &query, ANSWER_WITHIN).await;
+        let answer = self.cluster.ask(&leader, PeerQuery::Margin, &query, ANSWER_WITHIN).await;
         // A node that is too old for the question replies with its load.
         serde_json::from_slice(&answer.map_err(|_| Error::NoLeader)?)
             .map_err(|_| AskError::OlderNodes(vec![leader]).into())

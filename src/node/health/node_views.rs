@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::cluster_health::{reason_shape, two_clusters};
 use crate::node::deploys::readiness::Readiness;
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::views::{NodeView, RecentCalls};
 
 use tumen_actors::supervision::WorkTotals;
@@ -37,7 +37,7 @@ impl Views {
         let transport = self.cluster.runtime().transport();
         let requests = transport.sessions().into_iter().map(|session| async move {
             // A node that is too old for views replies with its load, which does not parse as a view.
-            self.cluster.ask_json::<NodeView>(&session.peer.node, Question::View, &[], VIEW_WITHIN).await
+            self.cluster.ask_json::<NodeView>(&session.peer.node, PeerQuery::View, &[], VIEW_WITHIN).await
         });
         let others = task::join_all(requests).await;
         std::iter::once(self.own()).chain(others.into_iter().flatten()).collect()

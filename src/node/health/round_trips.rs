@@ -13,7 +13,7 @@ use tumen_core::cluster::health::skewed_clocks;
 use tumen_core::{NodeName, UnixMillis};
 
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 
 /// Pause between two measurements.
 const MEASURE_EVERY: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ impl RoundTrips {
 
     async fn measure_one(&self, peer: &NodeName) {
         let begun = Instant::now();
-        let clock = match self.cluster.ask(peer, Question::Ping, &[], ROUND_TRIP_MAX).await {
+        let clock = match self.cluster.ask(peer, PeerQuery::Ping, &[], ROUND_TRIP_MAX).await {
             Ok(reply) => reply[..].try_into().ok().map(|bytes| UnixMillis(u64::from_be_bytes(bytes))),
             Err(LaneError::Timeout) => None,
             Err(_) => return,

@@ -15,7 +15,7 @@ use tumen_core::{NodeName, SortedMap};
 
 use super::top_limits;
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::limits::TopLimit;
 use crate::reports::top::{ClusterTop, TopEntry, TopNode, TopOrder, TopQuery};
 
@@ -142,7 +142,7 @@ impl Tops {
         }
 
         let request = serde_json::json!(query).to_string().into_bytes();
-        let report = self.cluster.ask_json(name, Question::Top, &request, ANSWER_WITHIN).await;
+        let report = self.cluster.ask_json(name, PeerQuery::Top, &request, ANSWER_WITHIN).await;
         report.ok_or_else(|| {
             format!("it did not answer within {ANSWER_WITHIN:?}; `tumen actors` shows whether a handler blocks its threads")
         })

@@ -17,7 +17,7 @@ use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::{NodeName, PartitionId, Version};
 
 use super::cluster_view::ClusterView;
-use super::peer_query::Question;
+use super::peer_query::PeerQuery;
 use super::unavailability::Explained;
 use crate::compat::questions;
 use crate::error::{Error, Result};
@@ -137,11 +137,11 @@ impl ClusterClient {
         self.runtime.replication().catch_ups(&snapshot).await
     }
 
-    /// Sends a request to the [`Inquiries`](super::peer_query_handler::Inquiries) of another node.
+    /// Sends a request to the [`PeerQueryHandler`](super::peer_query_handler::Inquiries) of another node.
     pub(crate) async fn ask(
         &self,
         node: &NodeName,
-        question: Question,
+        question: PeerQuery,
         argument: &[u8],
         within: Duration,
     ) -> Result<Bytes, LaneError> {
@@ -156,7 +156,7 @@ impl ClusterClient {
     pub(crate) async fn ask_json<T: DeserializeOwned>(
         &self,
         node: &NodeName,
-        question: Question,
+        question: PeerQuery,
         argument: &[u8],
         within: Duration,
     ) -> Option<T> {

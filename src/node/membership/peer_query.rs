@@ -1,8 +1,8 @@
 //! What one node asks another, for an operator or for a lookup in an index.
 
-/// A request to the [`Inquiries`](super::peer_query_handler::Inquiries) of a node. Each has its words in `compat::questions`.
+/// A request to the [`PeerQueryHandler`](super::peer_query_handler::Inquiries) of a node. Each has its words in `compat::questions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Question {
+pub(crate) enum PeerQuery {
     /// Its load.
     Load,
     /// Its wall clock, in milliseconds since 1970. The answer of an older node is empty. It also measures the round trip.

@@ -8,7 +8,7 @@ use tumen_actors::node::Runtime;
 use tumen_actors::task;
 use tumen_actors::transport::IncomingRequest;
 
-use super::peer_query::Question;
+use super::peer_query::PeerQuery;
 use crate::compat::questions;
 use crate::node::children::declarations::Declarations;
 use crate::node::children::supervision::restart::Restarts;
@@ -23,7 +23,7 @@ use crate::node::placement::load_survey::LoadSurveys;
 use crate::node::recovery::set_aside::SetAsideData;
 
 /// The parts of a node that ask their counterparts on other nodes, and answer them.
-pub(crate) struct Inquiries {
+pub(crate) struct PeerQueryHandler {
     pub(crate) loads: Loads,
     pub(crate) views: Views,
     pub(crate) margins: Margins,
@@ -37,7 +37,7 @@ pub(crate) struct Inquiries {
     pub(crate) indexes: IndexClient,
 }
 
-impl Inquiries {
+impl PeerQueryHandler {
     /// Answers other nodes for as long as this value exists.
     pub(crate) fn serve(self: &Arc<Self>, runtime: &Runtime) {
         // The parts hold the runtime, so a strong reference would never be freed.
@@ -57,41 +57,41 @@ impl Inquiries {
         let (question, argument) = questions::decode(&body);
         let argument = argument.to_vec();
         match question {
-            Question::Load => reply.send(self.loads.own().to_string().as_bytes()),
-            Question::Ping => reply.send(&clock.unix().0.to_be_bytes()),
-            Question::Singletons => reply.send(&self.declarations.answer()),
-            Question::Work => {
+            PeerQuery::Load => reply.send(self.loads.own().to_string().as_bytes()),
+            PeerQuery::Ping => reply.send(&clock.unix().0.to_be_bytes()),
+            PeerQuery::Singletons => reply.send(&self.declarations.answer()),
+            PeerQuery::Work => {
                 task::spawn(async move {
                     reply.send(&serde_json::to_vec(&self.load_surveys.own()).unwrap_or_default());
                 });
             }
-            Question::Margin => {
+            PeerQuery::Margin => {
                 task::spawn(async move { reply.send(&self.margins.answer(&argument)) });
             }
-            Question::View => {
+            PeerQuery::View => {
                 task::spawn(async move { reply.send(json!(self.views.own()).to_string().as_bytes()) });
             }
-            Question::ListSetAside | Question::RemoveSetAside | Question::ReadSetAside => {
+            PeerQuery::ListSetAside | PeerQuery::RemoveSetAside | PeerQuery::ReadSetAside => {
                 task::spawn(async move { reply.send(&self.set_aside.answer(question, &argument).await) });
             }
-            Question::BeginPurge { .. } | Question::LastPurge => {
+            PeerQuery::BeginPurge { .. } | PeerQuery::LastPurge => {
                 task::spawn(async move {
                     reply.send(json!(self.purges.answer(question)).to_string().as_bytes());
                 });
             }
-            Question::Find => {
+            PeerQuery::Find => {
                 task::spawn(async move {
                     reply.send(&self.indexes.answer(&argument).await.unwrap_or_default());
                 });
             }
-            Question::Top => {
+            PeerQuery::Top => {
                 let query = serde_json::from_slice(&argument).unwrap_or_default();
                 task::spawn(async move { reply.send(json!(self.tops.own(&query)).to_string().as_bytes()) });
             }
-            Question::Tree => {
+            PeerQuery::Tree => {
                 task::spawn(async move { reply.send(&self.trees.answer(&argument).await) });
             }
-            Question::Restart => {
+            PeerQuery::Restart => {
                 task::spawn(async move {
                     reply.send(json!(self.restarts.answer(&argument)).to_string().as_bytes());
                 });

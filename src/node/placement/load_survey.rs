@@ -16,7 +16,7 @@ use tumen_core::supervision::{ActorName, Role};
 use tumen_core::{PartitionId, SortedMap};
 
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::partition::index_of_key;
 
 /// Maximum wait for another node's report.
@@ -63,7 +63,7 @@ impl LoadSurveys {
         if node == self.cluster.runtime().id() {
             return Some((node.clone(), self.own()));
         }
-        Some((node.clone(), self.cluster.ask_json(&node.node, Question::Work, &[], REPORT_WITHIN).await?))
+        Some((node.clone(), self.cluster.ask_json(&node.node, PeerQuery::Work, &[], REPORT_WITHIN).await?))
     }
 
     pub(crate) fn own(&self) -> Report {

@@ -12,7 +12,7 @@ use tumen_actors::task;
 use tumen_core::NodeName;
 
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::reports::set_aside::{SetAside, SetAsideList, SetAsideRemoval};
 
 /// Maximum waits for a node, whose disk may hang.
@@ -35,7 +35,7 @@ impl SetAsideData {
         nodes.sort();
         let lists: Vec<_> = nodes
             .iter()
-            .map(|node| self.ask::<Vec<SetAside>>(node, Question::ListSetAside, &[], LIST_WITHIN))
+            .map(|node| self.ask::<Vec<SetAside>>(node, PeerQuery::ListSetAside, &[], LIST_WITHIN))
             .collect();
         let lists = task::join_all(lists).await;
         let mut all = SetAsideList::default();
@@ -50,14 +50,14 @@ impl SetAsideData {
 
     /// Removes an entry for good. `None`: the node did not answer.
     pub(crate) async fn remove(&self, node: &NodeName, name: &str) -> Option<SetAsideRemoval> {
-        self.ask(node, Question::RemoveSetAside, name.as_bytes(), REMOVE_WITHIN).await
+        self.ask(node, PeerQuery::RemoveSetAside, name.as_bytes(), REMOVE_WITHIN).await
     }
 
     /// An older node answers with its load, which parses as neither answer.
     async fn ask<T: DeserializeOwned>(
         &self,
         node: &NodeName,
-        question: Question,
+        question: PeerQuery,
         argument: &[u8],
         within: Duration,
     ) -> Option<T> {
@@ -69,12 +69,12 @@ impl SetAsideData {
     }
 
     /// Answers any of the requests.
-    pub(crate) async fn answer(&self, question: Question, argument: &[u8]) -> Vec<u8> {
-        if question == Question::ReadSetAside {
+    pub(crate) async fn answer(&self, question: PeerQuery, argument: &[u8]) -> Vec<u8> {
+        if question == PeerQuery::ReadSetAside {
             return self.answer_for_restore(argument).await;
         }
         let removed =
-            (question == Question::RemoveSetAside).then(|| String::from_utf8_lossy(argument).into_owned());
+            (question == PeerQuery::RemoveSetAside).then(|| String::from_utf8_lossy(argument).into_owned());
         let node = self.cluster.own_name().clone();
         let answer = match self.cluster.runtime().replication().data_dir().map(Path::to_owned) {
             Some(dir) => {

@@ -193,7 +193,9 @@ impl Exploration {
         let run = move || {
             let journal = Arc::new(Journal::default());
             self.run_on_thread(seed, &journal).map_err(|why| {
-                format!("seed {seed} has failed: {why}\n\n{journal}\nrepeat this run with {SEED_VARIABLE}={seed}")
+                format!(
+                    "seed {seed} has failed: {why}\n\n{journal}\nrepeat this run with {SEED_VARIABLE}={seed}"
+                )
             })
         };
 

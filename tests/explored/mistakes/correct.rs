@@ -42,7 +42,13 @@ impl Feed {
         Ok(())
     }
 
-    fn polled(&mut self, cx: &mut EntityContext<Self>, wait: Duration, last_page: u32, result: Result<()>) -> Result<()> {
+    fn polled(
+        &mut self,
+        cx: &mut EntityContext<Self>,
+        wait: Duration,
+        last_page: u32,
+        result: Result<()>,
+    ) -> Result<()> {
         self.pages += u32::from(result.is_ok());
         if self.pages == last_page {
             return Ok(());

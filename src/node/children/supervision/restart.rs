@@ -13,7 +13,7 @@ use tumen_core::{NodeName, PartitionId};
 use crate::error::{Error, Result};
 use crate::node::entities::entity_records::EntityClient;
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::partition::Partition;
 use crate::node::workers::partition_client::PartitionClient;
 
@@ -125,7 +125,7 @@ impl Restarts {
         if node == self.cluster.own_name() {
             return Some(self.answer(request));
         }
-        self.cluster.ask_json(node, Question::Restart, request, ANSWER_WITHIN).await
+        self.cluster.ask_json(node, PeerQuery::Restart, request, ANSWER_WITHIN).await
     }
 
     /// Carries an order out. Returns whether this node has the actor.

@@ -17,7 +17,7 @@ use tumen_core::supervision::{ActorName, Case, Finding, Role, Trouble};
 use crate::error::Result;
 use crate::node::children::name_client::{KnownChild, NameClient};
 use crate::node::membership::cluster_client::ClusterClient;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 
 /// Maximum wait for one of several nodes, so that a frozen one does not hide the others for a second.
 const ALL_WITHIN: Duration = Duration::from_millis(900);
@@ -77,7 +77,7 @@ impl Trees {
         }
         let within = if query.node.is_some() { ONE_WITHIN } else { ALL_WITHIN };
         let request = serde_json::json!(query).to_string().into_bytes();
-        self.cluster.ask_json(name, Question::Tree, &request, within).await.ok_or_else(|| {
+        self.cluster.ask_json(name, PeerQuery::Tree, &request, within).await.ok_or_else(|| {
         format!(
             "it did not answer within {within:?}; `tumen actors` shows whether a handler blocks its threads"
         )

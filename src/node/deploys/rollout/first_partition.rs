@@ -10,14 +10,14 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::RebalancePolicy;
 
 use super::trials::with_same_release;
-use crate::node::deploys::rollout_blockers::{Obstacle, eldest, led_by, up_members};
+use crate::node::deploys::rollout_blockers::{RolloutBlocker, eldest, led_by, up_members};
 use crate::node::handle::Node;
 
 /// A partition waits 5 minutes for its streams. One with endless later replies never comes, and the deploy must not wait for ever.
 const ARRIVES_WITHIN: Duration = Duration::from_secs(360);
 
 /// Returns an obstacle while this node is due a partition, and no node with its release has one.
-pub(super) async fn awaited_partition(node: &Node, probed_at: Instant) -> Option<Obstacle> {
+pub(super) async fn awaited_partition(node: &Node, probed_at: Instant) -> Option<RolloutBlocker> {
     let snapshot = node.snapshot()?;
     let me = node.runtime().info();
     let hosts: Vec<&Member> = up_members(&snapshot).filter(|member| member.info.weight > 0).collect();
@@ -40,5 +40,5 @@ pub(super) async fn awaited_partition(node: &Node, probed_at: Instant) -> Option
 
     let text = "no worker has started in this release yet, because its first partition has not arrived; if that partition is \
                 busy, wait or run `tumen partition move PARTITION --to NODE`";
-    Some(Obstacle { text: text.to_owned(), is_of_release: true })
+    Some(RolloutBlocker { text: text.to_owned(), is_of_release: true })
 }

@@ -27,7 +27,7 @@ use tumen_core::wire::stable_hash;
 
 use super::own_failures;
 use crate::node::children::name_client::KnownChild;
-use crate::node::deploys::rollout_blockers::{Obstacle, STEADY_FOR, eldest, up_members};
+use crate::node::deploys::rollout_blockers::{RolloutBlocker, STEADY_FOR, eldest, up_members};
 use crate::node::handle::Node;
 
 /// Pauses between the moves of one trial. Each move interrupts a child that works.
@@ -90,8 +90,8 @@ impl Trials {
     }
 
     /// Takes the next step of each trial, and returns what they wait for.
-    pub(super) async fn check(&mut self, node: &Node) -> Vec<Obstacle> {
-        let Some(snapshot) = node.snapshot() else { return vec![Obstacle::too_early()] };
+    pub(super) async fn check(&mut self, node: &Node) -> Vec<RolloutBlocker> {
+        let Some(snapshot) = node.snapshot() else { return vec![RolloutBlocker::too_early()] };
         let begun = Instant::now();
         let mut obstacles = Vec::new();
         for trial in &mut self.0 {
@@ -110,7 +110,7 @@ impl Trials {
 }
 
 impl Trial {
-    async fn check(&mut self, node: &Node, snapshot: &Snapshot) -> Option<Obstacle> {
+    async fn check(&mut self, node: &Node, snapshot: &Snapshot) -> Option<RolloutBlocker> {
         let _former_report = self.reported.take();
         // A small set soon takes its shard back.
         if let Subject::Family(set @ Family::Set(_)) = &self.subject
@@ -132,7 +132,9 @@ impl Trial {
         }
 
         let is_costly = hosts.iter().any(|host| host.info.unbalanced_kinds().contains(&first.spec.kind));
-        let Some(alike) = with_same_release(node, &hosts).await else { return Some(Obstacle::too_early()) };
+        let Some(alike) = with_same_release(node, &hosts).await else {
+            return Some(RolloutBlocker::too_early());
+        };
         let is_established = alike.contains(&eldest_host);
 
         // Children with other needs have other hosts.
@@ -172,9 +174,11 @@ impl Trial {
             let weighted = up_members(snapshot).filter(|member| member.info.weight > 0);
             let is_old_kind = eldest(weighted).is_none_or(|eldest| eldest_host.boot <= eldest.boot);
 
-            let text =
-                node.name_client().why_not_running(&child.name).unwrap_or_else(|| Obstacle::too_early().text);
-            return Some(Obstacle { text, is_of_release: !(is_old_kind && fails_on_eldest) });
+            let text = node
+                .name_client()
+                .why_not_running(&child.name)
+                .unwrap_or_else(|| RolloutBlocker::too_early().text);
+            return Some(RolloutBlocker { text, is_of_release: !(is_old_kind && fails_on_eldest) });
         };
         self.down_since_start = None;
         Some(self.move_here(node, &child, &holder.node).await)
@@ -216,7 +220,7 @@ impl Trial {
         node.name_client().child_info(&running[choice as usize])
     }
 
-    async fn move_here(&mut self, node: &Node, child: &KnownChild, from: &NodeBoot) -> Obstacle {
+    async fn move_here(&mut self, node: &Node, child: &KnownChild, from: &NodeBoot) -> RolloutBlocker {
         let actor = actor_name(&child.name, &child.spec);
         let family = Family::of(&child.spec.kind, &child.name);
         let overseer = node.runtime().lease_guard().overseer();
@@ -253,7 +257,7 @@ impl Trial {
             .unwrap_or("it moves once it is idle; if that lasts, see the logs of the other nodes");
         let text =
             format!("{actor} runs on {}, and has not kept running on a newer node: {error}", from.node);
-        Obstacle { text, is_of_release: true }
+        RolloutBlocker { text, is_of_release: true }
     }
 }
 

@@ -14,7 +14,7 @@ use tumen_actors::task;
 use tumen_core::NodeName;
 
 use super::SetAsideData;
-use crate::node::membership::peer_query::Question;
+use crate::node::membership::peer_query::PeerQuery;
 
 /// Maximum length of a piece, in bytes. It shares the data lane with calls.
 const PIECE_LEN: u64 = 1 << 20;
@@ -76,7 +76,7 @@ impl SetAsideData {
         let answer = if node == self.cluster.own_name() {
             tokio::time::timeout(ANSWER_WITHIN, self.answer_for_restore(&request)).await.ok().map(Bytes::from)
         } else {
-            self.cluster.ask(node, Question::ReadSetAside, &request, ANSWER_WITHIN).await.ok()
+            self.cluster.ask(node, PeerQuery::ReadSetAside, &request, ANSWER_WITHIN).await.ok()
         };
 
         let answer = answer.and_then(|answer| codec::decode::<Answer>(&answer, FRAME_LEN_MAX).ok());

@@ -419,11 +419,13 @@ impl Explorer for OnNode {
     fn begin_effect(&self, entity: &str, effect: &str, policy: &EffectPolicy) -> Option<FinalFailure> {
         let saboteur = &self.saboteur;
         if !saboteur.is_on() {
-            *saboteur.state.lock().calm_effects.entry((entity.to_owned(), effect.to_owned())).or_default() += 1;
+            *saboteur.state.lock().calm_effects.entry((entity.to_owned(), effect.to_owned())).or_default() +=
+                1;
         }
 
         let may_fail = saboteur.state.lock().may_exhaust && self.may_exhaust(policy);
-        if !may_fail || !saboteur.draw_hit(&format!("exhaust {effect}"), format!("exhaust {entity} {effect}")) {
+        if !may_fail || !saboteur.draw_hit(&format!("exhaust {effect}"), format!("exhaust {entity} {effect}"))
+        {
             return None;
         }
 

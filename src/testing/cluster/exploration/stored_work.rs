@@ -47,11 +47,13 @@ impl ExploredCluster {
         let backlog = self.any_node().admin().message_backlog().await;
         // The work may have begun on a node whose clock is ahead.
         let later_work_age = begun.elapsed() - Duration::from_millis(CLOCK_LEAD_MAX_MS);
-        let has_only_later_work = backlog
-            .as_ref()
-            .is_ok_and(|backlog| backlog.failing == 0 && Duration::from_millis(backlog.oldest_ms) < later_work_age);
+        let has_only_later_work = backlog.as_ref().is_ok_and(|backlog| {
+            backlog.failing == 0 && Duration::from_millis(backlog.oldest_ms) < later_work_age
+        });
         if has_only_later_work {
-            self.endless_effects.lock().extend(effects.into_iter().map(|effect| (effect.entity, effect.name)));
+            self.endless_effects
+                .lock()
+                .extend(effects.into_iter().map(|effect| (effect.entity, effect.name)));
             return;
         }
 

@@ -79,7 +79,8 @@ impl Trails {
     /// Returns whether any code has begun a wait since `from`, and has now waited for `length`.
     pub(super) fn has_long_wait(&self, from: Instant, length: Duration) -> bool {
         let all = self.all.lock();
-        let mut waits = all.iter().filter_map(Weak::upgrade).filter_map(|trail| trail.position.lock().waits_since);
+        let mut waits =
+            all.iter().filter_map(Weak::upgrade).filter_map(|trail| trail.position.lock().waits_since);
         waits.any(|since| since >= from && since.elapsed() >= length)
     }
 }

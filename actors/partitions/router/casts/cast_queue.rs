@@ -19,7 +19,7 @@ const LINE_BYTES_MAX: usize = 32 << 20;
 const TRACED_BEHIND_MAX: usize = 256;
 
 #[derive(Default)]
-pub(super) struct Line {
+pub(super) struct CastQueue {
     /// A cast stays here until it has ended.
     casts: VecDeque<Cast>,
     bytes: usize,
@@ -39,7 +39,7 @@ struct LastEnd {
     waiting: usize,
 }
 
-impl Line {
+impl CastQueue {
     /// Returns the number of casts that the line has accepted since it began.
     #[inline]
     pub(super) fn push(&mut self, cast: Cast) -> u64 {

@@ -1,0 +1,158 @@
+//! The methods of [`Names`] that start, move and terminate children on any node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tumen_core::ids::{Kind, NodeName};
+use tumen_core::names::{Name, Specification};
+
+use super::aliases::Aliases;
+use super::mover::Mover;
+use super::trees::Trees;
+use crate::names::Names;
+use crate::names::failure::NameFailure;
+use crate::names::registry::table::NameHolder;
+use crate::transport::Deadline;
+
+/// Children on any node.
+impl Names {
+    /// Starts a child under a name on some node, and waits until it runs. Repeating the request has no further effect.
+    ///
+    /// # Errors
+    /// As [`Self::start_with_timeouts`]. It also fails if the child has already ended, because there is no holder then.
+    pub fn start<'a>(
+        &'a self,
+        name: &'a Name,
+        spec: Specification,
+        value: Bytes,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<NameHolder, NameFailure>> {
+        Box::pin(async move {
+            let holder = self.start_with_timeouts(name, spec, value, within, within).await?;
+            holder.ok_or(NameFailure::NoSuchActor)
+        })
+    }
+
+    /// Like [`Self::start`], with a limit of its own for the directory's answer: `request_within`. The limit for the
+    /// whole start is `within`. `None`: the child has started, and has already ended.
+    ///
+    /// # Errors
+    /// See [`NameFailure`]: the name is taken, no node can start the child, its factory failed or decided that it
+    /// should not run, or the deadline has passed.
+    pub fn start_with_timeouts<'a>(
+        &'a self,
+        name: &'a Name,
+        spec: Specification,
+        value: Bytes,
+        request_within: Duration,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Option<NameHolder>, NameFailure>> {
+        Box::pin(self.parts.children.start(name, spec, value, None, request_within, within))
+    }
+
+    /// Requests a child that is kept even if its first start fails. Doesn't wait for the start.
+    ///
+    /// # Errors
+    /// The name is taken, or the directory was unreachable.
+    pub fn keep_running<'a>(
+        &'a self,
+        name: &'a Name,
+        spec: Specification,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.children.keep_running(name, spec, within))
+    }
+
+    /// Ends a child for good, and waits until it no longer runs.
+    ///
+    /// # Errors
+    /// There is no child of that name, or the directory was unreachable.
+    pub fn terminate<'a>(
+        &'a self,
+        name: &'a Name,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.trees.terminate(name, within))
+    }
+
+    /// Moves a child to another node, if there is a suitable one. The child may hand over data. Doesn't wait for the
+    /// move.
+    ///
+    /// # Errors
+    /// The directory was unreachable.
+    pub fn relocate<'a>(
+        &'a self,
+        name: &'a Name,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.children.relocate(name, within))
+    }
+
+    /// Restarts a child in good order with another specification. It keeps its records. Needs [`Self::is_upgraded`].
+    ///
+    /// # Errors
+    /// The directory was unreachable, or the present instance did not end in time.
+    pub fn respecify<'a>(
+        &'a self,
+        name: &'a Name,
+        spec: &'a Specification,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<(), NameFailure>> {
+        Box::pin(self.parts.children.respecify(name, spec, Deadline::after(within).instant()))
+    }
+
+    /// Returns whether all members know saved state, named arguments and declarations.
+    pub fn is_upgraded(&self) -> bool {
+        self.parts.children.is_upgraded()
+    }
+
+    /// Returns the part that moves children.
+    pub fn mover(&self) -> &Mover {
+        &self.parts.mover
+    }
+
+    /// Returns the former names of the singletons that wait for their rename.
+    pub fn aliases(&self) -> &Aliases {
+        &self.parts.aliases
+    }
+
+    /// Returns the children that own children.
+    pub fn trees(&self) -> &Trees {
+        &self.parts.trees
+    }
+
+    /// The kinds of this node that keep the states of ended children only for a time, each with that time.
+    pub fn state_retentions(&self) -> Vec<(Kind, Duration)> {
+        let kinds = &self.parts.children.kinds;
+        kinds.iter().filter_map(|kind| Some((kind.clone(), kinds.policy(kind).state_retention()?))).collect()
+    }
+
+    /// Kinds of children for which some member has a factory, sorted.
+    pub fn child_kinds(&self) -> Vec<Kind> {
+        self.parts.children.child_kinds()
+    }
+
+    /// Members with a factory for a kind of child.
+    pub fn hosts_of(&self, kind: &Kind) -> Vec<NodeName> {
+        self.parts.children.hosts_of(kind)
+    }
+
+    /// The members that accept a child, have its required labels, and meet most of its preferences.
+    pub fn fitting_hosts(&self, spec: &Specification) -> Vec<NodeName> {
+        self.parts.children.fitting_hosts(spec)
+    }
+
+    /// Says for people which node a child waits for, if it requires labels and no member accepts it.
+    pub fn missing_labels(&self, spec: &Specification) -> Option<String> {
+        self.parts.children.missing_labels(spec)
+    }
+
+    /// Checks that all members would respect a child's labels and zone.
+    ///
+    /// # Errors
+    /// It has some, and a member's version knows none.
+    pub fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
+        self.parts.children.check_needs(spec)
+    }
+}

@@ -1,0 +1,187 @@
+//! The methods of [`Names`] that send calls and casts to actors.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tumen_core::call_chain::CallChain;
+use tumen_core::names::{ActorAddress, Name};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
+use tumen_core::supervision::ActorName;
+
+use super::messenger::Recipient;
+use crate::caller::changes;
+use crate::names::Names;
+use crate::names::children::aliases;
+use crate::names::failure::NameFailure;
+use crate::partitions::router::CallOptions;
+use crate::task::boxed_in_place;
+use crate::transport::Deadline;
+
+/// Messages to actors.
+impl Names {
+    /// Calls the holder of a name on any node. While a child moves or is starting, the call waits. Messages from this
+    /// node to one name keep their order.
+    ///
+    /// # Errors
+    /// As [`Self::call_with`].
+    pub fn call<'a>(
+        &'a self,
+        name: &'a Name,
+        message: MessageId,
+        body: Bytes,
+        within: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
+        self.call_with(name, message, body, CallOptions { within, ..CallOptions::default() })
+    }
+
+    /// Like [`Self::call`], with options. If they declare the message idempotent, it is also sent again after a try
+    /// that may have been handled. Such a message may be handled after later ones.
+    ///
+    /// # Errors
+    /// [`CallError::NoPartition`]: the name is not registered. [`NameFailure::QueueFull`] and [`NameFailure::Overtaken`]:
+    /// nothing changed. For the others see [`CallError`].
+    pub fn call_with<'a>(
+        &'a self,
+        name: &'a Name,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Bytes, NameFailure>> {
+        let call = self.call_to(name.into(), message, body, options);
+        Box::pin(async move { Ok(call.await??) })
+    }
+
+    /// As [`Self::call_with`], also for a shard. The receiver's own error stays in the reply, with all its details.
+    ///
+    /// # Errors
+    /// As [`Self::call_with`].
+    pub fn call_to<'a>(
+        &'a self,
+        to: Recipient<'a>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
+        self.call_for(CallChain::EMPTY, to, message, body, options)
+    }
+
+    /// As [`Self::call_to`], for the handlers that wait for this call.
+    ///
+    /// # Errors
+    /// As [`Self::call_with`].
+    pub fn call_for<'a>(
+        &'a self,
+        callers: CallChain,
+        to: Recipient<'a>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> BoxFuture<'a, Result<Reply, NameFailure>> {
+        let Some(former) = self.parts.aliases.get(to.name) else {
+            return boxed_in_place(|| self.parts.messenger.call(to, message, body, callers, options));
+        };
+        Box::pin(async move {
+            let deadline = Deadline::after(options.within).instant();
+            let name = aliases::resolve(self.table(), to.name, &former, deadline).await;
+            let within = deadline.saturating_duration_since(tokio::time::Instant::now());
+            self.parts
+                .messenger
+                .call(Recipient { name, ..to }, message, body, callers, CallOptions { within, ..options })
+                .await
+        })
+    }
+
+    /// Sends a message to the holder of a name without waiting for an answer. `Ok`: the message is on its way to the
+    /// holder's node, or waits for the next instance, without a deadline. Casts and calls of one sender
+    /// keep their order. The sender doesn't learn whether the message was handled.
+    ///
+    /// # Errors
+    /// As [`Self::call_with`], if the failure is known immediately. The message was not sent.
+    pub fn cast(
+        &self,
+        name: &Name,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> Result<(), NameFailure> {
+        let Err(body) = self.cast_directly(name.into(), message, body, &options) else { return Ok(()) };
+        self.cast_to(name.into(), message, body, options)
+    }
+
+    /// The quick way of [`Self::cast_to`], for a running child with room, behind no waiting message.
+    ///
+    /// # Errors
+    /// Returns the body in any other case.
+    pub fn cast_directly(
+        &self,
+        to: Recipient<'_>,
+        message: MessageId,
+        body: Bytes,
+        options: &CallOptions,
+    ) -> Result<(), Bytes> {
+        self.parts.messenger.cast_directly(to, message, body, options)
+    }
+
+    /// As [`Self::cast`], also for a shard.
+    ///
+    /// # Errors
+    /// As [`Self::cast`].
+    pub fn cast_to(
+        &self,
+        to: Recipient<'_>,
+        message: MessageId,
+        body: Bytes,
+        options: CallOptions,
+    ) -> Result<(), NameFailure> {
+        if let Some(former) = self.parts.aliases.get(to.name)
+            && self.table().claim(to.name).is_none()
+        {
+            return self.parts.messenger.cast(Recipient { name: &former, ..to }, message, body, options);
+        }
+        self.parts.messenger.cast(to, message, body, options)
+    }
+
+    /// Calls one actor on one boot of a node, and never one of a later boot.
+    ///
+    /// # Errors
+    /// [`CallError::Fenced`]: the actor has ended, and nothing changed. For the others see [`CallError`].
+    pub fn call_actor<'a>(
+        &'a self,
+        holder: &'a ActorAddress,
+        message: MessageId,
+        body: Bytes,
+        deadline: Deadline,
+    ) -> BoxFuture<'a, Reply> {
+        Box::pin(self.parts.messenger.call_actor(holder, message, body, deadline))
+    }
+
+    /// Sends a message to one actor on one boot of a node without waiting for an answer.
+    ///
+    /// # Errors
+    /// The message was not sent; see [`CallError`].
+    pub fn cast_actor(
+        &self,
+        holder: &ActorAddress,
+        message: MessageId,
+        body: Bytes,
+        within: Duration,
+    ) -> Result<(), CallError> {
+        self.parts.messenger.cast_actor(holder, message, body, within).inspect(|()| changes::add())
+    }
+
+    /// Lets messages wait for a set of shards that this node is going to declare.
+    pub fn expect_set(&self, set: Name) {
+        self.parts.messenger.expect_set(set);
+    }
+
+    /// Returns each receiver of this node's casts that have not ended, with their number, in any order.
+    pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
+        self.parts.messenger.waiting_casts()
+    }
+
+    /// Number of this node's messages that wait for the next holders of their names.
+    pub fn queued_messages(&self) -> usize {
+        self.parts.messenger.queued_messages()
+    }
+}

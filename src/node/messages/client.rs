@@ -1,0 +1,372 @@
+//! Stores messages from outside a handler, and lists and changes those that fail or are dead.
+
+pub(crate) mod effect_id;
+pub(crate) mod effects;
+mod projections;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tumen_actors::partitions::router::{CallOptions, Target};
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::handlers::condition;
+use tumen_core::entities::messages::requests::{
+    BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, Order, Posted, SEND, Search,
+};
+use tumen_core::entities::messages::{Letter, Number};
+use tumen_core::entities::split_id;
+use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::request::MessageId;
+use tumen_core::{PartitionId, UnixMillis};
+
+pub use self::effects::PendingEffect;
+pub use self::projections::ProjectionStatus;
+use crate::error::{Error, Result, TypedError};
+use crate::json::untyped;
+use crate::message::{KeyedContent, decode, encode};
+use crate::node::entities::entity_records::EntityClient;
+use crate::node::workers::message_names::{Forms, MessageSender, Payload, is_unknown_type};
+use crate::node::workers::partition_client::PartitionClient;
+
+/// Number of partitions to which requests are sent concurrently.
+pub(crate) const CONCURRENCY: usize = 64;
+/// Length of the messages in a list without its last one, in bytes.
+const LIST_LEN: usize = 4 << 20;
+/// Depth of a listed message. A deeper one would keep readers of JSON from parsing the whole list.
+const DEPTH_MAX: usize = 64;
+
+/// The messages of a cluster that were sent and are not handled yet. Partitions are counted at slightly different moments, so
+/// one that is on its way may count twice or not at all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct MessageBacklog {
+    /// Number of messages that are on their way or wait for their handler.
+    pub waiting: u64,
+    /// Their length in bytes.
+    pub waiting_bytes: u64,
+    /// Age of the oldest of them, in milliseconds.
+    pub oldest_ms: u64,
+    /// Number of messages and effects that have failed and are tried again.
+    pub failing: u64,
+    /// Number of backlogs that refuse further messages.
+    pub full: u64,
+    /// Number of messages whose delay hasn't ended.
+    pub delayed: u64,
+    /// Number of dead letters.
+    pub dead: u64,
+    /// `true` if messages have been sent in this cluster.
+    pub is_used: bool,
+}
+
+/// A message that has failed, is delayed, or is a dead letter.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct UndeliveredMessage {
+    /// Its id, for orders. A message gets another one when it becomes a dead letter.
+    pub id: String,
+    /// The receiver, as `kind/key`.
+    pub to: String,
+    /// The sender. `None` if it came from outside a handler.
+    pub from: Option<String>,
+    /// Name of its type.
+    pub name: String,
+    /// Time since which it waits or is dead, or until which it is delayed, in milliseconds since 1970.
+    pub since_unix_ms: u64,
+    /// The receiver's last error.
+    pub error: String,
+    /// If it is on its way back: the reason why `from` had rejected it.
+    pub returned: Option<String>,
+    /// Its fields. `null` if they have no JSON form.
+    pub message: serde_json::Value,
+}
+
+/// The part of a node that posts and lists sent messages.
+pub(crate) struct Letters {
+    partitions: PartitionClient,
+    entities: EntityClient,
+    sender: Arc<MessageSender>,
+}
+
+impl Letters {
+    pub(crate) const fn new(
+        partitions: PartitionClient,
+        entities: EntityClient,
+        sender: Arc<MessageSender>,
+    ) -> Self {
+        Self { partitions, entities, sender }
+    }
+
+    /// Stores a message in the inbox of its receiver, whose key the caller has checked.
+    pub(crate) async fn post(
+        &self,
+        posted: &Posted<'_>,
+        keyed: Option<Box<KeyedContent>>,
+        options: CallOptions,
+    ) -> Result<()> {
+        let key = split_id(posted.to).unwrap_or_default().1.as_bytes();
+        let body = encode(posted, Encoding::Positional)
+            .map_err(|why| Error::refused(format!("the message {why}")))?;
+        self.partitions.check_served(|| self.partitions.partition_of(key))?;
+
+        let reply = match Forms::of(keyed, None) {
+            None => self.partitions.runtime().router().call(key, SEND, body, options).await,
+            Some(forms) => {
+                self.sender
+                    .call_in_forms(
+                        Target::Key(key),
+                        Payload { id: SEND, body, encoding: Encoding::Named },
+                        forms,
+                        options,
+                        None,
+                    )
+                    .await
+                    .0
+            }
+        };
+
+        self.partitions.check_cause(&reply, || self.partitions.partition_of(key))?;
+        match reply {
+            Err(why) if is_unknown_type(&why) => Err(Error::refused(
+                "the entity's primary runs a version of tumen without sent messages; nothing changed; retry after the deploy",
+            )),
+            reply => Ok(reply.map(drop)?),
+        }
+    }
+
+    /// Number of messages that wait in an entity's inbox.
+    pub(crate) async fn backlog_of(&self, kind: &str, key: &str) -> Result<u64> {
+        let count = self.ask_about_letters(
+            self.partitions.partition_of(key.as_bytes())?,
+            BACKLOG,
+            format!("{kind}/{key}").into(),
+        );
+        Ok(count.await?.unwrap_or(0))
+    }
+
+    /// The backlog of each partition.
+    pub(crate) async fn backlogs(&self) -> Result<Vec<Backlog>> {
+        let ask = |partition| async move {
+            Ok(self.ask_about_letters::<Backlog>(partition, BACKLOG, Bytes::new()).await?.unwrap_or_default())
+        };
+        stream::iter(self.entities.partitions_with_entities()?)
+            .map(ask)
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await
+    }
+
+    /// Sends each partition its request, and returns the replies of those that answer.
+    pub(crate) async fn ask_each<R: DeserializeOwned>(
+        &self,
+        request: MessageId,
+        bodies: BTreeMap<u32, Bytes>,
+    ) -> BTreeMap<u32, R> {
+        let ask = |(index, body)| async move {
+            let partition = PartitionId::user(index);
+            let reply = self.ask_about_letters::<R>(partition, request, body).await;
+            let reply =
+                reply.inspect_err(|error| tracing::debug!(%partition, %error, "messages not counted"));
+            Some((index, reply.ok()??))
+        };
+        let replies: Vec<_> = stream::iter(bodies).map(ask).buffer_unordered(CONCURRENCY).collect().await;
+        replies.into_iter().flatten().collect()
+    }
+
+    /// `None`: the primary has an older version, which has no letters.
+    async fn ask_about_letters<R: DeserializeOwned>(
+        &self,
+        partition: PartitionId,
+        request: MessageId,
+        body: Bytes,
+    ) -> Result<Option<R>> {
+        self.partitions.check_served(|| Ok(partition))?;
+        match self
+            .partitions
+            .runtime()
+            .router()
+            .call_partition(partition, request, body, self.partitions.call_options())
+            .await
+        {
+            Err(why) if is_unknown_type(&why) => Ok(None),
+            reply => decode(&reply?, Encoding::Positional).map(Some).map_err(Error::refused),
+        }
+    }
+
+    pub(crate) async fn list_letters(
+        &self,
+        are_dead: bool,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<UndeliveredMessage>> {
+        let after = (!after.is_empty()).then(|| parse_id(after)).transpose()?;
+        let mut found = Vec::new();
+        let mut len = 0;
+
+        for (index, backlog) in
+            (0..).zip(self.backlogs().await?).skip(after.map_or(0, |(first, _)| first as usize))
+        {
+            let mut after = after.filter(|(first, _)| *first == index).map(|(_, number)| number);
+            while (if are_dead { backlog.dead } else { backlog.failing }) > 0
+                && found.len() < limit
+                && len < LIST_LEN
+            {
+                let list =
+                    List { are_dead, after, limit: u32::try_from(limit - found.len()).unwrap_or(u32::MAX) };
+                let body = encode(&list, Encoding::Positional).map_err(Error::refused)?;
+                let page: Vec<Listed> =
+                    self.ask_about_letters(PartitionId::user(index), LIST, body).await?.unwrap_or_default();
+
+                let Some(last) = page.last() else { break };
+                after = Some(last.number);
+                len += page.iter().map(|listed| listed.letter.len()).sum::<usize>();
+                found.extend(page.iter().filter_map(|listed| undelivered(index, listed)));
+            }
+        }
+        Ok(found)
+    }
+
+    pub(crate) async fn list_delayed(
+        &self,
+        entity: Option<&str>,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<UndeliveredMessage>> {
+        entity.map(key_of).transpose()?;
+        let after = (!after.is_empty()).then(|| parse_delayed_id(after)).transpose()?;
+        let mut found = Vec::new();
+        let mut len = 0;
+
+        for (index, backlog) in
+            (0..).zip(self.backlogs().await?).skip(after.map_or(0, |(first, _)| first as usize))
+        {
+            let mut after = after.filter(|(first, _)| *first == index).map(|(_, place)| place);
+            while backlog.delayed > 0 && found.len() < limit && len < LIST_LEN {
+                let page: Vec<Listed> =
+                    self.search(index, LIST_DELAYED, entity, after, limit - found.len()).await?;
+                if page.is_empty() {
+                    break;
+                }
+                for listed in page {
+                    let message = undelivered(index, &listed)
+                        .ok_or_else(|| Error::refused("a delayed message cannot be read"))?;
+                    let due = message.since_unix_ms;
+                    after = Some((UnixMillis(due), listed.number));
+                    len += listed.letter.len();
+                    found.push(UndeliveredMessage { id: format!("{}-{due:x}", message.id), ..message });
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    /// Sends a [`Search`] to the partition with this index.
+    async fn search<R: DeserializeOwned>(
+        &self,
+        index: u32,
+        request: MessageId,
+        entity: Option<&str>,
+        after: Option<(UnixMillis, Number)>,
+        limit: usize,
+    ) -> Result<Vec<R>> {
+        let search = Search {
+            entity: entity.map(String::from),
+            after,
+            limit: u32::try_from(limit).unwrap_or(u32::MAX),
+        };
+        let body = encode(&search, Encoding::Positional).map_err(Error::refused)?;
+        self.ask_about_letters(PartitionId::user(index), request, body).await?.ok_or_else(needs_release)
+    }
+
+    pub(crate) async fn order_letter(&self, id: &str, order: Order) -> Result<()> {
+        let (index, request, body) = match parse_delayed_id(id) {
+            Ok((index, place)) if order == Order::Discard => {
+                (index, DROP_DELAYED, encode(&place, Encoding::Positional))
+            }
+            _ => {
+                let (index, number) = parse_id(id)?;
+                (index, ORDER, encode(&(number, order), Encoding::Positional))
+            }
+        };
+        let body = body.map_err(Error::refused)?;
+
+        let partition = *self
+            .entities
+            .partitions_with_entities()?
+            .get(index as usize)
+            .ok_or_else(|| no_such_letter(id))?;
+        self.partitions.check_served(|| Ok(partition))?;
+        match self
+            .partitions
+            .runtime()
+            .router()
+            .call_partition(partition, request, body, self.partitions.call_options())
+            .await
+        {
+            Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchLetter) => Err(no_such_letter(id)),
+            Err(why) if is_unknown_type(&why) => Err(needs_release()),
+            reply => Ok(reply.map(drop)?),
+        }
+    }
+}
+
+fn undelivered(partition: u32, Listed { number, letter }: &Listed) -> Option<UndeliveredMessage> {
+    let letter = Letter::decode(letter)?;
+    let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    Some(UndeliveredMessage {
+        id: format!("{partition}-{number}"),
+        to: letter.to.to_owned(),
+        from: text(letter.from),
+        name: letter.name.to_owned(),
+        since_unix_ms: letter.since.0,
+        error: TypedError::readable(&letter.read_cause()),
+        returned: text(&TypedError::readable(&letter.read_rejection())),
+        message: untyped::to_json(condition::strip(letter.body))
+            .ok()
+            .filter(|json| depth(json) <= DEPTH_MAX)
+            .unwrap_or_default(),
+    })
+}
+
+fn depth(json: &serde_json::Value) -> usize {
+    match json {
+        serde_json::Value::Array(all) => 1 + all.iter().map(depth).max().unwrap_or(0),
+        serde_json::Value::Object(all) => 1 + all.values().map(depth).max().unwrap_or(0),
+        _ => 0,
+    }
+}
+
+fn parse_id(id: &str) -> Result<(u32, Number)> {
+    let parse = |(partition, number): (&str, &str)| {
+        Some((partition.parse().ok()?, Number(u128::from_str_radix(number, 16).ok()?)))
+    };
+    id.split_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
+}
+
+/// The id of a delayed message ends in its due time, by which it is stored.
+fn parse_delayed_id(id: &str) -> Result<(u32, (UnixMillis, Number))> {
+    let parse = |(plain, due): (&str, &str)| {
+        let (index, number) = parse_id(plain).ok()?;
+        Some((index, (UnixMillis(u64::from_str_radix(due, 16).ok()?), number)))
+    };
+    id.rsplit_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
+}
+
+fn key_of(entity: &str) -> Result<&str> {
+    let wrong =
+        || Error::invalid(format!("{entity:?} is not an entity; write its kind and key as in cart/7"));
+    split_id(entity).map(|(_, key)| key).ok_or_else(wrong)
+}
+
+pub(crate) fn needs_release() -> Error {
+    Error::refused("this needs tumen 0.1.7 or later on all nodes; nothing changed; retry after the upgrade")
+}
+
+fn no_such_letter(id: &str) -> Error {
+    Error::NotFound(format!(
+        "there is no message with the id {id:?}, or this command does not apply to it; nothing was changed; list the messages again"
+    ))
+}
