@@ -81,6 +81,9 @@ impl Guard<'_> {
 
         let work = match instance.link.as_ref().map(|link| &link.part) {
             Some(Part::Task { name, .. }) if self.activity == Activity::Other => format!("task {name}"),
+            _ if self.explored.is_attempt => {
+                overseer.describe(self.activity).replacen("message", "effect", 1)
+            }
             _ => overseer.describe(self.activity),
         };
         let may_fail = self.needs_lease && !self.explored.is_attempt;

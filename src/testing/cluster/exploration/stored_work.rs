@@ -11,7 +11,7 @@ use super::cluster::ExploredCluster;
 use super::saboteur::CLOCK_LEAD_MAX_MS;
 use crate::UndeliveredMessage;
 use crate::error::Result;
-use crate::node::PendingEffect;
+use crate::node::{MessageBacklog, PendingEffect};
 use crate::testing::cluster::CHECK_EVERY;
 
 /// Longest interval at which the wait asks again.
@@ -47,9 +47,8 @@ impl ExploredCluster {
         let backlog = self.any_node().admin().message_backlog().await;
         // The work may have begun on a node whose clock is ahead.
         let later_work_age = begun.elapsed() - Duration::from_millis(CLOCK_LEAD_MAX_MS);
-        let has_only_later_work = backlog.as_ref().is_ok_and(|backlog| {
-            backlog.failing == 0 && Duration::from_millis(backlog.oldest_ms) < later_work_age
-        });
+        let has_only_later_work =
+            backlog.as_ref().is_ok_and(|backlog| self.is_all_newer(backlog, &effects, later_work_age));
         if has_only_later_work {
             self.endless_effects
                 .lock()
@@ -74,8 +73,10 @@ impl ExploredCluster {
         if backlog.waiting == 0 {
             return Ok(true);
         }
+
         // An endless effect that began before this wait must finish too, because the test may expect its result.
-        if backlog.failing > 0 || Duration::from_millis(backlog.oldest_ms) >= since.elapsed() {
+        let effects = self.pending_effects().await?;
+        if !self.is_all_newer(&backlog, &effects, since.elapsed()) {
             return Ok(false);
         }
 
@@ -83,8 +84,16 @@ impl ExploredCluster {
             self.saboteur.calm_effects(&effect.entity, &effect.name) >= ENDLESS_FROM
                 || self.endless_effects.lock().contains(&(effect.entity.clone(), effect.name.clone()))
         };
-        let endless = self.pending_effects().await?.iter().filter(is_endless).count();
+        let endless = effects.iter().filter(is_endless).count();
         Ok(backlog.waiting <= endless as u64)
+    }
+
+    /// Returns whether all unfinished work is younger than `age`, and none of it fails.
+    fn is_all_newer(&self, backlog: &MessageBacklog, effects: &[PendingEffect], age: Duration) -> bool {
+        // The backlog's own age leaves out the effects that are running.
+        let now = self.any_node().runtime().lease_guard().clock().unix().0;
+        let effect_ages = effects.iter().map(|effect| now.saturating_sub(effect.since_unix_ms));
+        backlog.failing == 0 && Duration::from_millis(effect_ages.fold(backlog.oldest_ms, u64::max)) < age
     }
 
     async fn pending_effects(&self) -> Result<Vec<PendingEffect>> {
