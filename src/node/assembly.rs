@@ -48,7 +48,7 @@ use super::health::top::Tops;
 use super::membership::cluster_client::ClusterClient;
 use super::membership::http_discovery::HttpDiscovery;
 use super::membership::peer_query_handler::PeerQueryHandler;
-use super::messages::Letters;
+use super::messages::client::Letters;
 use super::placement::draining::NodeOrders;
 use super::placement::load_balancer::follow_load;
 use super::placement::load_survey::LoadSurveys;

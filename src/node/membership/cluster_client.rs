@@ -137,7 +137,7 @@ impl ClusterClient {
         self.runtime.replication().catch_ups(&snapshot).await
     }
 
-    /// Sends a request to the [`PeerQueryHandler`](super::peer_query_handler::Inquiries) of another node.
+    /// Sends a request to the [`PeerQueryHandler`](super::peer_query_handler::PeerQueryHandler) of another node.
     pub(crate) async fn ask(
         &self,
         node: &NodeName,

@@ -1,6 +1,6 @@
 //! What one node asks another, for an operator or for a lookup in an index.
 
-/// A request to the [`PeerQueryHandler`](super::peer_query_handler::Inquiries) of a node. Each has its words in `compat::questions`.
+/// A request to the [`PeerQueryHandler`](super::peer_query_handler::PeerQueryHandler) of a node. Each has its words in `compat::questions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PeerQuery {
     /// Its load.
