@@ -6,6 +6,7 @@ mod settings;
 #[cfg(feature = "testing")]
 pub(crate) mod simulation;
 mod start;
+mod tasks;
 #[cfg(feature = "testing")]
 mod testing;
 

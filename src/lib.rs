@@ -29,6 +29,9 @@
 //!
 //! Begin with the [concepts](manual::guide::concepts) and the [tutorial](manual::guide::tutorial) of the [manual].
 //!
+//! To run an async function of an existing program on exactly one node, you need no actor: see [`Builder::singleton_task`] and
+//! [its guide](manual::guide::existing_program).
+//!
 //! # Three kinds of actor
 //!
 //! | you need | write | register and reach it with |

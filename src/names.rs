@@ -19,6 +19,8 @@ pub mod echo;
 mod on_demand;
 mod ractor_child;
 mod spec;
+pub(crate) mod task_child;
+pub(crate) mod task_context;
 
 // rustdoc lists methods in the order of these modules.
 pub(crate) mod child_client;

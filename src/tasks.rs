@@ -1,7 +1,8 @@
 //! Tasks and ractor actors that are linked to a worker, a child or an entity. They pause while their node has no lease, they
 //! end with the instance that started them, and their failure is that instance's failure.
 //!
-//! See [`Context::spawn`](crate::Context::spawn) and [`Myself`].
+//! See [`Context::spawn`](crate::Context::spawn) and [`Myself`]. To run a function once in the cluster without writing an actor, see
+//! [`Builder::singleton_task`](crate::Builder::singleton_task) and [`TaskContext`].
 
 mod methods;
 mod myself;
@@ -12,6 +13,7 @@ use tumen_actors::tasks::SpawnError;
 
 use crate::error::{Error, Result, sources};
 
+pub use crate::names::task_context::TaskContext;
 pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
 
 /// Converts the result of a task. A reader that leaves its stream must not restart the actor.

@@ -21,11 +21,12 @@ use tumen_core::cluster::placement::coordinator;
 use tumen_core::cluster::placement::snapshot::GroupSpec;
 use tumen_core::names::children::placement::Placement;
 use tumen_core::names::children::placement_registry::PlacementRegistry;
-use tumen_core::{GroupId, names};
+use tumen_core::{GroupId, SortedMap, names};
 
 use crate::arbiter::Arbiter;
 use crate::config::{Config, Value};
 use crate::error::{ChildError, Result};
+use crate::names::task_child::DeclaredTasks;
 use crate::node::children::child_kind::ChildKind;
 use crate::node::children::declarations::Singleton;
 use crate::node::children::shards::DeclaredSet;
@@ -42,6 +43,7 @@ pub(super) struct ChildRegistrations {
     pub(super) kinds: Vec<Result<ChildKind, ChildError>>,
     pub(super) singletons: Vec<Result<Singleton>>,
     pub(super) sets: Vec<Result<DeclaredSet>>,
+    pub(super) tasks: DeclaredTasks,
     pub(super) placements: Placements,
     pub(super) resolver: Option<Resolver>,
 }
@@ -61,6 +63,7 @@ impl ChildRegistrations {
         kinds: Vec::new(),
         singletons: Vec::new(),
         sets: Vec::new(),
+        tasks: DeclaredTasks(SortedMap::new()),
         placements: Placements(Vec::new()),
         resolver: None,
     };

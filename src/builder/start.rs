@@ -117,6 +117,7 @@ async fn start_node(
     let placements = placements(children.placements, &callback_guard)?;
 
     let secrets = Secrets::new(&config)?;
+    application.providers.add(|_| children.tasks);
     let resources = application.providers.create(&config.name);
     let Surroundings { ports, adapt } = match hooks.surroundings.take() {
         Some(create) => create(),

@@ -17,6 +17,7 @@ mod calls_and_sends;
 mod children_on_demand;
 #[allow(dead_code, reason = "the program `slow` uses the rest")]
 mod clients;
+mod cluster_tasks;
 mod collections;
 mod costs;
 mod crowds;

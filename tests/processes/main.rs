@@ -19,6 +19,7 @@ mod cluster_recovery;
 mod cluster_restart;
 mod cluster_seed_demo;
 mod cluster_start;
+mod cluster_tasks;
 mod commands;
 mod common_mistakes;
 mod confirmations;

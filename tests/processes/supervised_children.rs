@@ -97,14 +97,19 @@ fn script(path: PathBuf, words: &[&str]) -> PathBuf {
 
 /// Starts three processes that run `run_node`, which sets their lease.
 pub(crate) fn start_application(run_node: fn(&str)) -> Cluster {
+    start_application_with(run_node, Options { lease: None, ..Options::default() })
+}
+
+/// As [`start_application`], with a lease or with proxies.
+pub(crate) fn start_application_with(run_node: fn(&str), options: Options) -> Cluster {
     own_process::play_role(ROLE, run_node);
-    let mut cluster = Cluster::prepare(3, Options { lease: None, ..Options::default() });
+    let mut cluster = Cluster::prepare(3, options);
     let command = own_process::command();
     let words = [command.get_program()].into_iter().chain(command.get_args());
     let words: Vec<&str> = words.map(|word| word.to_str().unwrap()).collect();
     let program = script(cluster.dir().join("jobs"), &words);
     for number in 0..3 {
-        let seeds = [1, 2].map(|next| cluster.node((number + next) % 3).listen.clone()).join(",");
+        let seeds = [1, 2].map(|next| cluster.node((number + next) % 3).advertise.clone()).join(",");
         let node = cluster.node_mut(number);
         node.program = Some(program.clone());
         let envs = [
@@ -112,6 +117,7 @@ pub(crate) fn start_application(run_node: fn(&str)) -> Cluster {
             ("NODE_ID", &node.name),
             ("TUMEN_JOIN", &seeds),
             ("TUMEN_LISTEN", &node.listen),
+            ("TUMEN_ADVERTISE", &node.advertise),
             ("HTTP_ADDR", &node.http),
         ];
         node.envs = envs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();

@@ -72,6 +72,11 @@ impl Schedule {
         Self { lateness_max: lateness, ..self }
     }
 
+    /// Checks the times before a child has set them.
+    pub(crate) fn validate(&self) -> Result<(), String> {
+        self.clone().check(&|| None).map(drop).map_err(|why| why.to_string())
+    }
+
     /// `stored` returns the text with which the schedule is stored, if it is.
     #[cfg_attr(not(feature = "cron"), expect(unused_variables, reason = "a period has one reading"))]
     pub(super) fn check(self, stored: &dyn Fn() -> Option<String>) -> Result<CheckedTimes, InvalidTimes> {

@@ -1,0 +1,196 @@
+//! Runs an async function once in the cluster, as the linked task of a child.
+//!
+//! The function may have started actors or threads that tumen cannot pause, so its future must be dropped before a successor
+//! begins. Other nodes may take over as soon as the lease expires, but a leader election can let it expire too. So the
+//! successor waits, as with Akka's `down-removal-margin`:
+//!
+//! ```text
+//!  old node  ─ lease expires ─▶ paused ─ 1 to 1.6 s ─▶ dropped
+//!  new node                 └─ at the earliest: the child starts ─ 2.5 s ─▶ the function is called
+//! ```
+//!
+//! After an orderly move the predecessor has certainly been dropped, and the successor does not wait.
+
+use std::any::Any;
+use std::fmt::{self, Display};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+use tumen_actors::supervision::Failure;
+use tumen_actors::tasks::Watchdog;
+use tumen_core::supervision::Supervision;
+use tumen_core::{Kind, SortedMap};
+
+use super::task_context::TaskContext;
+use super::{Child, ChildContext, Receive, Schedule, ScheduledRun};
+use crate::error::{Error, Result, sources};
+use crate::message::Message;
+use crate::shards::Shard;
+
+/// Time without a lease after which the future is dropped. The node checks twice a second.
+const DROP_AFTER: Duration = Duration::from_secs(1);
+/// Covers [`DROP_AFTER`], one late check, the drift of clocks, and the work of drop guards. **Nodes of different versions rely on
+/// each other's times**, so this one must never fall, and that one must never rise.
+const TAKEOVER_DELAY: Duration = Duration::from_millis(2500);
+/// Name of the linked task, and of the schedule. It is stored with the schedule's progress.
+const RUN: &str = "run";
+
+type Function<T> = Arc<dyn Fn(TaskContext<T>) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+
+/// A function of the application, and when to call it.
+#[derive(Clone)]
+pub(crate) enum TaskFunction {
+    Singleton(Function<()>),
+    Sharded(Function<Shard>),
+    Scheduled(Schedule, Function<ScheduledRun>),
+}
+
+/// A task as the builder declares it.
+#[derive(Clone)]
+pub(crate) struct DeclaredTask {
+    pub(crate) function: TaskFunction,
+    /// The limit of its watchdog, if it has one.
+    pub(crate) progress_within: Option<Duration>,
+}
+
+/// The tasks of one node, by the kind of their children. It is a resource of that node.
+pub(crate) struct DeclaredTasks(pub(crate) SortedMap<Kind, DeclaredTask>);
+
+/// The child that runs a function. Each function has its own kind, so that it is placed only on nodes that declare it.
+pub(crate) struct TaskChild {
+    task: DeclaredTask,
+    /// Number of instances before this one.
+    restarts: u32,
+}
+
+/// The message of the schedule.
+#[derive(Serialize, Deserialize)]
+struct RunIsDue;
+
+impl Message for RunIsDue {
+    type Reply = ();
+}
+
+/// Erases the types of a function and of its error.
+pub(crate) fn erase<T, F, E>(function: impl Fn(TaskContext<T>) -> F + Send + Sync + 'static) -> Function<T>
+where
+    F: Future<Output = Result<(), E>> + Send + 'static,
+    E: Display + 'static,
+{
+    Arc::new(move |cx| {
+        let future = function(cx);
+        Box::pin(async move { future.await.map_err(convert_error) })
+    })
+}
+
+/// An error of tumen keeps its meaning. The alternate format includes the causes of an `anyhow::Error`.
+fn convert_error<E: Display + 'static>(error: E) -> Error {
+    let text = format!("{error:#}");
+    let error: Box<dyn Any> = Box::new(error);
+    error.downcast().map_or_else(|_| Error::failed(text), |own| *own)
+}
+
+impl Child for TaskChild {
+    // The builder replaces it with the name of the function.
+    const KIND: &'static str = "task";
+    const SUPERVISION: Supervision = Supervision::new().drop_paused_after(DROP_AFTER);
+    type Args = ();
+
+    async fn start((): (), cx: &mut ChildContext<Self>) -> Result<Self> {
+        let known = cx.node_handle().name_client().child_info(cx.name());
+        let known = known.ok_or_else(|| Error::failed("it was terminated before it started"))?;
+        let task = cx.get::<DeclaredTasks>()?.0.get(&known.spec.kind).cloned();
+        let task = task.ok_or_else(|| Error::failed("this node does not declare the task"))?;
+
+        if cx.handed() != Some(&handover_for(known.restarts)) {
+            wait_for_predecessor(cx).await?;
+        }
+
+        let watchdog = task.progress_within.map(Watchdog::new);
+        match &task.function {
+            TaskFunction::Singleton(function) => spawn_endless(cx, function, watchdog, ())?,
+            TaskFunction::Sharded(function) => {
+                let shard = cx.shard().ok_or_else(|| Error::failed("a sharded task must run as a shard"))?;
+                spawn_endless(cx, function, watchdog, shard)?;
+            }
+            TaskFunction::Scheduled(times, _) => cx.set_schedule(RUN, times.clone(), RunIsDue)?,
+        }
+        Ok(Self { task, restarts: known.restarts })
+    }
+
+    async fn on_handover(&mut self, _: &mut ChildContext<Self>) -> Option<Bytes> {
+        Some(handover_for(self.restarts.checked_add(1)?))
+    }
+}
+
+impl Receive<RunIsDue> for TaskChild {
+    async fn receive(&mut self, _: RunIsDue, cx: &mut ChildContext<Self>) -> Result<()> {
+        let (TaskFunction::Scheduled(_, function), Some(run)) = (&self.task.function, cx.scheduled_run())
+        else {
+            return Err(Error::rejected("only its schedule runs this task"));
+        };
+        let function = Arc::clone(function);
+        let watchdog = self.task.progress_within.map(Watchdog::new);
+        let context = TaskContext::new(cx, watchdog.clone(), run.clone());
+
+        // The schedule retries a run that fails, so an error does not restart the child.
+        let reply = cx.keep_reply::<()>()?;
+        let task = Box::pin(async move {
+            let result = function(context).await;
+            match result {
+                Ok(()) => reply.send(()),
+                Err(why) => reply.fail(why),
+            };
+            Ok(())
+        });
+        cx.spawner.spawn(RUN, watchdog, task).map_err(Error::failed)?;
+        Err(Error::ReplyLater)
+    }
+}
+
+impl fmt::Debug for DeclaredTasks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_set().entries(self.0.keys()).finish()
+    }
+}
+
+/// Returns the proof of an orderly end, for the instance with this number of restarts. It names that instance, because the
+/// cluster passes the same bytes on if a node is lost before it has reported its start.
+fn handover_for(restarts: u32) -> Bytes {
+    format!("task ended before start {restarts}").into()
+}
+
+async fn wait_for_predecessor(cx: &mut ChildContext<TaskChild>) -> Result<()> {
+    tokio::select! {
+        biased;
+        () = cx.stopping() => Err(Error::failed("it was stopped before it started")),
+        () = tokio::time::sleep(TAKEOVER_DELAY) => Ok(()),
+    }
+}
+
+/// Starts a function that has to run until it is stopped.
+fn spawn_endless<T: Send + 'static>(
+    cx: &mut ChildContext<TaskChild>,
+    function: &Function<T>,
+    watchdog: Option<Watchdog>,
+    work: T,
+) -> Result<()> {
+    let function = Arc::clone(function);
+    let context = TaskContext::new(cx, watchdog.clone(), work);
+    let stop_signal = cx.info.stop_signal.clone();
+
+    let task = Box::pin(async move {
+        match function(context).await {
+            Ok(()) if stop_signal.is_stopping() => Ok(()),
+            Ok(()) => Err(Failure::of("it returned, but it must run until `cx.stopping()` completes")),
+            Err(why) => {
+                sources::log(&why, "task");
+                Err(Failure { text: why.to_string(), is_refusal: why.is_passing() })
+            }
+        }
+    });
+    cx.spawner.spawn(RUN, watchdog, task).map_err(Error::failed)
+}

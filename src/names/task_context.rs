@@ -1,0 +1,110 @@
+//! The context of a function that runs once in the cluster.
+
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tumen_actors::supervision::StopSignal;
+use tumen_actors::tasks::Watchdog;
+use tumen_core::names::{FencingToken, Name};
+
+use super::{ChildContext, SavedState, ScheduledRun};
+use crate::error::Result;
+use crate::node::Node;
+use crate::shards::Shard;
+
+/// The argument of a function that the cluster runs on one node. Clones are cheap.
+///
+/// | Declared with | The function receives |
+/// |---|---|
+/// | [`Builder::singleton_task`](crate::Builder::singleton_task) | `TaskContext` |
+/// | [`Builder::sharded_task`](crate::Builder::sharded_task) | `TaskContext<Shard>`, with [`Self::shard`] |
+/// | [`Builder::scheduled_task`](crate::Builder::scheduled_task) | `TaskContext<ScheduledRun>`, with [`Self::scheduled_run`] |
+#[derive(Clone, Debug)]
+pub struct TaskContext<T = ()> {
+    name: Name,
+    node: Node,
+    fencing_token: FencingToken,
+    stop_signal: StopSignal,
+    saved_state: SavedState,
+    watchdog: Option<Watchdog>,
+    work: T,
+}
+
+impl<T> TaskContext<T> {
+    pub(super) fn new<C>(child: &ChildContext<C>, watchdog: Option<Watchdog>, work: T) -> Self {
+        Self {
+            name: child.name().clone(),
+            node: child.node_handle().clone(),
+            fencing_token: child.fencing_token(),
+            stop_signal: child.info.stop_signal.clone(),
+            saved_state: child.saved_state(),
+            watchdog,
+            work,
+        }
+    }
+
+    /// Completes when the function should return, because the task moves or its node stops. tumen drops a function that still
+    /// runs 4 s later. The future does not borrow the context.
+    pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<T> {
+        self.stop_signal.stopping()
+    }
+
+    /// Returns whether [`Self::stopping`] has completed.
+    pub fn is_stopping(&self) -> bool {
+        self.stop_signal.is_stopping()
+    }
+
+    /// Reports that the function has done some work, or has checked that there is none. It has no effect unless the task has a
+    /// [watchdog](crate::Builder::task_watchdog).
+    pub fn progress(&self) {
+        if let Some(watchdog) = &self.watchdog {
+            watchdog.progress();
+        }
+    }
+
+    /// Returns a number that is larger for each later instance of the task. Send it with writes to other systems, and let
+    /// them reject lower numbers. That protects them from a process that was frozen while another node took over.
+    pub const fn fencing_token(&self) -> FencingToken {
+        self.fencing_token
+    }
+
+    /// Saves a small state, such as a cursor, for later instances and runs. Each shard has its own state.
+    ///
+    /// # Errors
+    /// As [`ChildContext::save`].
+    pub fn save<S: Serialize + DeserializeOwned>(&self, state: &S) -> BoxFuture<'static, Result<()>> {
+        self.saved_state.save(state)
+    }
+
+    /// Returns the state that was [saved](Self::save) last, on any node. This is a local read.
+    ///
+    /// # Errors
+    /// The saved state is not an `S`.
+    pub fn saved<S: DeserializeOwned>(&self) -> Result<Option<S>> {
+        self.saved_state.get()
+    }
+
+    /// Returns the name of the child that runs the function. The name of a shard contains its index.
+    pub const fn name(&self) -> &Name {
+        &self.name
+    }
+
+    /// Returns the node that runs the function, for calls, topics and configuration.
+    pub const fn node_handle(&self) -> &Node {
+        &self.node
+    }
+}
+
+impl TaskContext<Shard> {
+    /// Returns the index of this shard, and the number of shards.
+    pub const fn shard(&self) -> &Shard {
+        &self.work
+    }
+}
+
+impl TaskContext<ScheduledRun> {
+    /// Returns the due time, the id and the attempt of this run.
+    pub const fn scheduled_run(&self) -> &ScheduledRun {
+        &self.work
+    }
+}
