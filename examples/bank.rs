@@ -14,7 +14,7 @@
 //! cargo run -- messages failing --http http://127.0.0.1:8101    # the deposit waits
 //! ```
 //!
-//! docs/guide/tutorial.md shows how to add nodes.
+//! docs/guide/tutorial-entities.md shows how to add nodes.
 
 use std::future::ready;
 

@@ -16,7 +16,7 @@
 //! acknowledgement in NATS either, because a node can die between counting and acknowledging. The entity stores position and
 //! totals in one write.
 //!
-//! `NATS_URL` names the server. docs/guide/tutorial.md shows how to add nodes.
+//! `NATS_URL` names the server. docs/guide/tutorial-entities.md shows how to add nodes.
 
 use async_nats::jetstream::consumer::{DeliverPolicy, pull::OrderedConfig};
 use async_nats::jetstream::{self, stream};
