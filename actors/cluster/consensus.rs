@@ -37,6 +37,7 @@
 //! ms would need an `election_timeout_max` of 80 ms, heartbeats of 10 ms, and a machine on which no thread and no fsync is
 //! ever 60 ms late. Otherwise healthy leaders would be replaced.
 
+mod absent_voters;
 mod background_tasks;
 mod bare_heartbeats;
 mod handle;

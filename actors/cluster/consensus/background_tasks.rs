@@ -1,5 +1,6 @@
 //! The tasks that run beside openraft: they publish its metrics, send heartbeats, and verify that a majority follows.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use openraft::ServerState;
 use tokio::task::{JoinHandle, JoinSet};
-use tumen_core::ids::Term;
+use tumen_core::ids::{Life, Term};
 
 use super::bare_heartbeats;
 use super::round_trips::GROWTH_MAX;
@@ -105,6 +106,11 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
     // A leader counts itself among the majority.
     shared.connections.record_contact(true);
 
+    // openraft would log an error for each voter, several times a second.
+    if !is_majority_connected(&shared, &raft) {
+        return false;
+    }
+
     // A leader that is cut off never gets an answer.
     let shortest = shared.settings.election_timeout_max;
     let patience =
@@ -126,6 +132,20 @@ async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
         is_newer
     });
     true
+}
+
+fn is_majority_connected(shared: &ConsensusParts, raft: &Raft) -> bool {
+    let metrics = raft.metrics();
+    let seen = metrics.borrow();
+    let port = &shared.connections.exchange.port;
+
+    let mut connected = BTreeSet::from([shared.store.store_id()]);
+    for (store_id, voter) in seen.membership_config.membership().nodes() {
+        if voter.node.as_ref().is_some_and(|node| port.is_connected(node)) {
+            connected.insert(Life(*store_id));
+        }
+    }
+    electorate(&seen).is_majority(&connected)
 }
 
 /// Asks through openraft. If that is late, a voter may be waiting for its disk, so bare heartbeats ask too.

@@ -18,11 +18,13 @@ use tumen_core::cluster::consensus::lease::Contacts;
 use tumen_core::cluster::consensus::slow_disks::Allowance;
 use tumen_core::ids::{Life, Term};
 
+use super::absent_voters;
 use super::round_trips::GROWTH_MAX;
 use super::rpc::{Refusal, Reply, Request, RequestError, RpcChannel};
 use super::types::{TypeConfig, VoterNode};
 use crate::clock::Clock;
 use crate::store::Store;
+use crate::upkeep;
 
 /// First delay before an unreachable voter is tried again. It doubles up to eight times this value. After a short
 /// interruption, a connection must work again well within an election timeout.
@@ -61,6 +63,8 @@ pub(super) struct VoterConnection {
     connections: VoterConnections,
     store_id: u64,
     voter_node: VoterNode,
+    /// openraft creates a connection for each confirmation of its leadership, and a lasting one for replication.
+    is_unused: bool,
 }
 
 type Failure<E> = RPCError<u64, VoterNode, RaftError<u64, E>>;
@@ -69,7 +73,12 @@ impl RaftNetworkFactory<TypeConfig> for VoterConnections {
     type Network = VoterConnection;
 
     async fn new_client(&mut self, store_id: u64, voter_node: &VoterNode) -> VoterConnection {
-        VoterConnection { connections: self.clone(), store_id, voter_node: voter_node.clone() }
+        VoterConnection {
+            connections: self.clone(),
+            store_id,
+            voter_node: voter_node.clone(),
+            is_unused: true,
+        }
     }
 }
 
@@ -118,7 +127,14 @@ impl RaftNetwork<TypeConfig> for VoterConnection {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, Failure<openraft::error::Infallible>> {
-        match self.send_request(Request::Append(rpc), &option).await? {
+        let is_confirmation = std::mem::take(&mut self.is_unused) && rpc.entries.is_empty();
+        let reply = self.send_request(Request::Append(rpc), &option).await;
+        if is_confirmation && matches!(reply, Err(RPCError::Unreachable(_))) {
+            // openraft logs an error for each failure that precedes the majority's replies. So fail just before its timeout.
+            upkeep::sleep(option.hard_ttl() * (GROWTH_MAX - 1)).await;
+        }
+
+        match reply? {
             Reply::Append(response) => Ok(response),
             _ => unexpected_reply(),
         }
@@ -163,6 +179,13 @@ impl RaftNetwork<TypeConfig> for VoterConnection {
     }
 
     fn backoff(&self) -> Backoff {
-        Backoff::new((0..).map(|attempt: u32| BACKOFF * 2_u32.pow(attempt.min(3))))
+        let port = Arc::clone(&self.connections.exchange.port);
+        let node = self.voter_node.node.clone();
+        Backoff::new((0..).map(move |attempt: u32| {
+            if let Some(node) = &node {
+                absent_voters::await_in_next_sleep(Arc::clone(&port), node.clone());
+            }
+            BACKOFF * 2_u32.pow(attempt.min(3))
+        }))
     }
 }

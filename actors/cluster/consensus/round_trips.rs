@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::ids::NodeName;
 
+use super::absent_voters;
 use crate::upkeep;
 
 /// Largest multiple of its configured length that a deadline reaches.
@@ -91,12 +92,18 @@ impl AsyncRuntime for PatientRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        TokioRuntime::spawn(absent_voters::scope(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
         // openraft ends a pause at random if an event arrives at its last moment, and otherwise waits for the rest of zero.
-        if duration.is_zero() { Box::pin(std::future::ready(())) } else { Box::pin(upkeep::sleep(duration)) }
+        let pause = (!duration.is_zero()).then(|| upkeep::sleep(duration));
+        Box::pin(async move {
+            if let Some(pause) = pause {
+                pause.await;
+            }
+            absent_voters::wait_for_session().await;
+        })
     }
 
     fn sleep_until(deadline: Instant) -> Self::Sleep {

@@ -46,6 +46,11 @@ pub trait RaftPort: Send + Sync + 'static {
     /// The message certainly does not arrive.
     fn send(&self, to: &NodeName, body: Bytes) -> Result<(), PortError>;
 
+    /// Returns false if [`Self::send`] would fail with [`PortError::Unreachable`] now.
+    fn is_connected(&self, _node: &NodeName) -> bool {
+        true
+    }
+
     /// Returns true if a node is known to have `Feature::LeaseSetting`. It then grants the committed lease, and reads votes
     /// that report the last contact with a leader.
     fn has_lease_setting(&self, _node: &NodeName) -> bool {

@@ -232,6 +232,10 @@ struct RaftTransport {
 }
 
 impl consensus::RaftPort for RaftTransport {
+    fn is_connected(&self, node: &NodeName) -> bool {
+        self.transport.sessions().iter().any(|session| session.peer.node == *node)
+    }
+
     fn has_lease_setting(&self, node: &NodeName) -> bool {
         self.identity.lease.is_followed_by(node)
     }

@@ -1,0 +1,54 @@
+//! Keeps openraft from retrying a voter that has no session. It logs several errors for each attempt, which would flood the
+//! application's subscriber while one node is down.
+//!
+//! openraft sleeps for a fixed time between attempts, and a long time would delay a voter that returns. So the backoff notes the
+//! voter in its task, and the sleep that follows lasts until that voter is connected again. openraft can still close the stream
+//! during that sleep.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tumen_core::ids::NodeName;
+
+use super::rpc::RaftPort;
+use crate::upkeep;
+
+/// Interval at which a sleep checks for the session.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+/// Longest pause between two attempts. openraft doesn't purge entries that an attempt is about to send.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+tokio::task_local! {
+    static AWAITED: RefCell<Option<AwaitedVoter>>;
+}
+
+#[derive(Clone)]
+struct AwaitedVoter {
+    port: Arc<dyn RaftPort>,
+    node: NodeName,
+    until: Instant,
+}
+
+/// Runs one of openraft's tasks.
+pub(super) fn scope<F: Future>(task: F) -> impl Future<Output = F::Output> {
+    AWAITED.scope(RefCell::new(None), task)
+}
+
+/// Makes the task's next sleep wait for this voter.
+pub(super) fn await_in_next_sleep(port: Arc<dyn RaftPort>, node: NodeName) {
+    let voter = AwaitedVoter { port, node, until: upkeep::now() + PAUSE_MAX };
+    // Outside openraft's tasks, the sleep keeps its length.
+    let _ = AWAITED.try_with(|awaited| awaited.replace(Some(voter)));
+}
+
+/// Waits until the awaited voter has a session, if there is such a voter. openraft restarts its sleep after each event, so the
+/// voter stays noted until this function completes.
+pub(super) async fn wait_for_session() {
+    let Ok(Some(voter)) = AWAITED.try_with(|awaited| awaited.borrow().clone()) else { return };
+    while !voter.port.is_connected(&voter.node) && upkeep::now() < voter.until {
+        upkeep::sleep(CHECK_EVERY).await;
+    }
+    AWAITED.with(RefCell::take);
+}
