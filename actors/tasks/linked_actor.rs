@@ -109,9 +109,10 @@ impl<M: ractor::Message> LinkedActor<M> {
         Err(SpawnError::Failed(Failure { text, is_refusal }))
     }
 
-    /// Waits until the actor has handled the messages that are in its mailbox now, or has ended.
-    pub fn wait_until_handled(&self) -> impl Future<Output = ()> + Send + use<M> {
-        wait_until_handled(self.actor.get_cell())
+    /// Returns a channel that closes once the actor has handled the messages that are in its mailbox now, or has ended.
+    /// `None`: it has ended already.
+    pub fn send_marker(&self) -> Option<oneshot::Receiver<Vec<u8>>> {
+        send_marker(&self.actor.get_cell())
     }
 
     /// Returns whether the actor handles messages now: it has not ended, is not replaced, and its node has a lease.

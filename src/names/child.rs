@@ -3,6 +3,7 @@
 use std::future::Future;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tumen_core::supervision::Supervision;
@@ -79,6 +80,13 @@ pub trait Child: Sized + Send + 'static {
     #[doc(hidden)]
     fn read_child_args(reader: &mut ArgsReader<'_>) -> Result<Self::Args, String> {
         reader.take(WHOLE, None)
+    }
+
+    /// Returns the work that the last handler has left after its reply. Only for [`Ractor`](super::Ractor).
+    #[doc(hidden)]
+    fn remaining_child_work<'a>(&'a mut self, cx: &'a mut ChildContext<Self>) -> Option<BoxFuture<'a, ()>> {
+        let _ = cx;
+        None
     }
 
     /// Starts an instance. By default it has to finish within [`START_WITHIN`](super::START_WITHIN). Other children can start

@@ -153,6 +153,42 @@ impl<C: Child> ChildClient<C> {
     }
 }
 
+// These are methods of the node, because a new method of the reference would hide an actor's method with the same name.
+/// # Hand-written casts to children and shards
+impl Node {
+    /// Sends a hand-written message to a child, a singleton or a [shard](Self::shard), and waits for no reply. Use it for a
+    /// [ractor actor](crate::Ractor), which has no methods for [`ChildClient::cast`].
+    ///
+    /// ```no_run
+    /// # use tumen::prelude::*;
+    /// # #[derive(Serialize, Deserialize)] struct Add(u64);
+    /// # impl Message for Add { type Reply = u64; }
+    /// # fn f<Counter: Receive<Add>>(node: Node) -> Result<()> {
+    /// node.cast_to(&node.shard::<Counter>("counters", "ann"), Add(1))?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Node::cast_name`].
+    #[doc(alias = "cast_shard")]
+    pub fn cast_to<C: Receive<M>, M: Message>(&self, child: &ChildClient<C>, message: M) -> Result<()> {
+        self.name_client().cast(recipient_of(child)?, message)
+    }
+
+    /// As [`Self::cast_to`], but waits up to `within` if too many casts are queued.
+    ///
+    /// # Errors
+    /// As [`Node::cast_name`].
+    pub async fn cast_to_within<C: Receive<M>, M: Message>(
+        &self,
+        child: &ChildClient<C>,
+        message: M,
+        within: Duration,
+    ) -> Result<()> {
+        self.name_client().cast_within(recipient_of(child)?, message, within).await
+    }
+}
+
 impl<C: ActorMethods> Deref for ChildClient<C> {
     type Target = C::CallsOf<Self>;
 

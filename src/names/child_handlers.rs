@@ -197,6 +197,10 @@ impl<C: Child> ChildHost for TypedChild<C> {
         self.cx.replies.take_present()
     }
 
+    fn remaining_work(&mut self) -> Option<BoxFuture<'_, ()>> {
+        self.child.remaining_child_work(&mut self.cx)
+    }
+
     fn handle_started(&mut self, waker: Waker) {
         self.cx.start_schedules(waker);
     }

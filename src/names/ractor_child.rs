@@ -5,10 +5,12 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, OptionFuture};
 use ractor::{Actor, ActorRef, RpcReplyPort};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot::{self, error::TryRecvError};
+use tumen_actors::supervision::Interrupted;
 use tumen_actors::tasks::LinkedActor;
 use tumen_core::supervision::Supervision;
 
@@ -63,14 +65,32 @@ pub trait RactorChild: Sized + 'static {
 
 /// Converts a message from any node into a message of a ractor actor.
 pub trait Forward<M: Message>: RactorChild {
-    /// The actor may keep the port and reply later. If the reply is `()`, this function may drop the port: the call then returns
+    /// The caller receives the reply as soon as the actor sends it, also if the handler keeps working. The actor may keep the
+    /// port and reply later. If the reply is `()`, this function may drop the port: the call then returns
     /// when the actor has handled the message.
     fn forward(message: M, reply: RpcReplyPort<M::Reply>) -> <Self::Actor as Actor>::Msg;
 }
 
 /// The child that runs the ractor actor of `K`. It fails and stops when the actor does, and the other way round. See
 /// [`ChildContext::spawn_actor`] for what holds without a lease.
-pub struct Ractor<K: RactorChild>(LinkedActor<<K::Actor as Actor>::Msg>);
+pub struct Ractor<K: RactorChild> {
+    linked: LinkedActor<<K::Actor as Actor>::Msg>,
+    /// Set if the actor has replied to a call and may still be handling it. The channel closes once it has finished.
+    unfinished: Option<oneshot::Receiver<Vec<u8>>>,
+}
+
+impl<K: RactorChild> Ractor<K> {
+    /// Ends the child if the actor has ended, and returns how it did.
+    fn follow_exit(&self, cx: &mut ChildContext<Self>) -> Option<Result<(), Interrupted>> {
+        let exit = self.linked.exit();
+        match &exit {
+            Some(Ok(())) => cx.stop(),
+            Some(Err(why)) => cx.fail_with(why.clone().into()),
+            None => {}
+        }
+        exit
+    }
+}
 
 impl<K: RactorChild> Child for Ractor<K> {
     const KIND: &'static str = K::KIND;
@@ -83,13 +103,21 @@ impl<K: RactorChild> Child for Ractor<K> {
         cx.spawner
             .spawn_actor(K::KIND, registry_name, actor, arguments, true, failure_of_actor)
             .await
-            .map(Self)
+            .map(|linked| Self { linked, unfinished: None })
             .map_err(|why| not_spawned(&why, why.to_string()))
     }
 
+    fn remaining_child_work<'a>(&'a mut self, cx: &'a mut ChildContext<Self>) -> Option<BoxFuture<'a, ()>> {
+        let handled = self.unfinished.take()?;
+        Some(Box::pin(async move {
+            drop(handled.await);
+            self.follow_exit(cx);
+        }))
+    }
+
     async fn on_stop(&mut self, _: &mut ChildContext<Self>) {
-        if self.0.is_active() {
-            let actor = self.0.actor.clone();
+        if self.linked.is_active() {
+            let actor = self.linked.actor.clone();
             K::before_stop(actor).await;
         }
     }
@@ -108,18 +136,32 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
         }
         let has_port = matches!(replied, Err(TryRecvError::Empty));
 
-        let is_sent = self.0.actor.cast(message).is_ok();
-        // ractor's mailbox has no limit, so further messages wait in the child's.
-        self.0.wait_until_handled().await;
-
-        let exit = self.0.exit();
-        match &exit {
-            Some(Ok(())) => cx.stop(),
-            Some(Err(why)) => cx.fail_with(why.clone().into()),
-            None => {}
+        let is_sent = self.linked.actor.cast(message).is_ok();
+        // ractor's mailbox has no limit, so further messages wait in the child's until the actor has handled this one.
+        let mut handled = self.linked.send_marker();
+        if has_port && !cx.replies.is_for_cast {
+            let early = tokio::select! {
+                biased;
+                _ = OptionFuture::from(handled.as_mut()) => None,
+                replied = &mut reply => Some(replied),
+            };
+            match early {
+                Some(Ok(value)) => {
+                    // The reply leaves when this handler returns, so the child waits for the actor afterwards.
+                    self.unfinished = handled;
+                    caller.send(value);
+                    return Err(Error::ReplyLater);
+                }
+                Some(Err(_)) => replied = Err(TryRecvError::Closed),
+                None => handled = None,
+            }
         }
+        drop(OptionFuture::from(handled).await);
 
-        match (if has_port { reply.try_recv() } else { replied }, exit) {
+        if matches!(replied, Err(TryRecvError::Empty)) {
+            replied = reply.try_recv();
+        }
+        match (replied, self.follow_exit(cx)) {
             (Ok(value), _) if has_port => caller.send(value),
             _ if !is_sent => caller.fail(Error::refused("the actor has ended; nothing changed; retry")),
             (_, Some(Err(why))) => caller.fail(Error::failed(why)),

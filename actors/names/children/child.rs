@@ -75,6 +75,11 @@ pub trait ChildHost: Send + 'static {
         None
     }
 
+    /// Returns the work that the last handler has left after its kept reply. The next message waits for it.
+    fn remaining_work(&mut self) -> Option<BoxFuture<'_, ()>> {
+        None
+    }
+
     /// Returns `Some` if the child wants to end after the last message: `Ok` in good order, `Err` with the reason of a
     /// failure.
     fn exit_request(&mut self) -> Option<Result<(), Failure>> {

@@ -394,8 +394,20 @@ impl ChildActor {
         if let Err(why) = reply {
             tracing::warn!(name = %self.name, error = %why, "timer of a child failed");
         }
+        self.finish_work(&mut *state.host).await?;
         self.stop_if_requested(&mut *state.host).await;
         Ok(())
+    }
+
+    /// Runs the part of a handler that follows its reply.
+    async fn finish_work(&self, host: &mut dyn ChildHost) -> Result<(), Interrupted> {
+        let Some(work) = host.remaining_work() else { return Ok(()) };
+        // As a message, it would be admitted and counted a second time.
+        match Box::pin(self.control.watched.run(Activity::Other, work)).await {
+            // The work was not polled, because of a crash or an injected error. The message has its reply.
+            Err(Interrupted::Failed(_)) => Ok(()),
+            result => result,
+        }
     }
 
     fn set_alarm(&self, state: &mut ChildState) {

@@ -218,6 +218,7 @@ impl ChildActor {
         if let Some(kept) = failure.and_then(|failure| turn.handle_failure(&mut state.host, failure)) {
             turn.measure(delivery, self.lease_guard.now().since(begun_at));
             kept.attach(delivery.detach(), watched, &self.lease_guard);
+            self.finish_work(&mut *state.host).await?;
             self.stop_if_requested(&mut *state.host).await;
             return Ok(());
         }
