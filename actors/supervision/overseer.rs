@@ -265,6 +265,14 @@ impl Overseer {
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
     }
 
+    /// As [`Self::record_refusal`], for a cast to a worker on another node that receives one cast at a time.
+    #[cold]
+    pub(crate) fn record_unstreamed_overflow(&self, worker: &ActorName, method: MessageId) {
+        let why = "too many casts wait, because they travel to its node one at a time; declare its kind with `stream_casts`";
+        self.usage().count_refusal(worker, None, method, Limit::Actor);
+        self.0.ledger.lock().add_failure(self.0.clock.now(), worker, Trouble::Overloaded, why);
+    }
+
     /// Applies the operator's switch for load shedding.
     pub fn set_shedding(&self, shedding: Shedding) {
         self.0.shedding.store(Arc::new(shedding));

@@ -33,7 +33,10 @@ pub enum CallError {
         changed: bool,
     },
     /// A queue is full, or too long for the deadline. Nothing changed; retry later, or at a lower rate.
-    #[error("overloaded: a queue is full, or too long for the deadline; nothing changed; retry later")]
+    #[error(
+        "overloaded: a queue is full, or too long for the deadline; nothing changed; retry later (for casts to a remote \
+         worker, see `stream_casts`)"
+    )]
     Overloaded,
     /// The partition does not exist or has no primary.
     #[error("{0}")]

@@ -141,3 +141,31 @@ async fn a_plain_worker_that_moves_away_from_its_sender_handles_each_cast_once_a
     listener.with_options(patient).hear(400).await.unwrap();
     assert_eq!(*HEARD.lock().unwrap(), Vec::from_iter(0..=400));
 }
+
+#[derive(Default)]
+struct Gauge(u64);
+
+#[tumen::worker("gauge")]
+impl Gauge {
+    fn add(&mut self, n: u64) {
+        self.0 += n;
+    }
+}
+
+#[tokio::test]
+async fn an_overflow_of_remote_casts_suggests_stream_casts() {
+    let cluster = TestCluster::new(2).seed(1).start(|node| node.partitions(1).register::<Gauge>()).await;
+    let sender = cluster.node(1 - cluster.primary_of("k"));
+    let gauge = sender.worker::<Gauge>("k");
+    cluster.set_latency(std::time::Duration::from_millis(20));
+
+    for _ in 0..30 {
+        let error = std::iter::repeat_with(|| gauge.cast().add(1)).find_map(Result::err).unwrap();
+        assert!(matches!(error, tumen::Error::Call(tumen::CallError::Overloaded)), "{error:?}");
+        assert!(error.to_string().contains("stream_casts"), "{error}");
+        sleep(SECOND).await;
+    }
+
+    let health = format!("{:?}", sender.health());
+    assert!(health.contains("stream_casts"), "{health}");
+}

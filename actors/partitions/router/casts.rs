@@ -225,13 +225,9 @@ impl Router {
         }
 
         let method = cast.message;
+        let is_idempotent = cast.is_idempotent;
         let Some(accepted) = casts.accept(id, cast) else {
-            self.shared.lease_guard.overseer().record_refusal(
-                &self.receiver_of(id),
-                None,
-                method,
-                Limit::Actor,
-            );
+            self.record_overflow(id, method, is_idempotent);
             return Err(CallError::Overloaded);
         };
         changes::add();
@@ -240,6 +236,16 @@ impl Router {
             count => release_in_long_burst(&casts.runtime, count),
         }
         Ok(())
+    }
+
+    #[cold]
+    fn record_overflow(&self, id: LineId, method: MessageId, is_idempotent: bool) {
+        let overseer = self.shared.lease_guard.overseer();
+        if !is_idempotent && self.lacks_streaming(id) {
+            overseer.record_unstreamed_overflow(&self.receiver_of(id), method);
+        } else {
+            overseer.record_refusal(&self.receiver_of(id), None, method, Limit::Actor);
+        }
     }
 
     /// Waits until this node's casts have ended.

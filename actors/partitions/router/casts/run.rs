@@ -198,6 +198,13 @@ impl Router {
         report.last.err().map(|failure| FailedTry { version, failure })
     }
 
+    /// Returns whether the worker is a plain one on another node, whose kind doesn't stream its casts.
+    pub(super) fn lacks_streaming(&self, id: LineId) -> bool {
+        let table = self.shared.routing_table.load();
+        let is_remote = table.fence_of(id.partition).is_ok_and(|fence| self.open_slot(fence).is_none());
+        is_remote && self.plain_kind_of(id).is_some_and(|kind| !kind.streams_casts)
+    }
+
     fn plain_kind_of(&self, id: LineId) -> Option<&WorkerKind> {
         self.shared.kinds.users.iter().nth(id.kind?).filter(|kind| !kind.is_replicated())
     }
