@@ -8,8 +8,8 @@ use crate::calls::KindsByGroup;
 use crate::node::health::actor_reports::ActorTroubles;
 use crate::node::health::call_reports::CallReports;
 use crate::node::health::link_reports::LinkReports;
-use crate::node::health::partition_reports::PartitionReports;
 use crate::node::health::work_reports::WorkReports;
+use crate::node::health::partition_reports::{PartitionReports, UnservedDirectories};
 use crate::node::parts::NodeParts;
 use crate::node::placement::placement_reports::PlacementReports;
 use crate::node::replication::capacity::CapacityReports;
@@ -17,6 +17,12 @@ use crate::node::replication::disk_stalls::DiskStalls;
 use crate::usage::ThreadMeter;
 
 pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionReports {
+    let directories = UnservedDirectories::new(
+        parts.runtime.replication.clone(),
+        parts.runtime.names.table().clone(),
+        parts.runtime.lease_guard.clone(),
+        parts.runtime.progress.subscribe(),
+    );
     PartitionReports::new(
         parts.id.clone(),
         parts.clock,
@@ -24,6 +30,7 @@ pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionRe
         Arc::clone(&parts.view),
         parts.runtime.replication.clone(),
         parts.runtime.lease_guard.restore_pause().clone(),
+        directories,
         crate::entities::kinds_in(&kinds.users),
     )
 }

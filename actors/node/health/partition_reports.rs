@@ -14,6 +14,7 @@
 mod conditions;
 mod damage;
 mod departure;
+mod directories;
 mod lagging;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
 use tumen_core::partitions::replication::State;
 use tumen_core::sorting::SharedSort;
 
+pub(crate) use self::directories::UnservedDirectories;
 use super::entity_reports::EntityReports;
 use super::events::Event;
 use super::message_reports::LetterReports;
@@ -87,6 +89,7 @@ pub(crate) struct PartitionReports {
     replication: Replication,
     restore_pause: RestorePause,
     departure: OwnDeparture,
+    directories: UnservedDirectories,
     entities: EntityReports,
     letters: LetterReports,
     health: RetainedReport<HealthReport>,
@@ -105,6 +108,7 @@ impl PartitionReports {
         view: Arc<ClusterView>,
         replication: Replication,
         restore_pause: RestorePause,
+        directories: UnservedDirectories,
         entity_kinds: EntityKinds,
     ) -> Self {
         let letters = LetterReports::new(entity_kinds.clone(), restore_pause.clone(), hub);
@@ -116,6 +120,7 @@ impl PartitionReports {
             view,
             replication,
             restore_pause,
+            directories,
             entities,
             letters,
             health: RetainedReport::new(hub, "health"),
@@ -132,7 +137,8 @@ impl PartitionReports {
         let snapshot = self.view.snapshots.newest();
         let reports = match &snapshot {
             Some(snapshot) => {
-                let own = self.replication.replicas().health_reports(snapshot);
+                let mut own = self.replication.replicas().health_reports(snapshot);
+                self.directories.amend_reports(&mut own);
                 self.publish_health_report(snapshot, &own);
                 self.collect_health_reports(snapshot, own)
             }
@@ -238,7 +244,8 @@ impl PartitionReports {
             for event in loss_events(self.clock.now(), &lost, &mut published) {
                 self.view.events.publish(event);
             }
-            if self.view.lost_partitions.set(lost) {
+            let have_directories_changed = self.directories.check(&snapshot, &self.id, self.clock.now());
+            if self.view.lost_partitions.set(lost) || have_directories_changed {
                 self.view.health.request_check();
             }
         }

@@ -65,6 +65,11 @@ impl ReplicaTable {
         self.all().iter().filter_map(report).collect_map()
     }
 
+    /// Returns whether this node has opened a partition as its primary, and has not been deposed since.
+    pub(crate) fn is_serving(&self, partition: PartitionId) -> bool {
+        self.get(partition).is_some_and(|it| it.primary_status().borrow().phase == Some(Phase::Serving))
+    }
+
     /// Report about a partition, if this node is its primary.
     pub(crate) fn report(&self, snapshot: &Snapshot, partition: PartitionId) -> Option<Report> {
         self.get(partition)?.read_primary(|logic| logic.report(alive_nodes(snapshot)))

@@ -365,3 +365,32 @@ async fn a_resized_set_returns_with_its_count_and_its_saved_state() {
     assert_eq!(cluster.wait_for_shards().await[0].removed_with_state, [5]);
     assert_eq!(add_to_all(&cluster).await, [2; 5]);
 }
+
+#[tokio::test]
+async fn a_directory_that_does_not_serve_is_critical_on_every_node() {
+    let own = Own::keeping(1 << 20);
+    let cluster = own.start().await;
+    sleep(2 * SECOND).await;
+    cluster.kill(0).await;
+
+    // The next cluster has adopted the copy by its first snapshot, and its directories have yet to read it.
+    let pods = [cluster.add_node().await, cluster.add_node().await];
+    let founded = async {
+        while pods.iter().all(|pod| cluster.node(*pod).snapshot().is_none()) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(3 * WINDOW, founded).await.unwrap();
+    own.copy.stop();
+
+    sleep(10 * SECOND).await;
+    for pod in pods {
+        assert_reason(&cluster, pod, "partitions_unserved", "without a primary");
+        assert_eq!(cluster.node(pod).health().status.to_string(), "critical");
+    }
+
+    own.copy.heal();
+    runs_within(&cluster, 3 * SECOND).await;
+    sleep(2 * SECOND).await;
+    assert_eq!(pods.map(|pod| reason(&cluster, pod, "partitions_unserved")), [None, None]);
+}
