@@ -347,7 +347,7 @@ async fn partition_for_key(
     uri: Uri,
     headers: HeaderMap,
 ) -> Result<Response, ErrorResponse> {
-    let Some(key) = query::bytes(&uri, "key")? else {
+    let Some(key) = query::key(&uri, "key")? else {
         return Err(ErrorResponse::bad_request("the key is missing; use /partitions/key?key=KEY"));
     };
     check_key(&key)?;

@@ -264,6 +264,45 @@ async fn near_misses_of_parameters_are_refused_and_unrelated_ones_pass() {
 }
 
 #[tokio::test]
+async fn all_routes_read_signs_repeats_and_stray_percent_signs_alike() {
+    let cluster = TestCluster::new(1).seed(1).start(shop).await;
+    let get = async |path: &str| http(&cluster, 0, &format!("GET {path}"), &[], "").await;
+    for key in ["%25zz1", "%25zz2", "other"] {
+        assert_eq!(outcome(&cluster, &format!("POST /entities/cart/{key}/add"), &[]).await, "200");
+        assert_eq!(http(&cluster, 0, &format!("PUT /meta/{key}"), &[], "1").await.0 / 100, 2);
+    }
+
+    for list in ["/entities/cart", "/meta"] {
+        for (query, count) in [
+            ("prefix=%zz", 2),
+            ("prefix=%25zz&limit=+1", 1),
+            ("prefix=other&prefix=%25zz", 2),
+            ("prefix=%25zz&limit=1&limit=5", 2),
+        ] {
+            let (status, body) = get(&format!("{list}?{query}")).await;
+            assert_eq!(status, 200, "{list}?{query}: {body}");
+            // The cursor of the next page may repeat a key.
+            let listed = ["%zz1", "%zz2"].iter().filter(|key| body.contains(**key)).count();
+            assert_eq!(listed, count, "{list}?{query}: {body}");
+        }
+        assert_eq!(get(&format!("{list}?limit=five")).await.0, 400);
+    }
+
+    assert_eq!(get("/partitions/key?key=a&key=b").await, get("/partitions/key?key=a").await);
+    assert_eq!(get("/partitions?group=names&group=names").await.0, 200);
+    for (path, error) in [
+        ("/partitions?group=names&group=users", "group is given twice"),
+        ("/partitions?group=all", "group must be one of users, names"),
+        ("/partitions?lost", "lost must be true or false"),
+        ("/plan?add=-1", "add must be a whole number"),
+    ] {
+        let (status, body) = get(path).await;
+        assert_eq!(status, 400, "{path}");
+        assert!(body.contains(error), "{path}: {body}");
+    }
+}
+
+#[tokio::test]
 async fn streams_pass_proxies_and_resume_from_a_parameter() {
     let cluster = TestCluster::new(1).seed(1).start(shop).await;
     let client = HttpClient::of(&cluster);

@@ -38,7 +38,7 @@ pub(crate) fn shard_address(route: &JsonRoute, uri: &Uri) -> Result<Option<Shard
         return Ok(None);
     }
 
-    match (query::bytes(uri, "shard_key")?, query::parsed(uri, "shard_index", "a whole number")?) {
+    match (query::key(uri, "shard_key")?, query::parsed(uri, "shard_index", "a whole number")?) {
         (None, None) => Ok(None),
         (Some(key), None) => {
             Ok(Some(ShardAddress { target: Target::Key(stable_hash(&key)), key: Some(key) }))

@@ -127,7 +127,8 @@ pub(crate) fn values(uri: &Uri) -> Result<Vec<Option<String>>, ErrorResponse> {
     };
     let mut values = Vec::new();
     let mut places = BTreeSet::new();
-    for (name, text) in query::fields::<Vec<(String, String)>>(uri)? {
+    for query::Parameter { name, encoded, .. } in query::all(uri) {
+        let text = query::decoded_lossy(encoded);
         if name == "value" {
             values.push(Some(text));
         } else if name == "none" && !text.parse().is_ok_and(|place: usize| places.insert(place)) {
@@ -195,7 +196,8 @@ impl Parameters {
     /// Refuses each unknown word, because it may be a condition, and a lookup that ignores one finds too much.
     fn of(uri: &Uri) -> Result<Self, ErrorResponse> {
         let mut all = Self::default();
-        for (name, text) in query::fields::<Vec<(String, String)>>(uri)? {
+        for query::Parameter { name, encoded, .. } in query::all(uri) {
+            let text = query::decoded_lossy(encoded);
             match name.as_str() {
                 "value" | "none" => {}
                 "arguments" => set_once(&mut all.arguments, &name, &text)?,
@@ -203,7 +205,7 @@ impl Parameters {
                 "from" => set_once(&mut all.from, &name, &text)?,
                 "to" => set_once(&mut all.to, &name, &text)?,
                 "after" => set_once(&mut all.after, &name, &text)?,
-                "limit" => set_once(&mut all.limit, &name, &text)?,
+                "limit" => set_once(&mut all.limit, &name, text.trim_start())?,
                 "descending" => set_once(&mut all.descending, &name, &text)?,
                 _ if !name.starts_with(char::is_alphabetic) => {}
                 _ => {

@@ -150,7 +150,7 @@ mod tests {
         let of = |query: &str| list_query(&format!("/registry{query}").parse().unwrap());
         assert_eq!(of("").unwrap(), (Bytes::new(), LIMIT));
         assert_eq!(of("?prefix=a%2F&limit=10000").unwrap(), (Bytes::from_static(b"a/"), 10_000));
-        for bad in ["?limit=0", "?limit=10001", "?limit=x", "?prefix=%"] {
+        for bad in ["?limit=0", "?limit=10001", "?limit=x"] {
             assert!(of(bad).is_err(), "{bad}");
         }
     }

@@ -2,16 +2,40 @@
 //!
 //! A route asks for its parameters by name, and so ignores all others: proxies and libraries add their own, such as `?_=1`.
 //! [`parameters`](super::parameters) has already refused those that look like a misspelt one.
+//!
+//! Values are decoded as browsers do: `+` is a space, and a `%` without two hexadecimal digits stands for itself.
+
+mod fields;
 
 use std::str::FromStr;
 
-use axum::extract::Query;
 use axum::http::Uri;
 use bytes::Bytes;
 use percent_encoding::percent_decode;
-use serde::de::DeserializeOwned;
 
+pub(crate) use self::fields::fields;
 use super::error_response::ErrorResponse;
+
+/// A parameter that is repeated with different values is rejected. Released versions accept that for the parameters in these two
+/// lists, so clients may rely on it.
+const FIRST_COUNTS: &[&str] = &[
+    "after",
+    "all",
+    "all_replies",
+    "check",
+    "cut",
+    "existing",
+    "forget_keys",
+    "from",
+    "gaps",
+    "key",
+    "older_rows",
+    "partitions",
+    "projections",
+    "restore",
+    "without",
+];
+const LAST_COUNTS: &[&str] = &["limit", "local", "max_age_ms", "names", "prefix", "read", "retain", "watch"];
 
 /// One `name=value` of a query. A name alone has an empty value.
 pub(crate) struct Parameter<'a> {
@@ -34,28 +58,25 @@ pub(crate) fn has(uri: &Uri, name: &str) -> bool {
     all(uri).any(|parameter| parameter.name == name)
 }
 
-/// Returns a value that may be any bytes, as keys and names are.
+/// Returns a value that may be any bytes, as a prefix of names is.
 pub(crate) fn bytes(uri: &Uri, name: &str) -> Result<Option<Bytes>, ErrorResponse> {
-    let mut found = None;
-    for parameter in all(uri).filter(|parameter| parameter.name == name) {
-        let value = percent_decoded(parameter.encoded.as_bytes(), true)
-            .ok_or_else(|| invalid(name, "contains a % without two hexadecimal digits after it"))?;
-        if found.as_ref().is_some_and(|former| *former != value) {
-            return Err(invalid(name, "is given twice"));
-        }
-        found = Some(value);
-    }
-    Ok(found)
+    Ok(find(uri, name)?.map(|encoded| decode(encoded.as_bytes(), true)))
+}
+
+/// Returns a key. It selects the data that a request changes, so a stray `%` is rejected, as in a path.
+pub(crate) fn key(uri: &Uri, name: &str) -> Result<Option<Bytes>, ErrorResponse> {
+    let Some(encoded) = find(uri, name)? else { return Ok(None) };
+    let key = percent_decoded(encoded.as_bytes(), true);
+    key.map(Some).ok_or_else(|| invalid(name, "contains a % without two hexadecimal digits after it"))
 }
 
 pub(crate) fn text(uri: &Uri, name: &str) -> Result<Option<String>, ErrorResponse> {
-    let text = bytes(uri, name)?.map(|bytes| String::from_utf8(bytes.into()));
-    text.transpose().map_err(|_| invalid(name, "must be UTF-8 text"))
+    Ok(find(uri, name)?.map(decoded_lossy))
 }
 
 /// Returns a value of this type. `expected` describes the type for the error.
 pub(crate) fn parsed<T: FromStr>(uri: &Uri, name: &str, expected: &str) -> Result<Option<T>, ErrorResponse> {
-    let value = text(uri, name)?.map(|text| text.parse());
+    let value = text(uri, name)?.map(|text| parse(&text));
     value.transpose().map_err(|_| invalid(name, &format!("must be {expected}")))
 }
 
@@ -64,20 +85,42 @@ pub(crate) fn flag(uri: &Uri, name: &str) -> Result<bool, ErrorResponse> {
     Ok(parsed(uri, name, "true or false")?.unwrap_or(false))
 }
 
-/// Returns several parameters of text and numbers, as the fields of a type.
-pub(crate) fn fields<T: DeserializeOwned>(uri: &Uri) -> Result<T, ErrorResponse> {
-    Ok(Query::try_from_uri(uri).map_err(|why| ErrorResponse::bad_request(why.body_text()))?.0)
+/// Parses a decoded number or flag. The sign of `limit=+5` has become a space by then.
+fn parse<T: FromStr>(text: &str) -> Result<T, T::Err> {
+    match text.strip_prefix(' ') {
+        Some(unsigned) => format!("+{unsigned}").parse(),
+        None => text.parse(),
+    }
 }
 
 /// Decodes `%XX`, and in queries also `+`. Returns `None` if a `%` has no two digits after it.
 pub(crate) fn percent_decoded(encoded: &[u8], is_query: bool) -> Option<Bytes> {
-    // The library would keep such a `%`, so two spellings would name one key.
     let has_digits =
         |rest: &[u8]| rest.get(..2).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-    if !encoded.split(|byte| *byte == b'%').skip(1).all(has_digits) {
-        return None;
+    encoded.split(|byte| *byte == b'%').skip(1).all(has_digits).then(|| decode(encoded, is_query))
+}
+
+/// Decodes a part of a query as text. Bytes that aren't UTF-8 become U+FFFD.
+pub(crate) fn decoded_lossy(encoded: &str) -> String {
+    String::from_utf8_lossy(&decode(encoded.as_bytes(), true)).into_owned()
+}
+
+/// Returns the value that counts, not yet decoded.
+fn find<'a>(uri: &'a Uri, name: &str) -> Result<Option<&'a str>, ErrorResponse> {
+    let mut values = all(uri).filter(|parameter| parameter.name == name).map(|parameter| parameter.encoded);
+    if LAST_COUNTS.contains(&name) {
+        return Ok(values.last());
     }
 
+    let Some(first) = values.next() else { return Ok(None) };
+    let differs = |other: &str| decode(other.as_bytes(), true) != decode(first.as_bytes(), true);
+    if !FIRST_COUNTS.contains(&name) && values.any(differs) {
+        return Err(invalid(name, "is given twice"));
+    }
+    Ok(Some(first))
+}
+
+fn decode(encoded: &[u8], is_query: bool) -> Bytes {
     let mut decoded = Vec::with_capacity(encoded.len());
     for (nth, word) in encoded.split(|byte| is_query && *byte == b'+').enumerate() {
         if nth > 0 {
@@ -85,13 +128,7 @@ pub(crate) fn percent_decoded(encoded: &[u8], is_query: bool) -> Option<Bytes> {
         }
         decoded.extend(percent_decode(word));
     }
-    Some(decoded.into())
-}
-
-/// Decodes a part of a query that is only compared or shown.
-pub(crate) fn decoded_lossy(text: &str) -> String {
-    String::from_utf8_lossy(percent_decoded(text.as_bytes(), true).as_deref().unwrap_or(text.as_bytes()))
-        .into_owned()
+    decoded.into()
 }
 
 fn invalid(name: &str, why: &str) -> ErrorResponse {
@@ -117,12 +154,12 @@ mod tests {
 
     #[test]
     fn a_parameter_has_one_value_whatever_stands_beside_it() {
-        let key = |query: &str| bytes(&format!("/?{query}").parse().unwrap(), "key").ok();
+        let key = |query: &str| key(&format!("/?{query}").parse().unwrap(), "key").ok();
         for same in ["key=a%FF", "_=1&key=a%FF&%=%", "&&k%65y=%61%ff&", "key=a%FF&key=a%ff"] {
             assert_eq!(key(same), Some(Some(Bytes::from_static(b"a\xff"))), "{same}");
         }
         assert_eq!(key("keys=a&_key=b"), Some(None));
-        assert_eq!(key("key=a&key=b"), None);
+        assert_eq!(key("key=a&key=b"), Some(Some(Bytes::from_static(b"a"))));
         assert_eq!(key("key=%f"), None);
     }
 }
