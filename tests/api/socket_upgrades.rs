@@ -235,7 +235,55 @@ fn unread_messages_hide_no_ping_no_close_and_no_silence() {
     lurk_after(http, 3).get_mut().read_to_end(&mut frames).unwrap();
     assert!(frames.ends_with(b"the client has not answered a ping"));
 
-    assert_eq!(read(&mut lurk_after(http, 300)), "1009");
+    // With a full buffer the pongs stay unread, so only the client's end closes the socket.
+    let mut client = lurk_after(http, 300);
+    for _ in 0..4 {
+        assert_eq!(client.read().unwrap(), Frame::Ping("".into()));
+    }
+    drop(client);
+    wait_until(|| ask(http, "GET", "/metrics", "", b"").text().contains("\ntumen_web_sockets_open 0\n"));
+    runtime.block_on(node.stop());
+}
+
+#[test]
+fn a_slow_handler_loses_no_message() {
+    if own_process::has_passed() {
+        return;
+    }
+    let runtime = Runtime::new().unwrap();
+    let (counted, counts) = std::sync::mpsc::channel();
+    let store = async move |upgrade: SocketUpgrade| {
+        upgrade.ping_every(SECOND).on_upgrade(async move |mut socket| {
+            let mut stored = 0;
+            while let Some(line) = socket.recv().await {
+                if line.to_text().unwrap() == "slow" {
+                    tokio::time::sleep(8 * SECOND).await;
+                }
+                stored += 1;
+            }
+            counted.send(stored).unwrap();
+        })
+    };
+    let (node, http) = start(&runtime, |builder| builder.routes(Router::new().route("/store", get(store))));
+    let send_and_close = |lines: usize, slow: usize| {
+        let mut client = connect(http, "/store", &[]).unwrap();
+        for line in 1..=lines {
+            client.send(Frame::text(if line == slow { "slow" } else { "quick" })).unwrap();
+        }
+        client.close(None).unwrap();
+        client
+    };
+
+    // The buffer has room for 256 lines. The last client leaves without waiting for the close to be confirmed.
+    let waiting = [(100, 2), (101, 1), (102, 102), (300, 2)].map(|(lines, slow)| send_and_close(lines, slow));
+    drop(send_and_close(2000, 2));
+    for mut client in waiting {
+        wait_until(|| matches!(client.read().unwrap(), Frame::Close(None)));
+    }
+
+    let mut stored = [(); 5].map(|()| counts.recv_timeout(PATIENCE).unwrap());
+    stored.sort_unstable();
+    assert_eq!(stored, [100, 101, 102, 300, 2000]);
     runtime.block_on(node.stop());
 }
 

@@ -4,6 +4,7 @@
 //!  client ◀─ frames, pings, close frame ─▶ connection ◀─ texts and bytes ─▶ `Socket` in the handler
 //! ```
 
+mod finishing;
 mod traffic;
 
 use std::fmt;
@@ -15,12 +16,13 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tumen_actors::call_chain;
 use tumen_actors::clock::random_u64;
 
+use self::finishing::Leftovers;
 use self::traffic::{READ_BUFFER_LEN, Unread, closing, pass_messages};
 use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
@@ -34,8 +36,6 @@ const CONTROL_LEN_MAX: usize = 125;
 const PING_EVERY: Duration = Duration::from_secs(20);
 /// Time in which a client confirms a close frame.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
-/// Time for which a handler may still run after its socket has closed.
-const FINISH_WITHIN: Duration = Duration::from_secs(5);
 
 /// Opens a WebSocket in one of your routes, in place of axum's `WebSocketUpgrade`. It needs the feature `ws`.
 ///
@@ -68,6 +68,8 @@ pub struct SocketUpgrade {
 pub struct Socket {
     received: mpsc::Receiver<Message>,
     sending: mpsc::Sender<Message>,
+    /// Number of messages that the handler has taken. `None` once the handler has seen the close.
+    taken: Option<watch::Sender<u64>>,
 }
 
 struct Terms {
@@ -82,6 +84,7 @@ struct Terms {
 struct Channels {
     to_handler: mpsc::Sender<Message>,
     from_handler: mpsc::Receiver<Message>,
+    taken: watch::Receiver<u64>,
 }
 
 impl<S: Send + Sync> FromRequestParts<S> for SocketUpgrade {
@@ -126,16 +129,20 @@ impl SocketUpgrade {
         Self { upgrade: change(self.upgrade), ..self }
     }
 
-    /// Returns the response that opens the socket, and then runs `handler`. The handler is dropped if it still runs 5 s after
-    /// its socket has closed and it has last taken a message.
+    /// Returns the response that opens the socket, and then runs `handler`.
+    ///
+    /// After the socket has closed, a handler that reads in a loop still gets all messages, and has 10 minutes for each. It is
+    /// dropped 5 s after [`Socket::recv`] has returned `None`. A handler that has taken at most one message is dropped 5 s after
+    /// the close, or after 60 s if messages wait for it.
     pub fn on_upgrade<F: Future<Output = ()> + Send + 'static>(
         self,
         handler: impl FnOnce(Socket) -> F + Send + 'static,
     ) -> Response {
         let (to_handler, received) = mpsc::channel(1);
         let (sending, from_handler) = mpsc::channel(1);
-        let handler = async move { handler(Socket { received, sending }).await };
-        self.accept(handler.boxed(), Channels { to_handler, from_handler })
+        let (counter, taken) = watch::channel(0);
+        let handler = async move { handler(Socket { received, sending, taken: Some(counter) }).await };
+        self.accept(handler.boxed(), Channels { to_handler, from_handler, taken })
     }
 
     fn accept(self, handler: BoxFuture<'static, ()>, channels: Channels) -> Response {
@@ -151,7 +158,7 @@ impl SocketUpgrade {
             let mut connection = Box::pin(terms.serve(socket, channels));
             tokio::select! {
                 biased;
-                unread = &mut connection => Box::pin(finish_handler(handler, unread)).await,
+                leftovers = &mut connection => Box::pin(leftovers.finish(handler)).await,
                 () = &mut handler => drop(connection.await),
             }
         });
@@ -163,9 +170,16 @@ impl SocketUpgrade {
 impl Socket {
     /// Waits for the client's next text or binary message. `None`: the socket has closed. It can be a branch of `select!`.
     ///
-    /// Up to 256 messages or 1 MiB wait for a handler that doesn't call this. Beyond that, the socket closes with 1009.
+    /// Up to 256 messages or 1 MiB wait for a handler that is behind. Beyond that, the node stops reading, and the client waits.
     pub async fn recv(&mut self) -> Option<Message> {
-        self.received.recv().await
+        let Some(message) = self.received.recv().await else {
+            self.taken = None;
+            return None;
+        };
+        if let Some(taken) = &self.taken {
+            taken.send_modify(|count| *count += 1);
+        }
+        Some(message)
     }
 
     /// Sends a message, and waits while the client is behind. `Message::Close` closes the socket with a code of your own.
@@ -178,14 +192,16 @@ impl Socket {
 }
 
 impl Terms {
-    /// Runs the connection until it has closed. Returns the messages that the handler has yet to get.
-    async fn serve(self, mut socket: WebSocket, channels: Channels) -> Unread {
+    /// Runs the connection until it has closed.
+    async fn serve(self, mut socket: WebSocket, channels: Channels) -> Leftovers {
         let mut unread = Unread::new(channels.to_handler);
+        let mut taken = Some(channels.taken);
         let frame = tokio::select! {
             biased;
             () = self.turn_to_close() => closing(close_code::RESTART, "the node stops"),
             ended = self.login.ended() => {
                 unread.discard();
+                taken = None;
                 match ended {
                     Ok(()) => closing(close_code::POLICY, "the application no longer allows this socket"),
                     Err(_) => closing(close_code::AGAIN, "the application has not confirmed that it still allows this socket"),
@@ -193,6 +209,10 @@ impl Terms {
             }
             frame = pass_messages(&mut socket, &mut unread, channels.from_handler, self.ping_every) => frame,
         };
+
+        if unread.is_connection_broken {
+            return Leftovers { unread, broken: Some(Box::new(socket)), taken };
+        }
 
         let is_too_long = frame.as_ref().is_some_and(|frame| frame.code == close_code::SIZE);
         let close = async {
@@ -205,7 +225,7 @@ impl Terms {
             }
         };
         drop(Box::pin(timeout(CLOSE_WITHIN, close)).await);
-        unread
+        Leftovers { unread, broken: None, taken }
     }
 
     /// Waits for a random moment of the node's stop, or for its end.
@@ -213,20 +233,6 @@ impl Terms {
         self.node.stopping().await;
         let turn = self.node.sockets().spread().mul_f64((random_u64() % 1024) as f64 / 1024.0);
         drop(Box::pin(timeout(turn, self.node.ended())).await);
-    }
-}
-
-/// Runs the handler of a closed socket for as long as it takes its messages, and for a moment longer.
-async fn finish_handler(handler: BoxFuture<'static, ()>, unread: Unread) {
-    let time_is_up = async {
-        if unread.pass_rest(FINISH_WITHIN).await {
-            sleep(FINISH_WITHIN).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = handler => {}
-        () = time_is_up => {}
     }
 }
 

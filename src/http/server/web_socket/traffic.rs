@@ -1,7 +1,8 @@
 //! Passes the messages of one socket in both directions, and pings its client.
 //!
 //! A handler that is behind slows its client down, because nothing is read meanwhile. But pings and the close frame arrive behind
-//! the messages. So once a handler has stopped reading, its messages wait here, up to a limit.
+//! the messages. So once a handler has stopped reading, its messages wait here, up to a limit. At that limit reading pauses, and
+//! only a failed send reveals a vanished client.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -28,6 +29,10 @@ pub(super) struct Unread {
     len: usize,
     /// Time since which the first of them waits.
     since: Instant,
+    /// Number of messages that were read from the client.
+    pub(super) count: u64,
+    /// True if a send has failed. The system may still have messages that the client sent before it left.
+    pub(super) is_connection_broken: bool,
 }
 
 /// Runs until the socket has to close, and returns the close frame to send.
@@ -66,10 +71,8 @@ pub(super) async fn pass_messages(
                 None => return closing(close_code::NORMAL, ""),
             },
             () = &mut next_ping => {
-                if !is_answered && unread.is_full() {
-                    return closing(close_code::SIZE, "the client has sent more than the handler reads");
-                }
-                if !is_answered {
+                // While nothing is read, the answer may be waiting behind the client's messages.
+                if !is_answered && !unread.is_full() {
                     return closing(close_code::AWAY, "the client has not answered a ping");
                 }
                 is_answered = false;
@@ -79,7 +82,10 @@ pub(super) async fn pass_messages(
         };
 
         let began_at = Instant::now();
-        timeout(ping_every, socket.send(outgoing)).await.ok()?.ok()?;
+        if timeout(ping_every, socket.send(outgoing)).await.ok()?.is_err() {
+            unread.is_connection_broken = true;
+            return None;
+        }
         // Nothing was read meanwhile, so that time doesn't count against the client.
         let later = next_ping.deadline() + began_at.elapsed();
         next_ping.as_mut().reset(later);
@@ -108,17 +114,29 @@ pub(super) fn closing(code: u16, reason: &'static str) -> Option<CloseFrame> {
 
 impl Unread {
     pub(super) fn new(to_handler: mpsc::Sender<Message>) -> Self {
-        Self { to_handler, messages: VecDeque::new(), len: 0, since: Instant::now() }
+        Self {
+            to_handler,
+            messages: VecDeque::new(),
+            len: 0,
+            since: Instant::now(),
+            count: 0,
+            is_connection_broken: false,
+        }
     }
 
-    /// Passes on the messages of a closed socket. `false`: the handler has not taken one of them in this time.
-    pub(super) async fn pass_rest(mut self, each_within: Duration) -> bool {
-        while !self.messages.is_empty() {
-            if timeout(each_within, self.pass_one()).await.is_err() {
-                return false;
+    /// Passes on the messages of a closed socket, and then those that are left in a broken connection.
+    pub(super) async fn pass_rest(mut self, mut broken: Option<Box<WebSocket>>) {
+        loop {
+            while !self.messages.is_empty() {
+                self.pass_one().await;
+            }
+            let Some(socket) = &mut broken else { return };
+            match socket.recv().await {
+                Some(Ok(message @ (Message::Text(_) | Message::Binary(_)))) => self.push(message),
+                Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
+                Some(Ok(Message::Close(_)) | Err(_)) | None => return,
             }
         }
-        true
     }
 
     pub(super) fn discard(&mut self) {
@@ -133,6 +151,7 @@ impl Unread {
         // A short message keeps the buffer into which it was read.
         let len = message.clone().into_data().len().max(READ_BUFFER_LEN);
         self.len += len;
+        self.count += 1;
         self.messages.push_back((message, len));
     }
 
