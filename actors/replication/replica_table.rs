@@ -21,10 +21,8 @@ use super::local_node::LocalNode;
 use super::replica::{self, LocalReplica};
 use crate::clock::{self, Clock};
 
-/// No snapshot has named this node's generation yet, so it accepts all.
-const ANY_GENERATION: u64 = u64::MAX;
-/// The node left its cluster and belongs to none until the next snapshot.
-const NO_GENERATION: u64 = u64::MAX - 1;
+/// The node belongs to no cluster until its next snapshot: it is new, or has left its cluster.
+const NO_GENERATION: u64 = u64::MAX;
 
 /// The replicas on this node.
 pub(crate) struct ReplicaTable {
@@ -42,8 +40,6 @@ pub(crate) struct ReplicaTable {
     cluster: Mutex<Option<ClusterId>>,
     /// Generation of the cluster to which this node belongs; see [`Self::is_of_this_side`].
     generation: AtomicU64,
-    /// True once this node has left a cluster, whose other members may still send to it.
-    has_left_cluster: AtomicBool,
     /// True once a snapshot has confirmed the cluster. Until then, replicas that were read from disk answer nothing.
     is_confirmed: AtomicBool,
 }
@@ -69,8 +65,7 @@ impl ReplicaTable {
             sorted: Mutex::default(),
             modes: RwLock::default(),
             cluster: Mutex::new(cluster),
-            has_left_cluster: AtomicBool::new(false),
-            generation: AtomicU64::new(ANY_GENERATION),
+            generation: AtomicU64::new(NO_GENERATION),
             is_confirmed: AtomicBool::new(cluster.is_none()),
         }
     }
@@ -176,20 +171,19 @@ impl ReplicaTable {
     /// This node left its cluster.
     pub(super) fn handle_generation_left(&self) {
         self.generation.store(NO_GENERATION, Ordering::SeqCst);
-        self.has_left_cluster.store(true, Ordering::SeqCst);
     }
 
-    /// Returns whether a sender may still be in a cluster that this node has left. Its fences don't show that, because each
-    /// cluster begins with the same generation.
-    pub(super) fn may_be_of_former_cluster(&self, local: &LocalNode, sender: &NodeBoot) -> bool {
-        self.has_left_cluster.load(Ordering::SeqCst)
-            && local.newest_snapshot().is_none_or(|it| !it.names(sender))
+    /// Returns whether a primary may change the replicas here (R18).
+    ///
+    /// A primary addresses its replicas by node name, so it also reaches a restarted node that will join another cluster. Its
+    /// fence doesn't show that, because each cluster begins with the same generation and epochs.
+    pub(super) fn accepts_primary(&self, local: &LocalNode, sender: &NodeBoot, fence: &Fence) -> bool {
+        self.is_of_this_side(fence) && local.newest_snapshot().is_some_and(|it| it.names(sender))
     }
 
     /// Returns whether this fence comes from this node's side of the cluster. Each side has a generation of its own.
     pub(super) fn is_of_this_side(&self, fence: &Fence) -> bool {
-        let known = self.generation.load(Ordering::SeqCst);
-        known == ANY_GENERATION || known == fence.generation.0
+        self.generation.load(Ordering::SeqCst) == fence.generation.0
     }
 
     /// Returns whether a partition has a log under this snapshot. That doesn't depend on the kinds of this program.

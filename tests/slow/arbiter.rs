@@ -2,6 +2,7 @@
 
 #[path = "../applications/arbiter/application.rs"]
 mod application;
+mod crash_storm;
 mod records;
 
 use tokio::time::sleep;

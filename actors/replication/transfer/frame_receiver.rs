@@ -83,10 +83,8 @@ impl FrameReceiver {
         let mut awaited = Vec::new();
         changed.reserve(requests.len());
         for request in requests {
-            if !self.replicas.is_of_this_side(request.fence())
-                || self.replicas.may_be_of_former_cluster(&self.local, from)
-            {
-                // The primary repeats its request, and both may be on the same side by then.
+            if !self.replicas.accepts_primary(&self.local, from, request.fence()) {
+                // The primary repeats its request, and this node may have a snapshot that lists it by then.
                 continue;
             }
             if self.capacity.lacks_room_for(&request) {

@@ -168,9 +168,7 @@ impl StateReceiver {
         if rows_header.is_none() && len > STATE_LEN_MAX as u64 {
             return Err(ReceiveError::TooLong(len));
         }
-        if !self.replicas.is_of_this_side(&header.fence)
-            || self.replicas.may_be_of_former_cluster(&self.local, stream.from())
-        {
+        if !self.replicas.accepts_primary(&self.local, stream.from(), &header.fence) {
             return Err(ReceiveError::OtherSide);
         }
 
