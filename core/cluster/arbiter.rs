@@ -7,7 +7,7 @@
 //!
 //! Raft still decides everything within a generation. A node serves while it has both its lease and a [`Permit`].
 
-mod keeping;
+mod copy_status;
 mod permit;
 mod proof;
 mod record;
@@ -15,11 +15,11 @@ mod watch;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::keeping::{CopyTrouble, Keeping};
+pub use self::copy_status::{CopyStatus, CopyTrouble};
 pub use self::permit::Permit;
 pub use self::proof::Sharing;
 pub use self::record::{ADDRESSES_MAX, Loss, Record};
-pub use self::watch::{Action, Config, Obstacle, Own, Role, Watch};
+pub use self::watch::{Action, Config, LocalFacts, Obstacle, Role, Watch};
 use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::Snapshot;

@@ -1,10 +1,53 @@
-//! Follows the arbiter, if the node has one. [`tumen_core::cluster::arbiter`] makes the decisions.
+//! Lets a cluster continue without its majority, and decides which data it continues with.
+//!
+//! # Problem
+//! Of two pods without disks, Raft survives the loss of neither, and the loss of both takes all children with it. A lone pod can't
+//! tell whether the other one is dead or partitioned, so it must not simply continue. An *arbiter* is a store outside the cluster,
+//! with compare-and-swap. It has two things:
+//!
+//! - The *record* names the one *lineage* that may serve: a cluster id and a generation. Writing the record gives a *permit* to
+//!   serve for one *window*. A node that finds the record unchanged for longer may swap in a *claim*, which is a takeover.
+//! - The *copy* has the children, their saved state, the metadata and the configuration. It is labelled with a lineage too.
+//!
+//! A node that takes over is a *survivor* if it has a snapshot, and then begins the next generation of its cluster. Otherwise it
+//! is a *founder*, and bootstraps a new cluster. Its own data may be older or newer than the copy, so it has to choose.
+//!
+//! # Example
+//! Pods A and B serve generation 0 of cluster 7, with a window of 10 s.
+//!
+//! | Time | Event | Record | Copy |
+//! |---|---|---|---|
+//! | 0 s | A leads. It renews the record every 2 s, and writes each change to the copy | 7/0 | 7/0 |
+//! | 1 s | A child saves 42. A writes that to the copy, and crashes before B's replica has it | 7/0 | 7/0, with 42 |
+//! | 11 s | All permits have expired. B reads the copy, and swaps its claim in | 7/1 | 7/0, with 42 |
+//! | | B *adopts* the copy: it relabels it, so that a late write by A fails | 7/1 | 7/1, with 42 |
+//! | | B keeps each of its directories that is as new as the copy's. The child's directory is older, and serves once it is restored | 7/1 | 7/1, with 42 |
+//! | 12 s | B crashes too | 7/1 | 7/1, with 42 |
+//! | 25 s | A restarted pod has no snapshot. It claims the record as a founder, adopts the copy, and restores every directory | 9/0 | 9/0, with 42 |
+//!
+//! # Invariant
+//! **At most one lineage has a permit, and a directory serves in a new lineage only once it has the newer of the survivor's data and
+//! the copy.** The order of a takeover ensures that, wherever a node crashes: read the copy, claim the record, adopt the copy, begin
+//! the lineage, restore. An unfinished directory never enters the copy, so the next takeover can always start again from there.
+//! The rules are A1 to A21 in `docs/internals/protocol.md`.
+//!
+//! # Files
+//! [`tumen_core::cluster::arbiter::Watch`] makes the decisions about the record. This file reads the record and carries them out.
 //!
 //! ```text
 //!  read ─▶ Watch ─┬─ renew ─▶ permit ─▶ LeaseKeeper, and the peers that borrow it
-//!    │            └─ take over ─▶ recover or found
+//!    │            └─ take over ─▶ recover or bootstrap
 //!    └─▶ addresses to dial, health
 //! ```
+//!
+//! | File | Job |
+//! |---|---|
+//! | `takeover` | claims the record, leaves a cluster that has lost it, or releases it |
+//! | `keeping` | writes the copy. Its `restoring` adopts and restores the copy, and `ending` writes the last one |
+//! | `borrowing` | gets the permit from the node that has renewed the record |
+//! | `peers`, `sharing` | decide which nodes to dial and admit, and keep out those with another record |
+//! | `losses` | accepts the loss of single partitions |
+//! | `reports` | tells health |
 
 mod borrowing;
 mod keeping;
@@ -18,7 +61,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::Moment;
-use tumen_core::cluster::arbiter::{self, ADDRESSES_MAX, Action, Obstacle, Own, Record, Role};
+use tumen_core::cluster::arbiter::{self, ADDRESSES_MAX, Action, LocalFacts, Obstacle, Record, Role};
 use tumen_core::cluster::membership::bootstrap::FoundingAction;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -40,7 +83,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Starts the tasks of a node that has an arbiter.
 pub(crate) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
     let lifecycle = &parts.lifecycle;
-    lifecycle.spawn_until_stopping(follow(Arc::clone(parts), Arc::clone(arbitration)));
+    lifecycle.spawn_until_stopping(run_rounds(Arc::clone(parts), Arc::clone(arbitration)));
     lifecycle.spawn_until_stopping(borrowing::follow(Arc::clone(parts), Arc::clone(arbitration)));
     if !parts.identity.info.is_caller() {
         lifecycle.spawn_until_stopping(losses::follow(Arc::clone(parts), Arc::clone(arbitration)));
@@ -48,19 +91,19 @@ pub(crate) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitratio
     }
 }
 
-async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
+async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
     let mut read_at: Option<Moment> = None;
     let mut dialled = Vec::new();
     loop {
         ticks.tick().await;
         check_founding(&parts, &arbitration);
-        let own = collect_own(&parts, &arbitration);
-        if read_at.is_some_and(|at| own.now.since(at) < pause(&parts, &arbitration, &own)) {
+        let local = collect_facts(&parts, &arbitration);
+        if read_at.is_some_and(|at| local.now.since(at) < pause(&parts, &arbitration, &local)) {
             continue;
         }
 
-        read_at = Some(own.now);
+        read_at = Some(local.now);
         let outcome = run_round(&parts, &arbitration).await;
         match outcome {
             Ok(Action::TakeOver) => {
@@ -91,11 +134,11 @@ fn check_founding(parts: &NodeParts, arbitration: &Arbitration) {
 }
 
 /// Returns the time between the last read and the next one.
-fn pause(parts: &NodeParts, arbitration: &Arbitration, own: &Own) -> Duration {
+fn pause(parts: &NodeParts, arbitration: &Arbitration, local: &LocalFacts) -> Duration {
     let state = arbitration.state.lock();
     let is_idle = match parts.identity.info.is_caller() {
-        true => own.role.has_majority(),
-        false => state.watch.decide(own) == Action::Serve,
+        true => local.role.has_majority(),
+        false => state.watch.decide(local) == Action::Serve,
     };
     if is_idle && state.failure.is_none() { arbitration.window / 4 } else { arbitration.retry_delay() }
 }
@@ -103,14 +146,14 @@ fn pause(parts: &NodeParts, arbitration: &Arbitration, own: &Own) -> Duration {
 /// Reads the record, and renews it if that is due.
 async fn run_round(parts: &NodeParts, arbitration: &Arbitration) -> Result<Action, Failure> {
     let mut store = arbitration.store.lock().await;
-    let (mut own, mut action) = decide(parts, arbitration);
+    let (mut local, mut action) = decide(parts, arbitration);
     // A read would double the time of each renewal, and the swap itself finds out if another node has written.
     if !store.has_written_last() || !matches!(action, Action::Renew(_)) {
         arbitration.read(&parts.clock, &mut store).await?;
-        (own, action) = decide(parts, arbitration);
+        (local, action) = decide(parts, arbitration);
     }
 
-    let signpost = arbitration.state.lock().watch.signpost(&own);
+    let signpost = arbitration.state.lock().watch.signpost(&local);
     if let Some(record) = signpost
         && action == Action::Wait(Obstacle::NotExpired)
     {
@@ -121,9 +164,9 @@ async fn run_round(parts: &NodeParts, arbitration: &Arbitration) -> Result<Actio
     if let Action::Renew(record) = &action
         && swap(parts, arbitration, &mut store, record).await?
     {
-        let leads = matches!(own.role, Role::Leader(..));
+        let leads = matches!(local.role, Role::Leader(..));
         let mut state = arbitration.state.lock();
-        state.admits_outsiders = own.has_outsiders && leads;
+        state.admits_outsiders = local.has_outsiders && leads;
         if leads {
             state.watch.handle_written_as_leader();
         }
@@ -131,15 +174,15 @@ async fn run_round(parts: &NodeParts, arbitration: &Arbitration) -> Result<Actio
     Ok(action)
 }
 
-fn decide(parts: &NodeParts, arbitration: &Arbitration) -> (Own, Action) {
-    let own = collect_own(parts, arbitration);
-    let action = arbitration.state.lock().watch.decide(&own);
+fn decide(parts: &NodeParts, arbitration: &Arbitration) -> (LocalFacts, Action) {
+    let local = collect_facts(parts, arbitration);
+    let action = arbitration.state.lock().watch.decide(&local);
     let is_refused = matches!(action, Action::Wait(Obstacle::OtherRecord | Obstacle::Cookie));
     let only_reads = parts.identity.info.is_caller() || parts.runtime.lease_guard.is_leaving();
     if only_reads && !is_refused {
-        return (own, Action::Serve);
+        return (local, Action::Serve);
     }
-    (own, action)
+    (local, action)
 }
 
 /// Replaces the record that was read last, and takes the permit. Returns false if another node was first.
@@ -167,14 +210,14 @@ async fn swap(
     Ok(is_written)
 }
 
-/// Collects what this node knows about itself, and notes its outsiders.
-fn collect_own(parts: &NodeParts, arbitration: &Arbitration) -> Own {
+/// Collects the facts about this node that the watch needs, and notes its outsiders.
+fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
     let now = parts.clock.now();
     let info = &parts.identity.info;
     let snapshot = parts.view.snapshots.newest();
     let snapshot = snapshot.as_deref();
     let role = find_role(parts, arbitration, snapshot);
-    let permit_end = role.lineage().map_or(now, |ours| parts.runtime.lease.permit().end(ours));
+    let permit_end = role.lineage().map_or(now, |lineage| parts.runtime.lease.permit().end(lineage));
 
     let may_admit = matches!(role, Role::Leader(..) | Role::Empty { .. });
     let has_outsiders = snapshot.is_some_and(arbiter::has_outsiders)
@@ -187,7 +230,7 @@ fn collect_own(parts: &NodeParts, arbitration: &Arbitration) -> Own {
         state.outsiders_at = now;
     }
     state.admits_outsiders &= has_outsiders && may_admit;
-    Own {
+    LocalFacts {
         now,
         time: parts.clock.unix().max(snapshot_time),
         snapshot_time,
@@ -207,7 +250,7 @@ fn collect_own(parts: &NodeParts, arbitration: &Arbitration) -> Own {
 }
 
 fn find_role(parts: &NodeParts, arbitration: &Arbitration, snapshot: Option<&Snapshot>) -> Role {
-    let Some(ours) = recovering::lineage(parts) else {
+    let Some(lineage) = recovering::lineage(parts) else {
         let reaches_member = parts.identity.is_connected_to_members();
         return Role::Empty { may_found: arbitration.state.lock().may_found, reaches_member };
     };
@@ -217,13 +260,13 @@ fn find_role(parts: &NodeParts, arbitration: &Arbitration, snapshot: Option<&Sna
     let has_lease = parts.runtime.lease.is_granted(parts.clock.now());
     // A founder has no lease while it waits for the nodes of its first snapshot.
     if leads && (has_lease || snapshot.is_none()) {
-        Role::Leader(ours, leadership.term)
+        Role::Leader(lineage, leadership.term)
     } else if has_lease {
-        Role::Follower(ours)
+        Role::Follower(lineage)
     } else if snapshot.is_some() || parts.runtime.replication.storage().stored_snapshot().is_some() {
-        Role::Survivor(ours)
+        Role::Survivor(lineage)
     } else {
-        Role::Joining(ours)
+        Role::Joining(lineage)
     }
 }
 

@@ -15,12 +15,12 @@ use tumen_core::Moment;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 
 pub(crate) use self::places::{CopyFailure, Overwrite};
-pub(crate) use self::store::{Form, Found, Store, Stored};
+pub(crate) use self::store::{FetchedCopy, Form, Store, Stored};
 use crate::clock::Clock;
 use crate::cluster::arbiter::CopyStore;
 
-/// A node's use of the arbiter's copy.
-pub(crate) struct Keeper {
+/// This node's connection to the copy's store, and the outcomes of its last reads and writes.
+pub(crate) struct CopyClient {
     pub(crate) store: Store,
     /// Why the copy kept this node from its last takeover.
     pub(crate) obstacle: Mutex<Option<CopyFailure>>,
@@ -40,7 +40,7 @@ pub(crate) struct Progress {
     pub(crate) current_at: Moment,
 }
 
-impl Keeper {
+impl CopyClient {
     pub(crate) fn new(user: CopyStore, window: Duration) -> Self {
         Self {
             store: Store::new(user, window),

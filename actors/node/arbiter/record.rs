@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_core::Moment;
-use tumen_core::cluster::arbiter::{Config, Keeping, Obstacle, Watch};
+use tumen_core::cluster::arbiter::{Config, CopyStatus, Obstacle, Watch};
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 
 pub(crate) use self::store::{Failure, Store};
-use super::cluster_copy::Keeper;
+use super::cluster_copy::CopyClient;
 use crate::clock::Clock;
 use crate::cluster::arbiter::CopyStore;
 use crate::node::configuration::settings::Settings;
@@ -29,7 +29,7 @@ pub(crate) struct Arbitration {
     pub(crate) store: tokio::sync::Mutex<Store>,
     pub(crate) state: Mutex<State>,
     /// `None` for a caller, and if the arbiter keeps no copy of the children.
-    pub(crate) keeper: Option<Keeper>,
+    pub(crate) copy_client: Option<CopyClient>,
     /// The store of a copy that is turned off, until a task takes it.
     pub(crate) unwanted_copy: Mutex<Option<CopyStore>>,
 }
@@ -79,9 +79,9 @@ impl Arbitration {
         };
         let mut copy_store = if settings.is_caller { None } else { arbiter.store.copy_store() };
         let unwanted_copy = if arbiter.keeps_copy { None } else { copy_store.take() };
-        let keeper = copy_store.map(|store| Keeper::new(store, window));
+        let copy_client = copy_store.map(|store| CopyClient::new(store, window));
         Some(Self {
-            keeper,
+            copy_client,
             unwanted_copy: unwanted_copy.into(),
             window,
             may_lose_data: arbiter.may_lose_data,
@@ -120,7 +120,7 @@ impl Arbitration {
             .as_ref()
             .map(Failure::to_string)
             .or_else(|| state.obstacle.as_ref().map(Obstacle::to_string))
-            .or_else(|| self.keeper.as_ref()?.obstacle())
+            .or_else(|| self.copy_client.as_ref()?.obstacle())
     }
 
     /// Returns why the last round failed.
@@ -129,8 +129,8 @@ impl Arbitration {
     }
 
     /// Returns whether the newest record that this node has seen names this generation.
-    pub(crate) fn was_held_by(&self, ours: Lineage) -> bool {
-        self.state.lock().watch.known().is_some_and(|record| record.holder == ours)
+    pub(crate) fn was_held_by(&self, lineage: Lineage) -> bool {
+        self.state.lock().watch.known().is_some_and(|record| record.holder == lineage)
     }
 
     /// Returns whether this node has ever written the record. It is not ready before, so that a deploy with wrong credentials
@@ -153,11 +153,11 @@ impl Arbitration {
 
     /// Returns whether this node's arbiter keeps a copy.
     pub(crate) const fn keeps_copy(&self) -> bool {
-        self.keeper.is_some()
+        self.copy_client.is_some()
     }
 
     /// Returns what the record says about the copy.
-    pub(crate) fn keeping(&self) -> Keeping {
-        self.state.lock().watch.keeping()
+    pub(crate) fn copy_status(&self) -> CopyStatus {
+        self.state.lock().watch.copy_status()
     }
 }

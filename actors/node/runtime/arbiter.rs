@@ -8,7 +8,7 @@ use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::time::UnixMillis;
 
 use super::Runtime;
-use crate::node::arbiter::cluster_copy::Keeper;
+use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::outage::{PAUSED, is_paused};
 
 /// Time for the store to show whether it takes parts. The doctor must not wait for an arbiter that is away.
@@ -63,35 +63,37 @@ impl Runtime {
     /// Returns the length of the arbiter's copy in bytes, and the time since it was last current. `None`: this node doesn't
     /// write the copy.
     pub fn arbiter_copy(&self) -> Option<(usize, Duration)> {
-        let progress = (*self.keeper()?.progress.lock())?;
+        let progress = (*self.copy_client()?.progress.lock())?;
         Some((progress.len, self.parts.clock.now().since(progress.current_at)))
     }
 
     /// Asks the arbiter for the places of the copy's parts, and returns its error if it refuses them.
     pub fn arbiter_parts_refusal(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async {
-            tokio::time::timeout(PROBE_WITHIN, self.keeper()?.store.find_refusal()).await.ok()?
+            tokio::time::timeout(PROBE_WITHIN, self.copy_client()?.store.find_refusal()).await.ok()?
         })
     }
 
     /// Asks the arbiter for the copies of former clusters. `None`: this node keeps no copy in an arbiter.
     pub fn former_copies(&self) -> BoxFuture<'_, Option<Result<FormerCopies, String>>> {
-        Box::pin(async { Some(self.keeper()?.store.former_copies().await.map_err(|why| why.to_string())) })
+        Box::pin(async {
+            Some(self.copy_client()?.store.former_copies().await.map_err(|why| why.to_string()))
+        })
     }
 
     /// Deletes one of them. Returns false if the place has none.
     pub fn delete_former_copy(&self, place: usize) -> BoxFuture<'_, Option<Result<bool, String>>> {
         Box::pin(async move {
-            Some(self.keeper()?.store.delete_former(place).await.map_err(|why| why.to_string()))
+            Some(self.copy_client()?.store.delete_former(place).await.map_err(|why| why.to_string()))
         })
     }
 
     /// Returns why the stop of this node has not stored the last copy, on which its cluster depends.
     pub fn last_copy_failure(&self) -> Option<String> {
-        self.keeper()?.last_failure.lock().as_ref().map(ToString::to_string)
+        self.copy_client()?.last_failure.lock().as_ref().map(ToString::to_string)
     }
 
-    fn keeper(&self) -> Option<&Keeper> {
-        self.parts.arbitration.as_ref()?.keeper.as_ref()
+    fn copy_client(&self) -> Option<&CopyClient> {
+        self.parts.arbitration.as_ref()?.copy_client.as_ref()
     }
 }

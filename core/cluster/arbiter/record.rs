@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::keeping::Keeping;
+use super::copy_status::CopyStatus;
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::UnixMillis;
@@ -33,7 +33,7 @@ pub struct Record {
     /// The last loss, with its `time`.
     pub loss: Option<(Loss, UnixMillis)>,
     /// The state of the copy of the children.
-    pub keeping: Keeping,
+    pub copy_status: CopyStatus,
     /// Cluster ports of members.
     pub addresses: Vec<String>,
     /// Digests of the cookies that the writer accepts. Empty if its release wrote none.
@@ -150,7 +150,7 @@ impl Record {
             term: Term(number("term")?),
             has_data: field("data")?.parse().ok()?,
             loss: loss.zip(number("loss_time").map(UnixMillis)),
-            keeping: Keeping::parse(field),
+            copy_status: CopyStatus::parse(field),
             addresses: field("members")?
                 .split_terminator(',')
                 .take(ADDRESSES_MAX)
@@ -178,7 +178,7 @@ impl fmt::Display for Record {
             term,
             has_data,
             loss,
-            keeping,
+            copy_status,
             addresses,
             cookies,
             nonce,
@@ -189,7 +189,7 @@ impl fmt::Display for Record {
         if let Some((loss, time)) = loss {
             write!(f, " loss={} loss_time={time}", loss.name())?;
         }
-        f.write_str(&keeping.text())?;
+        f.write_str(&copy_status.text())?;
         let cookies: Vec<String> = cookies.iter().map(u32::to_string).collect();
         write!(f, " members={} cookies={} nonce={nonce}", addresses.join(","), cookies.join(","))
     }

@@ -5,7 +5,7 @@ mod invariants;
 
 use std::time::Duration;
 
-use super::keeping::Keeping;
+use super::copy_status::CopyStatus;
 use super::proof::{Proof, Sharing};
 use super::record::{ADDRESSES_MAX, Loss, Record};
 use crate::cluster::consensus::lease;
@@ -53,9 +53,10 @@ impl Role {
     pub const fn lineage(self) -> Option<Lineage> {
         match self {
             Self::Empty { .. } => None,
-            Self::Joining(ours) | Self::Survivor(ours) | Self::Follower(ours) | Self::Leader(ours, _) => {
-                Some(ours)
-            }
+            Self::Joining(lineage)
+            | Self::Survivor(lineage)
+            | Self::Follower(lineage)
+            | Self::Leader(lineage, _) => Some(lineage),
         }
     }
 
@@ -67,7 +68,7 @@ impl Role {
 
 /// What a node knows about itself at one time.
 #[derive(Clone, Debug)]
-pub struct Own {
+pub struct LocalFacts {
     /// That time.
     pub now: Moment,
     /// The later of its wall clock and its snapshot's time.
@@ -200,7 +201,7 @@ impl Watch {
 
     /// A read has returned at `now`. Reads and swaps must not overlap.
     pub fn handle_read(&mut self, now: Moment, record: Option<Record>) {
-        let former_answer = self.answered_at.replace(now);
+        let previous_answer = self.answered_at.replace(now);
         let window = self.window().max(self.config.window);
         if record == self.stored {
             let since = *self.unchanged_since.get_or_insert(now);
@@ -208,16 +209,16 @@ impl Watch {
             return;
         }
 
-        self.handle_change(now, former_answer.unwrap_or(now), record);
-        if former_answer.is_some() && !self.has_gone_back() {
+        self.handle_change(now, previous_answer.unwrap_or(now), record);
+        if previous_answer.is_some() && !self.has_gone_back() {
             self.proof.handle_changed(now, window);
         }
     }
 
     fn handle_change(&mut self, now: Moment, written_after: Moment, record: Option<Record>) {
         // An older record counts only once somebody writes on top of it.
-        let former = self.stored.as_ref().or(self.known.as_ref());
-        let is_newer = record.as_ref().map(|it| it.time) >= former.map(|it| it.time);
+        let previous = self.stored.as_ref().or(self.known.as_ref());
+        let is_newer = record.as_ref().map(|it| it.time) >= previous.map(|it| it.time);
         self.was_renewed =
             is_newer && record.as_ref().map(|it| it.holder) == self.stored.as_ref().map(|it| it.holder);
         if is_newer {
@@ -279,8 +280,8 @@ impl Watch {
     }
 
     /// What the stored record says about the copy. If that record has gone back, so has the copy.
-    pub fn keeping(&self) -> Keeping {
-        self.stored.as_ref().map(|it| it.keeping).unwrap_or_default()
+    pub fn copy_status(&self) -> CopyStatus {
+        self.stored.as_ref().map(|it| it.copy_status).unwrap_or_default()
     }
 
     /// Returns whether the store has lost that record.
@@ -294,35 +295,36 @@ impl Watch {
     }
 
     /// Returns the next step. A swap must expect the version of the last read.
-    pub fn decide(&self, own: &Own) -> Action {
+    pub fn decide(&self, local: &LocalFacts) -> Action {
         if self.sharing() == Sharing::Disproven {
             mark!("arbiter: a node reads another record than its peers");
             return Action::Wait(Obstacle::OtherRecord);
         }
-        if self.has_other_cookie(own) {
+        if self.has_other_cookie(local) {
             return Action::Wait(Obstacle::Cookie);
         }
 
-        if let Some(ours) = own.role.lineage()
-            && own.role.has_majority()
-            && self.may_renew(own, ours)
+        if let Some(lineage) = local.role.lineage()
+            && local.role.has_majority()
+            && self.may_renew(local, lineage)
         {
-            let next = self.renewal(own, ours);
-            return if self.is_due(own, &next) { Action::Renew(next) } else { Action::Serve };
+            let next = self.renewal(local, lineage);
+            return if self.is_due(local, &next) { Action::Renew(next) } else { Action::Serve };
         }
 
         let known = self.known.as_ref();
         let is_binding = known.is_some_and(|it| it.is_binding);
-        let keeps_own_data = own.has_data && own.role.lineage().is_some() && !own.may_lose_data;
-        if !self.is_expired(own.now, self.rank(own)) {
-            let is_replaced =
-                known.zip(own.role.lineage()).is_some_and(|(it, ours)| it.holder.cluster != ours.cluster);
+        let keeps_own_data = local.has_data && local.role.lineage().is_some() && !local.may_lose_data;
+        if !self.is_expired(local.now, self.rank(local)) {
+            let is_replaced = known
+                .zip(local.role.lineage())
+                .is_some_and(|(it, lineage)| it.holder.cluster != lineage.cluster);
             if is_replaced && is_binding && self.was_renewed {
                 mark!("arbiter: another cluster renews the record of a node that has a cluster");
                 return if keeps_own_data { Action::Wait(Obstacle::Replaced) } else { Action::Leave };
             }
             if self.sharing() == Sharing::Unknown
-                && matches!(own.role, Role::Empty { reaches_member: true, .. })
+                && matches!(local.role, Role::Empty { reaches_member: true, .. })
             {
                 return Action::Wait(Obstacle::Unproven);
             }
@@ -331,28 +333,32 @@ impl Watch {
 
         // Another holder's record says nothing about the outsiders of this node's cluster.
         let has_unknown_outsiders =
-            own.has_outsiders && own.role.lineage().is_some_and(|ours| !self.is_held_by(ours));
-        if has_unknown_outsiders || !(is_binding || matches!(own.role, Role::Empty { may_found: true, .. })) {
+            local.has_outsiders && local.role.lineage().is_some_and(|lineage| !self.is_held_by(lineage));
+        if has_unknown_outsiders || !(is_binding || matches!(local.role, Role::Empty { may_found: true, .. }))
+        {
             return Action::Wait(Obstacle::NotBinding);
         }
-        if keeps_own_data || (known.is_some_and(|it| it.has_data) && !own.may_lose_data) {
+        if keeps_own_data || (known.is_some_and(|it| it.has_data) && !local.may_lose_data) {
             return Action::Wait(Obstacle::Data);
         }
-        if matches!(own.role, Role::Joining(_)) { Action::Leave } else { Action::TakeOver }
+        if matches!(local.role, Role::Joining(_)) { Action::Leave } else { Action::TakeOver }
     }
 
     /// Returns the record with which this node begins a generation or a cluster. `None`: another node may have a permit.
-    pub fn claim(&self, own: &Own) -> Option<Record> {
-        if !self.is_expired(own.now, 0) {
+    pub fn claim(&self, local: &LocalFacts) -> Option<Record> {
+        if !self.is_expired(local.now, 0) {
             return None;
         }
 
         let known = self.known.as_ref();
-        let random = ClusterId(own.random);
-        let (holder, loss) = match own.role.lineage() {
-            Some(ours) => {
-                let newest = ours.generation.max(Generation(known.map_or(0, |it| it.recoveries) << 32));
-                (Lineage { generation: sides::next_generation(newest, random), ..ours }, Some(Loss::Majority))
+        let random = ClusterId(local.random);
+        let (holder, loss) = match local.role.lineage() {
+            Some(lineage) => {
+                let newest = lineage.generation.max(Generation(known.map_or(0, |it| it.recoveries) << 32));
+                (
+                    Lineage { generation: sides::next_generation(newest, random), ..lineage },
+                    Some(Loss::Majority),
+                )
             }
             None => {
                 let was_running = known.is_some_and(|it| !it.window.is_zero());
@@ -365,16 +371,16 @@ impl Watch {
 
         // The former holder may have made snapshots until its permit ended.
         let served_ms = self.config.lease.with_drift(self.window()).as_millis() as u64;
-        let time = own.time.max(UnixMillis(known.map_or(0, |it| it.time.0.saturating_add(served_ms + 1))));
+        let time = local.time.max(UnixMillis(known.map_or(0, |it| it.time.0.saturating_add(served_ms + 1))));
         Some(Record {
             time,
             window: whole_millis(self.config.window),
             // A survivor begins alone, and a founder with all nodes that are present.
-            is_binding: own.role.lineage().is_some() || !own.has_outsiders,
+            is_binding: local.role.lineage().is_some() || !local.has_outsiders,
             term: Term::ZERO,
             loss: loss.map(|loss| (loss, time)),
             addresses: vec![self.config.address.clone()],
-            ..self.renewal(own, holder)
+            ..self.renewal(local, holder)
         })
     }
 
@@ -382,8 +388,8 @@ impl Watch {
     /// finds the survivor, and lets it take over first.
     ///
     /// The write gives no permit. The time goes back, so that no node takes it for a renewal by the record's old holder.
-    pub fn signpost(&self, own: &Own) -> Option<Record> {
-        if !matches!(own.role, Role::Survivor(_)) || !self.has_gone_back() {
+    pub fn signpost(&self, local: &LocalFacts) -> Option<Record> {
+        if !matches!(local.role, Role::Survivor(_)) || !self.has_gone_back() {
             return None;
         }
         let mut record = self.stored.clone()?;
@@ -395,80 +401,82 @@ impl Watch {
         record.time = UnixMillis(record.time.0.checked_sub(1)?);
         // A released record would let a new node begin without any wait.
         record.window = self.window();
-        record.nonce = own.random;
+        record.nonce = local.random;
         Some(record)
     }
 
     /// Returns a renewal that is not due yet. `None`: this node may not renew the record.
-    pub fn early_renewal(&self, own: &Own) -> Option<Record> {
-        let ours = own.role.lineage().filter(|ours| self.is_held_by(*ours))?;
-        matches!(self.decide(own), Action::Serve | Action::Renew(_)).then(|| self.renewal(own, ours))
+    pub fn early_renewal(&self, local: &LocalFacts) -> Option<Record> {
+        let lineage = local.role.lineage().filter(|lineage| self.is_held_by(*lineage))?;
+        matches!(self.decide(local), Action::Serve | Action::Renew(_)).then(|| self.renewal(local, lineage))
     }
 
     /// Returns the record with which the last node ends its cluster, so that the next one need not wait.
-    pub fn release(&self, own: &Own) -> Option<Record> {
-        let ours = own.role.lineage().filter(|ours| self.is_held_by(*ours))?;
+    pub fn release(&self, local: &LocalFacts) -> Option<Record> {
+        let lineage = local.role.lineage().filter(|lineage| self.is_held_by(*lineage))?;
         Some(Record {
             window: Duration::ZERO,
             // The data ends with this node, so waiting for an operator would save nothing.
             has_data: false,
-            loss: own.has_data.then_some((Loss::Data, own.time)),
+            loss: local.has_data.then_some((Loss::Data, local.time)),
             addresses: Vec::new(),
-            ..self.renewal(own, ours)
+            ..self.renewal(local, lineage)
         })
     }
 
     /// A cluster keeps its own record whatever its cookie is by now.
-    fn has_other_cookie(&self, own: &Own) -> bool {
+    fn has_other_cookie(&self, local: &LocalFacts) -> bool {
         let Some(stored) = &self.stored else { return false };
-        let is_own = own.role.lineage().is_some_and(|ours| ours.cluster == stored.holder.cluster);
-        if is_own || own.may_ignore_cookie || self.has_gone_back() || stored.cookies.is_empty() {
+        let is_own = local.role.lineage().is_some_and(|lineage| lineage.cluster == stored.holder.cluster);
+        if is_own || local.may_ignore_cookie || self.has_gone_back() || stored.cookies.is_empty() {
             return false;
         }
-        !stored.cookies.iter().any(|digest| own.cookies.contains(digest))
+        !stored.cookies.iter().any(|digest| local.cookies.contains(digest))
     }
 
-    fn is_held_by(&self, ours: Lineage) -> bool {
-        [&self.stored, &self.known].iter().all(|record| record.as_ref().is_some_and(|it| it.holder == ours))
+    fn is_held_by(&self, lineage: Lineage) -> bool {
+        [&self.stored, &self.known]
+            .iter()
+            .all(|record| record.as_ref().is_some_and(|it| it.holder == lineage))
     }
 
-    fn may_renew(&self, own: &Own, ours: Lineage) -> bool {
-        if self.is_held_by(ours) {
+    fn may_renew(&self, local: &LocalFacts, lineage: Lineage) -> bool {
+        if self.is_held_by(lineage) {
             return true;
         }
 
         // The record is missing or outdated. It may have named a successor, unless this node's permit rules that out.
         let known = self.known.as_ref();
-        let is_lost = known.is_none_or(|it| it.holder == ours || it.holder.is_succeeded_by(&ours));
-        if is_lost && (!own.permit_left.is_zero() || self.is_expired(own.now, 0)) {
+        let is_lost = known.is_none_or(|it| it.holder == lineage || it.holder.is_succeeded_by(&lineage));
+        if is_lost && (!local.permit_left.is_zero() || self.is_expired(local.now, 0)) {
             mark!("arbiter: a cluster may write over a missing or outdated record");
             return true;
         }
 
         // A running cluster gets its arbiter, which an earlier cluster may have left behind.
         let is_unused = |it: &Record| {
-            (!it.is_binding || self.is_expired(own.now, 0)) && !ours.is_succeeded_by(&it.holder)
+            (!it.is_binding || self.is_expired(local.now, 0)) && !lineage.is_succeeded_by(&it.holder)
         };
-        own.has_outsiders && known.is_none_or(is_unused)
+        local.has_outsiders && known.is_none_or(is_unused)
     }
 
-    fn renewal(&self, own: &Own, holder: Lineage) -> Record {
+    fn renewal(&self, local: &LocalFacts, holder: Lineage) -> Record {
         let known = self.known.as_ref();
         let held = known.filter(|it| it.holder == holder);
 
         // Half of the time has passed on any clock. So a record that is ahead advances, and the clocks catch up with it.
-        let passed = self.unchanged_since.map_or(Duration::ZERO, |since| own.now.since(since) / 2);
+        let passed = self.unchanged_since.map_or(Duration::ZERO, |since| local.now.since(since) / 2);
         let earliest = known.map_or(UnixMillis(0), |it| later(it.time, passed.max(Duration::from_millis(1))));
-        let time = self.trusted_time(own).max(earliest);
+        let time = self.trusted_time(local).max(earliest);
 
         let mut term = held.map_or(Term::ZERO, |it| it.term);
         let mut is_binding = held.is_some_and(|it| it.is_binding);
         // A former leader doesn't know which outsiders its successor admits.
-        if let Role::Leader(_, own_term) = own.role
+        if let Role::Leader(_, own_term) = local.role
             && own_term >= term
         {
             term = own_term;
-            is_binding |= own.may_bind;
+            is_binding |= local.may_bind;
         }
 
         // A node with a longer window may still have its permit.
@@ -478,35 +486,39 @@ impl Watch {
             recoveries: holder.recoveries().max(known.map_or(0, |it| it.recoveries)),
             time,
             window: whole_millis(self.config.window.max(self.window().saturating_sub(passed))),
-            is_binding: is_binding && !own.has_outsiders,
+            is_binding: is_binding && !local.has_outsiders,
             term,
-            has_data: own.has_data,
+            has_data: local.has_data,
             loss: if self.has_lost_partitions {
                 Some((Loss::Partitions, time))
             } else {
                 held.and_then(|it| it.loss)
             },
             // Outsiders may continue the cluster without keeping the copy up.
-            keeping: if own.keeps_copy && !own.has_outsiders { self.keeping() } else { Keeping::default() },
-            addresses: own.addresses.clone(),
-            cookies: own.cookies.clone(),
-            nonce: own.random,
+            copy_status: if local.keeps_copy && !local.has_outsiders {
+                self.copy_status()
+            } else {
+                CopyStatus::default()
+            },
+            addresses: local.addresses.clone(),
+            cookies: local.cookies.clone(),
+            nonce: local.random,
         }
     }
 
     /// Fencing tokens come from the leader's clock. A follower's may be years ahead, so it only continues the record's time.
-    fn trusted_time(&self, own: &Own) -> UnixMillis {
-        if !matches!(own.role, Role::Follower(_)) {
-            return own.time;
+    fn trusted_time(&self, local: &LocalFacts) -> UnixMillis {
+        if !matches!(local.role, Role::Follower(_)) {
+            return local.time;
         }
 
-        let Some(known) = &self.known else { return own.snapshot_time };
-        let latest = later(known.time, own.now.since(self.written_after));
-        own.time.min(latest).max(own.snapshot_time)
+        let Some(known) = &self.known else { return local.snapshot_time };
+        let latest = later(known.time, local.now.since(self.written_after));
+        local.time.min(latest).max(local.snapshot_time)
     }
 
     /// The leader renews after a fifth of the window. Followers do so only if it has missed a turn.
-    fn is_due(&self, own: &Own, next: &Record) -> bool {
+    fn is_due(&self, local: &LocalFacts, next: &Record) -> bool {
         let Some(stored) = &self.stored else { return true };
         let has_news =
             stored.holder != next.holder || stored.is_binding != next.is_binding || stored.loss != next.loss;
@@ -514,11 +526,11 @@ impl Watch {
             return true;
         }
 
-        if matches!(own.role, Role::Follower(_)) {
-            return own.permit_left < self.config.window * 3 / 5;
+        if matches!(local.role, Role::Follower(_)) {
+            return local.permit_left < self.config.window * 3 / 5;
         }
-        own.permit_left < self.config.window * 4 / 5
-            || own.has_newcomer
+        local.permit_left < self.config.window * 4 / 5
+            || local.has_newcomer
             || stored.cookies != next.cookies
             || stored.term != next.term
             || stored.has_data != next.has_data
@@ -526,10 +538,10 @@ impl Watch {
     }
 
     /// A node that has less to continue with waits longer, by this many tenths of a window.
-    fn rank(&self, own: &Own) -> u32 {
+    fn rank(&self, local: &LocalFacts) -> u32 {
         let is_listed = self.known.as_ref().is_some_and(|it| it.addresses.contains(&self.config.address));
-        match own.role {
-            Role::Survivor(ours) if is_listed && self.is_held_by(ours) => 0,
+        match local.role {
+            Role::Survivor(lineage) if is_listed && self.is_held_by(lineage) => 0,
             Role::Empty { reaches_member: true, .. } => 12,
             Role::Empty { .. } => 2,
             _ => 1,

@@ -5,14 +5,14 @@
 //!  takeover                                                   └─ adopt ─▶ copy of generation 2, at position zero ─▶ restore
 //! ```
 //!
-//! The record vouches for the copy with a key that older versions drop. So a copy is not restored after such a version has run.
+//! The record marks the copy as valid with a key that older versions drop. So a copy is not restored after such a version has run.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::kept::Contents;
-use crate::cluster::arbiter::{Keeping, Loss, Record};
+use crate::cluster::arbiter::{CopyStatus, Loss, Record};
 use crate::cluster::backup::restore::Restore;
 use crate::cluster::configuration::reserved_keys::is_reserved;
 use crate::cluster::configuration::{Configuration, Entry, Inherited, Key};
@@ -125,68 +125,73 @@ impl ClusterCopy {
         Self { holder, is_final: false, config_version: None, ..self }
     }
 
-    /// Returns the contents for an empty or outdated directory of this generation, if the copy is adopted or the record vouches
-    /// for it.
+    /// Returns the contents for an empty or outdated directory of this generation, if the copy is adopted or the record marks
+    /// it as valid.
     pub fn contents_for(
         &self,
         lineage: Lineage,
         directory: PartitionId,
-        keeping: Keeping,
+        copy_status: CopyStatus,
     ) -> Option<&Contents> {
-        let found = self.directories.get(directory.index as usize)?;
-        let is_valid = self.holder == lineage && (found.position == LogPosition::ZERO || keeping.has_copy);
-        is_valid.then_some(&*found.contents)
+        let stored = self.directories.get(directory.index as usize)?;
+        let is_valid =
+            self.holder == lineage && (stored.position == LogPosition::ZERO || copy_status.is_valid);
+        is_valid.then_some(&*stored.contents)
     }
 
-    /// Returns whether a copy with this `time` is from before the generation `ours`, as after a restore of the store.
+    /// Returns whether a copy with this `time` is from before the generation of the `survivor`, as after a restore of the store.
     ///
     /// Clusters have no order, so the times decide between two of them: a cluster's claim and snapshots are later than all
     /// records and snapshots of the one before.
     pub fn precedes(
         &self,
         time: Option<UnixMillis>,
-        ours: Lineage,
+        survivor: Lineage,
         snapshot_time: Option<UnixMillis>,
     ) -> bool {
-        if self.holder.cluster == ours.cluster {
-            return self.holder.is_succeeded_by(&ours);
+        if self.holder.cluster == survivor.cluster {
+            return self.holder.is_succeeded_by(&survivor);
         }
         time < snapshot_time
     }
 
-    /// Returns whether the copy has more of a directory than a survivor of the generation `ours` that is at `position`.
-    pub fn is_ahead_of(&self, ours: Lineage, directory: PartitionId, position: LogPosition) -> bool {
-        if self.holder == ours {
+    /// Returns whether the copy has more of a directory than the `survivor`, which is at `position`.
+    pub fn is_ahead_of(&self, survivor: Lineage, directory: PartitionId, position: LogPosition) -> bool {
+        if self.holder == survivor {
             return self.position(directory) > position;
         }
-        !self.holder.is_succeeded_by(&ours)
+        !self.holder.is_succeeded_by(&survivor)
     }
 
-    /// Returns the configuration with which a founder or a survivor continues, unless its `own` is as new.
-    pub fn configuration_after(&self, ours: Option<Lineage>, own: &Configuration) -> Option<Configuration> {
+    /// Returns the configuration with which a founder or a survivor continues, unless its `local` is as new.
+    pub fn configuration_after(
+        &self,
+        survivor: Option<Lineage>,
+        local: &Configuration,
+    ) -> Option<Configuration> {
         let written = self.config.iter().map(|(_, entry)| entry.version).max();
         let version = self.config_version.max(written).unwrap_or_default();
-        let is_ahead = match ours {
+        let is_ahead = match survivor {
             None => !self.config.is_empty(),
-            Some(ours) if ours == self.holder => version > own.version(),
-            Some(ours) => !self.holder.is_succeeded_by(&ours),
+            Some(survivor) if survivor == self.holder => version > local.version(),
+            Some(survivor) => !self.holder.is_succeeded_by(&survivor),
         };
         if !is_ahead {
             return None;
         }
 
         let mut entries = self.config.clone();
-        let reserved = own.under("").filter(|(key, _)| !is_kept(key));
+        let reserved = local.under("").filter(|(key, _)| !is_kept(key));
         entries.extend(reserved.map(|(key, entry)| (key.clone(), entry.clone())));
         let mut next = Configuration::default();
-        next.inherit(&Inherited { version: version.max(own.version().next()), entries }).then_some(next)
+        next.inherit(&Inherited { version: version.max(local.version().next()), entries }).then_some(next)
     }
 
-    /// Returns what a cluster has lost that begins with this copy, after the record `former`.
-    pub fn loss_after(&self, former: &Record) -> Option<Loss> {
-        if former.keeping.is_behind() {
+    /// Returns what a cluster has lost that begins with this copy, after the record `previous`.
+    pub fn loss_after(&self, previous: &Record) -> Option<Loss> {
+        if previous.copy_status.is_behind() {
             Some(Loss::CopyBehind)
-        } else if self.is_final && self.holder == former.holder {
+        } else if self.is_final && self.holder == previous.holder {
             None
         } else {
             Some(Loss::LastChanges)

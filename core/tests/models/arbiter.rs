@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Action, Config, Keeping, Own, Permit, Record, Role, Watch};
+use tumen_core::cluster::arbiter::{Action, Config, CopyStatus, LocalFacts, Permit, Record, Role, Watch};
 use tumen_core::cluster::consensus::lease;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{ClusterId, Generation, Term};
@@ -112,7 +112,7 @@ impl World {
             term: Term(1),
             has_data: scenario == Scenario::Data,
             loss: None,
-            keeping: Keeping::default(),
+            copy_status: CopyStatus::default(),
             addresses: vec![config.address.clone()],
             cookies: vec![7],
             nonce: 0,
@@ -262,10 +262,10 @@ impl World {
         Ok(())
     }
 
-    fn own(&self, at: usize) -> Own {
+    fn own(&self, at: usize) -> LocalFacts {
         let node = &self.nodes[at];
         let now = Moment::from_millis(self.ticks * TICK_MS[at]);
-        Own {
+        LocalFacts {
             now,
             time: wall_clock(at, self.ticks).max(node.fence),
             snapshot_time: node.fence,

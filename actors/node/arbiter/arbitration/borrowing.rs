@@ -39,8 +39,8 @@ fn lenders_of_member(
     snapshot: &Snapshot,
 ) -> Vec<(NodeName, Lineage)> {
     let window = arbitration.window;
-    let ours = Lineage::from(snapshot);
-    let left = parts.runtime.lease.permit().end(ours).since(parts.clock.now());
+    let lineage = Lineage::from(snapshot);
+    let left = parts.runtime.lease.permit().end(lineage).since(parts.clock.now());
     if left >= window * 3 / 4 || parts.identity.info.is_caller() {
         return Vec::new();
     }
@@ -50,7 +50,7 @@ fn lenders_of_member(
     for member in &snapshot.members {
         let is_asked = left < window / 2 || leader.as_ref() == Some(member.name());
         if is_asked && member.info.shows(Mark::Arbiter) && parts.view.is_connected(member.id()) {
-            lenders.push((member.name().clone(), ours));
+            lenders.push((member.name().clone(), lineage));
         }
     }
     lenders

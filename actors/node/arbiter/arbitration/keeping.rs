@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  table, configuration ─ changed ─▶ read ─ merge ─ swap ─▶ copy ─ takeover ─▶ restoring
-//!                                     ▲               └─▶ the record vouches for it
+//!                                     ▲               └─▶ the record marks it valid
 //!  ending: all hooks have run ────────┘
 //! ```
 //!
@@ -14,7 +14,7 @@ mod restoring;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{ArbiterConcern, CopyTrouble, Keeping, has_outsiders};
+use tumen_core::cluster::arbiter::{ArbiterConcern, CopyStatus, CopyTrouble, has_outsiders};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::{NodeInfo, Status};
 use tumen_core::cluster::membership::start_marks::Mark;
@@ -25,10 +25,10 @@ use tumen_core::names::registry::era::Era;
 
 pub(crate) use self::ending::store_last_copy;
 pub(super) use self::ending::store_late_changes;
-pub(super) use self::restoring::{adopt_copy, amend_claim, holds_back, read_copy};
-use super::{collect_own, swap};
+pub(super) use self::restoring::{adopt_copy, describe_copy_in_claim, must_wait_for_restore, read_copy};
+use super::{collect_facts, swap};
 use crate::cluster::arbiter::CopyStore;
-use crate::node::arbiter::cluster_copy::{CopyFailure, Form, Keeper, Overwrite, Progress, Store, Stored};
+use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Form, Overwrite, Progress, Store, Stored};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
@@ -64,17 +64,19 @@ enum Outlook {
 
 /// Starts the tasks of a node whose arbiter keeps a copy.
 pub(super) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitration>) {
-    parts.lifecycle.spawn_until_stopping(follow(Arc::clone(parts), Arc::clone(arbitration)));
-    parts.lifecycle.spawn_until_stopping(restoring::follow(Arc::clone(parts), Arc::clone(arbitration)));
+    parts.lifecycle.spawn_until_stopping(write_copies(Arc::clone(parts), Arc::clone(arbitration)));
+    parts
+        .lifecycle
+        .spawn_until_stopping(restoring::restore_directories(Arc::clone(parts), Arc::clone(arbitration)));
     if let Some(user) = arbitration.unwanted_copy.lock().take() {
         parts.lifecycle.spawn_until_stopping(erase(Arc::clone(parts), user, arbitration.window));
     }
 }
 
 /// Stores a copy whenever something has changed, or the store has lost it.
-async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
-    let Some(keeper) = &arbitration.keeper else { return };
-    let mut own: Option<ClusterCopy> = None;
+async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
+    let Some(copy_client) = &arbitration.copy_client else { return };
+    let mut local_copy: Option<ClusterCopy> = None;
     let mut stored: Option<Stored> = None;
     let mut stored_at = parts.clock.now();
     let mut checked_at = parts.clock.now();
@@ -82,12 +84,12 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let mut outrun = 0;
     loop {
         upkeep::pause(std::mem::replace(&mut pause, PAUSE_MIN)).await;
-        let Some(ours) = renewed_lineage(&parts) else {
-            own = None;
+        let Some(lineage) = renewed_lineage(&parts) else {
+            local_copy = None;
             stored_at = parts.clock.now();
             // During an outage no other node writes the copy, so its age keeps rising here.
             if parts.runtime.lease_guard.is_open() {
-                *keeper.progress.lock() = None;
+                *copy_client.progress.lock() = None;
             }
             continue;
         };
@@ -97,35 +99,36 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
             && parts.clock.now().since(checked_at) >= arbitration.window / 4
         {
             checked_at = parts.clock.now();
-            if keeper.store.holds(last).await != Ok(true) {
+            if copy_client.store.holds(last).await != Ok(true) {
                 stored = None;
             }
         }
 
-        let former = own.take().filter(|it| it.holder == ours).unwrap_or_else(|| ClusterCopy::new(ours));
-        let (current, has_changed) = refresh(&parts, former).await;
-        let current = own.insert(current);
+        let previous =
+            local_copy.take().filter(|it| it.holder == lineage).unwrap_or_else(|| ClusterCopy::new(lineage));
+        let (current, has_changed) = refresh(&parts, previous).await;
+        let current = local_copy.insert(current);
 
-        let keeping = arbitration.keeping();
-        let form = pick_form(&parts, &arbitration, keeper);
-        let is_current = !has_changed && keeping.has_copy && !keeping.is_behind();
+        let copy_status = arbitration.copy_status();
+        let form = pick_form(&parts, &arbitration, copy_client);
+        let is_current = !has_changed && copy_status.is_valid && !copy_status.is_behind();
         stored = stored.filter(|it| is_current && it.has_form(form));
         if let Some(stored) = &stored {
-            stored_at = keeper.note_current(&parts.clock, stored);
+            stored_at = copy_client.note_current(&parts.clock, stored);
             continue;
         }
 
-        keeper.progress.lock().get_or_insert(Progress { len: 0, current_at: stored_at });
+        copy_client.progress.lock().get_or_insert(Progress { len: 0, current_at: stored_at });
         let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
-        let mut outcome = store_copy(&parts, &arbitration, keeper, current, outlook).await;
-        if outcome.is_err() && form == Form::Parts && !keeper.store.takes_parts() {
-            outcome = store_copy(&parts, &arbitration, keeper, current, outlook).await;
+        let mut outcome = store_copy(&parts, &arbitration, copy_client, current, outlook).await;
+        if outcome.is_err() && form == Form::Parts && !copy_client.store.takes_parts() {
+            outcome = store_copy(&parts, &arbitration, copy_client, current, outlook).await;
         }
 
         outrun = if matches!(outcome, Err(CopyFailure::Outrun)) { outrun + 1 } else { 0 };
         match &outcome {
             Ok(stored) => {
-                stored_at = keeper.note_current(&parts.clock, stored);
+                stored_at = copy_client.note_current(&parts.clock, stored);
                 let size = u32::try_from(stored.header.len).unwrap_or(u32::MAX);
                 pause = (Duration::from_secs(1) * size / BYTES_PER_SECOND).clamp(PAUSE_MIN, PAUSE_MAX);
             }
@@ -137,7 +140,7 @@ async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
             }
             Err(_) => {}
         }
-        if record_outcome(&parts, &arbitration, keeper, ours, &outcome).await {
+        if record_outcome(&parts, &arbitration, copy_client, lineage, &outcome).await {
             stored = outcome.ok();
         }
     }
@@ -169,24 +172,24 @@ fn is_turned_off(parts: &NodeParts) -> bool {
 /// Returns this node's generation, if the node serves in it and has lately renewed its record.
 fn renewed_lineage(parts: &NodeParts) -> Option<Lineage> {
     let snapshot = parts.view.snapshots.newest()?;
-    let ours = Lineage::from(&*snapshot);
-    let has_renewed = parts.runtime.lease.permit().own_end(ours) > parts.clock.now();
+    let lineage = Lineage::from(&*snapshot);
+    let has_renewed = parts.runtime.lease.permit().own_end(lineage) > parts.clock.now();
     // A restore that takes long doesn't make the copy fall behind.
     let is_restored = !parts.runtime.names.table().awaits_copy();
-    (has_renewed && is_restored && serves_in(parts, ours)).then_some(ours)
+    (has_renewed && is_restored && serves_in(parts, lineage)).then_some(lineage)
 }
 
 /// Returns whether this node serves in a generation, under its permit. Then no successor exists.
-fn serves_in(parts: &NodeParts, ours: Lineage) -> bool {
+fn serves_in(parts: &NodeParts, lineage: Lineage) -> bool {
     let snapshot = parts.view.snapshots.newest();
-    snapshot.is_some_and(|it| Lineage::from(&*it) == ours && !has_outsiders(&it))
+    snapshot.is_some_and(|it| Lineage::from(&*it) == lineage && !has_outsiders(&it))
         && parts.runtime.lease_guard.is_open()
 }
 
 /// Adds what this node has of a generation to a copy of it. Also returns whether that has changed its contents.
 async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool) {
-    let ours = copy.holder;
-    let current = || parts.view.snapshots.newest().filter(|it| Lineage::from(&**it) == ours);
+    let lineage = copy.holder;
+    let current = || parts.view.snapshots.newest().filter(|it| Lineage::from(&**it) == lineage);
     let Some(snapshot) = current() else { return (copy, false) };
 
     let table = parts.runtime.names.table().clone();
@@ -199,7 +202,7 @@ async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool
     }
 
     // The table may be that of another cluster by now.
-    let configuration = parts.configuration.of(ours.cluster);
+    let configuration = parts.configuration.of(lineage.cluster);
     let Some(snapshot) = current() else { return (copy, false) };
     let mut has_changed = false;
     if parts.configuration.is_up_to_date(snapshot.cluster)
@@ -214,84 +217,85 @@ async fn refresh(parts: &NodeParts, mut copy: ClusterCopy) -> (ClusterCopy, bool
 }
 
 /// The copy is whole whenever an earlier release may be the next to read it.
-fn pick_form(parts: &NodeParts, arbitration: &Arbitration, keeper: &Keeper) -> Form {
+fn pick_form(parts: &NodeParts, arbitration: &Arbitration, copy_client: &CopyClient) -> Form {
     let is_older = |node: &NodeInfo| node.shows(Mark::KeepsCopy) && !node.has(Feature::CopyParts);
     let snapshot = parts.view.snapshots.newest();
     let has_older_peer = parts.members.sessions().up().iter().any(|it| is_older(&it.info))
         || snapshot.is_some_and(|it| it.servers().any(|it| it.status != Status::Away && is_older(&it.info)));
 
     let since_adoption =
-        arbitration.state.lock().watch.known().and_then(|it| it.keeping.since_adoption(it.time));
+        arbitration.state.lock().watch.known().and_then(|it| it.copy_status.since_adoption(it.time));
     let is_new = since_adoption.is_some_and(|time| time < arbitration.window * WHOLE_FOR_WINDOWS);
-    if has_older_peer || is_new || parts.lifecycle.is_stopping() || !keeper.store.takes_parts() {
+    if has_older_peer || is_new || parts.lifecycle.is_stopping() || !copy_client.store.takes_parts() {
         return Form::Whole;
     }
     Form::Parts
 }
 
-/// Brings the stored copy up to `own`.
+/// Brings the stored copy up to `local_copy`.
 async fn store_copy(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    keeper: &Keeper,
-    own: &ClusterCopy,
+    copy_client: &CopyClient,
+    local_copy: &ClusterCopy,
     outlook: Outlook,
 ) -> Result<Stored, CopyFailure> {
-    if !own.is_complete() {
+    if !local_copy.is_complete() {
         return Err(CopyFailure::Incomplete);
     }
 
-    let mut found = keeper.store.read().await?;
-    let (mut next, is_news, reason) = match found.copy.take_if(|it| it.holder == own.holder) {
+    let mut fetched = copy_client.store.read().await?;
+    let (mut next, is_news, reason) = match fetched.copy.take_if(|it| it.holder == local_copy.holder) {
         Some(mut stored) => {
-            let is_news = stored.merge(own);
+            let is_news = stored.merge(local_copy);
             (stored, is_news, Overwrite::Update)
         }
         // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
-        None if serves_in(parts, own.holder) => {
+        None if serves_in(parts, local_copy.holder) => {
             // A cluster that has stored no copy yet began without this one, and so has nothing of it.
-            let is_foreign = found.copy.as_ref().is_none_or(|it| it.holder.cluster != own.holder.cluster);
-            if found.exists() && is_foreign && !arbitration.keeping().has_copy {
-                found = keeper.store.set_aside(found).await?;
+            let is_foreign =
+                fetched.copy.as_ref().is_none_or(|it| it.holder.cluster != local_copy.holder.cluster);
+            if fetched.exists() && is_foreign && !arbitration.copy_status().is_valid {
+                fetched = copy_client.store.set_aside(fetched).await?;
             }
-            (own.clone(), true, Overwrite::Replacement)
+            (local_copy.clone(), true, Overwrite::Replacement)
         }
         None => return Err(CopyFailure::Incomplete),
     };
 
     let was_final = next.is_final;
     next.is_final = outlook == Outlook::Ends || (outlook == Outlook::Unknown && was_final);
-    let form = pick_form(parts, arbitration, keeper);
-    if !is_news && next.is_final == was_final && found.stored.has_form(form) {
-        return Ok(found.stored);
+    let form = pick_form(parts, arbitration, copy_client);
+    if !is_news && next.is_final == was_final && fetched.stored.has_form(form) {
+        return Ok(fetched.stored);
     }
 
     // The record's time rises from one cluster to the next, whatever the clocks say.
     let record_time =
-        arbitration.state.lock().watch.known().filter(|it| it.holder == own.holder).map(|it| it.time);
-    let time = record_time.or(found.time()).unwrap_or_default();
-    keeper.store.replace(found, next, time, form, reason).await
+        arbitration.state.lock().watch.known().filter(|it| it.holder == local_copy.holder).map(|it| it.time);
+    let time = record_time.or(fetched.time()).unwrap_or_default();
+    copy_client.store.replace(fetched, next, time, form, reason).await
 }
 
 /// Returns what health says about the copy. A cluster with disks doesn't depend on it.
 pub(super) fn concern(
     parts: &NodeParts,
-    keeper: &Keeper,
-    keeping: Keeping,
+    copy_client: &CopyClient,
+    copy_status: CopyStatus,
 ) -> Option<(ArbiterConcern, String)> {
     if parts.runtime.lease_guard.is_open() {
-        *keeper.obstacle.lock() = None;
+        *copy_client.obstacle.lock() = None;
     }
-    if let Some(obstacle) = keeper.obstacle() {
+    if let Some(obstacle) = copy_client.obstacle() {
         return Some((ArbiterConcern::Waiting, obstacle));
     }
     if !parts.identity.info.shows(Mark::InMemory) {
         return None;
     }
 
-    let len_max = keeper.store.len_max;
+    let len_max = copy_client.store.len_max;
     let advice = "keep fewer children or less in them, or use an arbiter with more room";
-    Some(match keeping.trouble? {
+    Some(match copy_status.trouble? {
         CopyTrouble::Large => (
             ArbiterConcern::CopyLarge,
             format!("the copy of the children takes over 75 % of the arbiter's {len_max} bytes; {advice}"),
@@ -314,18 +318,19 @@ pub(super) fn concern(
 async fn record_outcome(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    keeper: &Keeper,
-    ours: Lineage,
+    copy_client: &CopyClient,
+    lineage: Lineage,
     outcome: &Result<Stored, CopyFailure>,
 ) -> bool {
     let trouble = match outcome {
-        Ok(stored) if stored.header.len > keeper.store.len_max / 4 * 3 => Some(CopyTrouble::Large),
+        Ok(stored) if stored.header.len > copy_client.store.len_max / 4 * 3 => Some(CopyTrouble::Large),
         Ok(_) => None,
         Err(CopyFailure::TooLarge { .. }) => Some(CopyTrouble::Outgrown),
         Err(_) => Some(CopyTrouble::Failing),
     };
-    let after = |before: Keeping| Keeping { has_copy: before.has_copy || outcome.is_ok(), trouble, ..before };
-    let before = arbitration.keeping();
+    let after =
+        |before: CopyStatus| CopyStatus { is_valid: before.is_valid || outcome.is_ok(), trouble, ..before };
+    let before = arbitration.copy_status();
     if after(before) == before {
         return true;
     }
@@ -337,11 +342,11 @@ async fn record_outcome(
     if arbitration.read(&parts.clock, &mut store).await.is_err() {
         return false;
     }
-    let own = collect_own(parts, arbitration);
-    let renewal = arbitration.state.lock().watch.early_renewal(&own);
-    let Some(mut record) = renewal.filter(|it| it.holder == ours && !own.has_outsiders) else {
+    let local = collect_facts(parts, arbitration);
+    let renewal = arbitration.state.lock().watch.early_renewal(&local);
+    let Some(mut record) = renewal.filter(|it| it.holder == lineage && !local.has_outsiders) else {
         return false;
     };
-    record.keeping = after(record.keeping);
+    record.copy_status = after(record.copy_status);
     swap(parts, arbitration, &mut store, &record).await == Ok(true)
 }

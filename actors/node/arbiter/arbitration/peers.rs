@@ -39,7 +39,7 @@ pub(super) fn reaches_outsider(parts: &NodeParts, snapshot: Option<&Snapshot>) -
 /// nobody may take over.
 pub(crate) fn admits(parts: &NodeParts, peer: &NodeBoot) -> bool {
     let Some(arbitration) = &parts.arbitration else { return true };
-    if keeping::holds_back(parts, arbitration, peer) {
+    if keeping::must_wait_for_restore(parts, arbitration, peer) {
         return false;
     }
     if parts.view.snapshots.newest().is_some_and(|it| it.names(peer) || has_outsiders(&it)) {
@@ -61,6 +61,6 @@ pub(crate) fn ignores(parts: &NodeParts, peer: &NodeBoot) -> bool {
         .known()
         .is_some_and(|it| it.is_binding && !it.window.is_zero() && it.holder.cluster != theirs);
     is_replaced
-        && recovering::lineage(parts).is_none_or(|ours| ours.cluster != theirs)
+        && recovering::lineage(parts).is_none_or(|lineage| lineage.cluster != theirs)
         && !parts.view.snapshots.newest().is_some_and(|it| it.names(peer))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Action, ArbiterConcern, Keeping, Loss, is_data_at_risk};
+use tumen_core::cluster::arbiter::{Action, ArbiterConcern, CopyStatus, Loss, is_data_at_risk};
 use tumen_core::cluster::health::Reason;
 
 use super::keeping;
@@ -54,11 +54,11 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
         if let Some((loss, at)) = record.loss
             && Duration::from_millis(record.time.0.saturating_sub(at.0)) < REPORTED_FOR
         {
-            add(ArbiterConcern::TakenOver, describe_loss(loss, record.keeping));
+            add(ArbiterConcern::TakenOver, describe_loss(loss, record.copy_status));
         }
     }
     if let Some((concern, details)) =
-        arbitration.keeper.as_ref().and_then(|it| keeping::concern(parts, it, state.watch.keeping()))
+        arbitration.copy_client.as_ref().and_then(|it| keeping::concern(parts, it, state.watch.copy_status()))
     {
         add(concern, details);
     }
@@ -73,9 +73,9 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
 }
 
 /// Names a loss with the time of the copy, which is old if the store was restored from a backup.
-pub(super) fn describe_loss(loss: Loss, keeping: Keeping) -> String {
+pub(super) fn describe_loss(loss: Loss, copy_status: CopyStatus) -> String {
     if !matches!(loss, Loss::Partitions | Loss::Data)
-        && let Some(seconds) = keeping.found_time.map(|time| time.0 / 1000)
+        && let Some(seconds) = copy_status.copy_time.map(|time| time.0 / 1000)
         && let Some(minute) = format_minute(seconds)
     {
         return format!("{loss}; the arbiter's copy was from {minute}:{:02} UTC", seconds % 60);

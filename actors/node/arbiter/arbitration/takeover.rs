@@ -10,8 +10,8 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::{LEAP, Lineage};
 use tumen_core::ids::{PartitionId, Version};
 
-use super::{collect_own, keeping, losses, reports, swap};
-use crate::node::arbiter::cluster_copy::Keeper;
+use super::{collect_facts, keeping, losses, reports, swap};
+use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::record::{Arbitration, Failure};
 use crate::node::consensus::raft_events;
 use crate::node::membership::bootstrap;
@@ -32,7 +32,7 @@ pub(super) async fn take_over(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Ar
     let Ok(guard) = parts.raft.recovery_lock.try_lock() else { return };
     let outcome = match recovering::lineage(&parts) {
         Some(_) => recover(&parts, &arbitration).await,
-        None => found(&parts, &arbitration).await.map(|()| BTreeSet::new()),
+        None => bootstrap(&parts, &arbitration).await.map(|()| BTreeSet::new()),
     };
     drop(guard);
 
@@ -69,11 +69,11 @@ async fn recover(
     Ok(survey.remains.iter().map(|one| one.partition).collect())
 }
 
-async fn found(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) -> Result<(), NotRecovered> {
+async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) -> Result<(), NotRecovered> {
     let Some(founder) = &parts.admission.founder else { return Ok(()) };
     let (claim, configuration) = claim_record(parts, arbitration, None, Claimant::Node).await?;
     if let Some((loss, _)) = claim.loss {
-        let loss = reports::describe_loss(loss, claim.keeping);
+        let loss = reports::describe_loss(loss, claim.copy_status);
         tracing::warn!(%loss, "former cluster has ended with a loss");
     }
 
@@ -90,7 +90,7 @@ async fn found(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) -> Res
     let has_votes = parts.raft.consensus().metrics().borrow().running;
     if has_votes
         && let Err(error) =
-            raft_events::replace_raft_node(parts, |former| parts.raft.recreate_store(former)).await
+            raft_events::replace_raft_node(parts, |store| parts.raft.recreate_store(store)).await
     {
         parts.lifecycle.spawn_fail(format!("the votes of the former cluster cannot be removed: {error}"));
         return Err(NotRecovered::Failed(error.to_string()));
@@ -105,40 +105,43 @@ async fn found(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) -> Res
 pub(crate) async fn claim_for_operator(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    ours: Lineage,
+    survivor: Lineage,
 ) -> Result<Record, NotRecovered> {
-    Ok(claim_record(parts, arbitration, Some(ours), Claimant::Operator).await?.0)
+    Ok(claim_record(parts, arbitration, Some(survivor), Claimant::Operator).await?.0)
 }
 
+/// Claims the record and adopts the copy. `survivor` is the lineage whose data this node has, or `None` for a founder.
+///
 /// Also returns the configuration of the arbiter's copy, if that is newer than this node's.
 async fn claim_record(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    ours: Option<Lineage>,
+    survivor: Option<Lineage>,
     claimant: Claimant,
 ) -> Result<(Record, Option<Configuration>), NotRecovered> {
     let failed = |why: Failure| NotRecovered::Unable(why.to_string());
     let is_unchanged = || {
-        recovering::lineage(parts) == ours
+        recovering::lineage(parts) == survivor
             && !parts.runtime.lease_guard.is_leaving()
             && !parts.lifecycle.is_stopping()
     };
-    let found = keeping::read_copy(arbitration, ours).await?;
+    let fetched = keeping::read_copy(arbitration, survivor).await?;
     let mut store = arbitration.store.lock().await;
     arbitration.read(&parts.clock, &mut store).await.map_err(failed)?;
 
-    let own = collect_own(parts, arbitration);
+    let local = collect_facts(parts, arbitration);
     let watch = arbitration.state.lock().watch.clone();
-    let is_wanted = claimant == Claimant::Operator || watch.decide(&own) == Action::TakeOver;
+    let is_wanted = claimant == Claimant::Operator || watch.decide(&local) == Action::TakeOver;
     if is_wanted
         && is_unchanged()
-        && let Some(claim) = watch.claim(&own)
-        && let Some(claim) = keeping::amend_claim(claim, watch.known(), found.as_ref(), ours.is_none())
+        && let Some(claim) = watch.claim(&local)
+        && let Some(claim) =
+            keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), survivor.is_none())
         && swap(parts, arbitration, &mut store, &claim).await.map_err(failed)?
         && is_unchanged()
     {
         drop(store);
-        let configuration = keeping::adopt_copy(parts, arbitration, ours, &claim, found).await?;
+        let configuration = keeping::adopt_copy(parts, arbitration, survivor, &claim, fetched).await?;
         if is_unchanged() {
             return Ok((claim, configuration));
         }
@@ -154,7 +157,7 @@ pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bo
     let is_empty = recovering::lineage(parts).is_none();
     let mut state = arbitration.state.lock();
     let is_waiting = matches!(state.obstacle, Some(Obstacle::Data | Obstacle::Cookie))
-        || arbitration.keeper.as_ref().is_some_and(Keeper::is_unreadable);
+        || arbitration.copy_client.as_ref().is_some_and(CopyClient::is_unreadable);
     state.is_ordered_to_found = is_empty && is_waiting;
     state.is_ordered_to_found
 }
@@ -162,15 +165,15 @@ pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bo
 /// Leaves a cluster that cannot continue. The node then joins the record's holder, as a new node does.
 pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>) {
     let Ok(_guard) = parts.raft.recovery_lock.try_lock() else { return };
-    let Some(ours) = recovering::lineage(parts) else { return };
+    let Some(lineage) = recovering::lineage(parts) else { return };
     if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
         return;
     }
 
-    tracing::warn!(cluster = %ours.cluster, "cluster has lost the arbiter's record, this node sets its data aside and leaves it");
+    tracing::warn!(cluster = %lineage.cluster, "cluster has lost the arbiter's record, this node sets its data aside and leaves it");
     parts.identity.client_writes.force_leaving();
     parts.view.forget_leader();
-    if let Some(aside) = recovering::set_aside_dir(parts, ours)
+    if let Some(aside) = recovering::set_aside_dir(parts, lineage)
         && let Err(why) = recovering::set_aside(parts, &aside).await
     {
         return parts.lifecycle.spawn_fail(format!(
@@ -181,8 +184,8 @@ pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>) {
 
     // Another survivor may still take over, and continue this cluster in a later generation.
     let next_generation = parts.view.snapshots.newest().map_or(0, |it| it.version.0 + LEAP / 2);
-    bootstrap::leave_cluster(parts, ours.cluster).await;
-    parts.view.allow_rejoin(ours.cluster, Version(next_generation));
+    bootstrap::leave_cluster(parts, lineage.cluster).await;
+    parts.view.allow_rejoin(lineage.cluster, Version(next_generation));
     parts.view.forget_leader();
     recovering::greet_again(parts);
 }
@@ -204,8 +207,8 @@ pub(crate) async fn release(parts: &NodeParts, was_only_voter: bool) {
     if arbitration.read(&parts.clock, &mut store).await.is_err() {
         return;
     }
-    let own = collect_own(parts, arbitration);
-    let Some(released) = arbitration.state.lock().watch.release(&own) else { return };
+    let local = collect_facts(parts, arbitration);
+    let Some(released) = arbitration.state.lock().watch.release(&local) else { return };
     if let Err(why) = store.swap(&released).await {
         tracing::info!(%why, "arbiter's record not released, the next node waits until it has expired");
     }

@@ -59,9 +59,9 @@ impl Stored {
     }
 }
 
-/// The result of a read.
+/// The copy as a read has returned it, with the version that a swap must expect.
 #[derive(Default)]
-pub(crate) struct Found {
+pub(crate) struct FetchedCopy {
     version: Option<String>,
     head: Arc<str>,
     /// The copy's bytes as each part leaves them.
@@ -71,7 +71,7 @@ pub(crate) struct Found {
     pub(crate) copy: Option<ClusterCopy>,
 }
 
-impl Found {
+impl FetchedCopy {
     pub(crate) fn exists(&self) -> bool {
         !self.head.is_empty()
     }
@@ -100,30 +100,31 @@ impl Store {
         }
     }
 
-    pub(crate) async fn read(&self) -> Result<Found, CopyFailure> {
-        let Some((version, head)) = self.places.read_head().await? else { return Ok(Found::default()) };
-        let found = Found { version: Some(version), stored: Stored::of(&head), head, ..Found::default() };
-        if found.stored.id.is_none() {
-            return Ok(found);
+    pub(crate) async fn read(&self) -> Result<FetchedCopy, CopyFailure> {
+        let Some((version, head)) = self.places.read_head().await? else { return Ok(FetchedCopy::default()) };
+        let fetched =
+            FetchedCopy { version: Some(version), stored: Stored::of(&head), head, ..FetchedCopy::default() };
+        if fetched.stored.id.is_none() {
+            return Ok(fetched);
         }
 
         let mut texts = Vec::new();
-        for link in &found.stored.header.parts {
+        for link in &fetched.stored.header.parts {
             texts.extend(self.places.read_part(*link).await?);
         }
-        if texts.len() < found.stored.header.parts.len() {
+        if texts.len() < fetched.stored.header.parts.len() {
             // The part is lost only if the head still names it.
-            let is_current = self.id_at(HEAD).await? == found.stored.id;
-            return if is_current { Ok(found) } else { Err(CopyFailure::Outrun) };
+            let is_current = self.id_at(HEAD).await? == fetched.stored.id;
+            return if is_current { Ok(fetched) } else { Err(CopyFailure::Outrun) };
         }
 
-        texts.push(Arc::clone(&found.head));
+        texts.push(Arc::clone(&fetched.head));
         match task::spawn_blocking(move || text::decode(&texts)).await.map_err(|_| CopyFailure::Panicked)? {
-            Some((copy, stages)) => Ok(Found { copy: Some(copy), stages, ..found }),
+            Some((copy, stages)) => Ok(FetchedCopy { copy: Some(copy), stages, ..fetched }),
             None => {
                 // An operator may repair the text, which keeps its id.
                 self.places.clear_cache();
-                Ok(found)
+                Ok(fetched)
             }
         }
     }
@@ -137,23 +138,23 @@ impl Store {
         Ok(has_all)
     }
 
-    /// Replaces the copy that was `found`. Only an update builds on that copy's parts.
+    /// Replaces the copy that was `fetched`. Only an update builds on that copy's parts.
     pub(crate) async fn replace(
         &self,
-        found: Found,
+        fetched: FetchedCopy,
         copy: ClusterCopy,
         time: UnixMillis,
         form: Form,
         reason: Overwrite,
     ) -> Result<Stored, CopyFailure> {
         let form = if reason == Overwrite::Update { form } else { Form::Whole };
-        let mut version = found.version.clone();
-        let found = Arc::new(found);
+        let mut version = fetched.version.clone();
+        let fetched = Arc::new(fetched);
         let copy = Arc::new(copy);
 
         let mut taken = Vec::new();
         let head = loop {
-            let writes = self.encode(&found, &copy, time, form, taken.clone()).await?;
+            let writes = self.encode(&fetched, &copy, time, form, taken.clone()).await?;
             let Some((place, part)) = writes.part else { break writes.head };
             let free = self.places.peek(place).await.inspect_err(|why| self.note_refusal(why))?;
             if free.as_ref().is_some_and(|it| text::is_former_copy(&it.text)) {
@@ -161,7 +162,7 @@ impl Store {
                 continue;
             }
 
-            version = Some(self.renew_id(version.as_deref(), &found.head).await?);
+            version = Some(self.renew_id(version.as_deref(), &fetched.head).await?);
             let swap = self.places.overwrite(place, free.as_ref().map(|it| &*it.version), &part, reason);
             swap.await.inspect_err(|why| self.note_refusal(why))?;
             break writes.head;
@@ -172,31 +173,31 @@ impl Store {
 
     async fn encode(
         &self,
-        found: &Arc<Found>,
+        fetched: &Arc<FetchedCopy>,
         copy: &Arc<ClusterCopy>,
         time: UnixMillis,
         form: Form,
         taken: Vec<usize>,
     ) -> Result<Writes, CopyFailure> {
-        let found = Arc::clone(found);
+        let fetched = Arc::clone(fetched);
         let copy = Arc::clone(copy);
         let id = clock::random_u64();
         let len_max = self.len_max;
         let encoding = task::spawn_blocking(move || {
             let too_large =
                 || CopyFailure::TooLarge { len: codec::packed_len(&*copy), len_max: PLAIN_LEN_MAX };
-            plan_writes(&found, &Draft::new(&copy, id, time).ok_or_else(too_large)?, form, len_max, &taken)
+            plan_writes(&fetched, &Draft::new(&copy, id, time).ok_or_else(too_large)?, form, len_max, &taken)
         });
         encoding.await.map_err(|_| CopyFailure::Panicked)?
     }
 
     /// Empties all texts but former copies, if the copy `is_unwanted` after they were read. After an error some may be left.
     pub(crate) async fn erase(&self, is_unwanted: impl Fn() -> bool) -> Result<(), CopyFailure> {
-        let mut found = vec![(HEAD, self.places.peek(HEAD).await?)];
+        let mut fetched = vec![(HEAD, self.places.peek(HEAD).await?)];
         let mut outcome = Ok(());
         for place in self.places.for_parts() {
             match self.places.peek(place).await {
-                Ok(record) => found.push((place, record.filter(|it| !text::is_former_copy(&it.text)))),
+                Ok(record) => fetched.push((place, record.filter(|it| !text::is_former_copy(&it.text)))),
                 // A role without the rights for parts still erases the head.
                 Err(why) => outcome = Err(why),
             }
@@ -205,7 +206,7 @@ impl Store {
             return Err(CopyFailure::Outrun);
         }
 
-        for (place, record) in found {
+        for (place, record) in fetched {
             if let Some(record) = record.filter(|it| !it.text.is_empty()) {
                 self.places.overwrite(place, Some(&record.version), "", Overwrite::TurnedOff).await?;
             }
@@ -256,7 +257,7 @@ impl Store {
 
 /// The limit applies to the whole text in both forms, because a stop and a takeover write that.
 fn plan_writes(
-    found: &Found,
+    fetched: &FetchedCopy,
     draft: &Draft,
     form: Form,
     len_max: usize,
@@ -270,7 +271,7 @@ fn plan_writes(
 
     if form == Form::Parts
         && len > SMALL_LEN_MAX
-        && let Some(writes) = draft.in_parts(len, &found.stored.header.parts, &found.stages, taken)
+        && let Some(writes) = draft.in_parts(len, &fetched.stored.header.parts, &fetched.stages, taken)
     {
         return Ok(writes);
     }

@@ -44,7 +44,7 @@ mod tests {
 
     use super::*;
     use crate::check;
-    use crate::cluster::arbiter::{Config, Keeping, Record};
+    use crate::cluster::arbiter::{Config, CopyStatus, Record};
     use crate::cluster::consensus::lease;
     use crate::cluster::recovery::lost_majority::Lineage;
     use crate::ids::{ClusterId, Generation, Term};
@@ -68,7 +68,7 @@ mod tests {
             term: Term(1),
             has_data: false,
             loss: None,
-            keeping: Keeping::default(),
+            copy_status: CopyStatus::default(),
             addresses: Vec::new(),
             cookies: Vec::new(),
             nonce: 0,

@@ -18,7 +18,7 @@ use tumen_core::names::directories;
 
 use super::{Outlook, record_outcome, refresh, store_copy};
 use crate::names::StopStage;
-use crate::node::arbiter::cluster_copy::{CopyFailure, Keeper, Stored};
+use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Stored};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::task;
@@ -33,9 +33,9 @@ const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
 /// Stores the last copy if the cluster ends with this node. Call it once the node's hooks have run, while it still serves.
 pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
     let Some(arbitration) = &parts.arbitration else { return };
-    let Some(keeper) = &arbitration.keeper else { return };
+    let Some(copy_client) = &arbitration.copy_client else { return };
     let Some(snapshot) = parts.view.snapshots.newest().filter(|it| !has_outsiders(it)) else { return };
-    let ours = Lineage::from(&*snapshot);
+    let lineage = Lineage::from(&*snapshot);
 
     // Even a late node has to learn whether another one keeps running. Its stop then needs no copy.
     let for_hooks = (deadline.saturating_duration_since(Instant::now()) * 3 / 4).max(ANSWER_WITHIN);
@@ -47,18 +47,22 @@ pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
 
     let answers =
         task::join_all(directories().map(|id| parts.runtime.names.catch_up(id, CATCH_UP_WITHIN))).await;
-    let (own, _) = refresh(parts, ClusterCopy::new(ours)).await;
-    *keeper.last.lock() = Some(own.clone());
+    let (local_copy, _) = refresh(parts, ClusterCopy::new(lineage)).await;
+    *copy_client.last.lock() = Some(local_copy.clone());
 
     // Many children may have used up the time of the stop. A late end costs less than their last saves.
     let deadline = deadline.max(Instant::now() + arbitration.window / 2);
     let has_all = have_ended && answers.iter().all(Result::is_ok);
     let outlook = if has_all { Outlook::Ends } else { Outlook::Unknown };
-    let outcome = store_or_fail(parts, arbitration, keeper, &own, outlook, deadline).await;
+    let outcome = store_or_fail(parts, arbitration, copy_client, &local_copy, outlook, deadline).await;
     match &outcome {
         Ok(stored) => {
             let len = stored.header.len;
-            tracing::info!(children = own.child_count(), len, "copy of the children stored in the arbiter");
+            tracing::info!(
+                children = local_copy.child_count(),
+                len,
+                "copy of the children stored in the arbiter"
+            );
         }
         // The cluster has continued without this node, or has not finished its restore.
         Err(CopyFailure::Incomplete) => return,
@@ -66,7 +70,7 @@ pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
             tracing::error!(%why, "last copy of the children not stored, their latest changes may be lost");
         }
     }
-    let _ = timeout_at(deadline, record_outcome(parts, arbitration, keeper, ours, &outcome)).await;
+    let _ = timeout_at(deadline, record_outcome(parts, arbitration, copy_client, lineage, &outcome)).await;
 }
 
 /// Adds the changes that were acknowledged after the last copy. Call it once this node answers nothing more.
@@ -74,12 +78,13 @@ pub(in crate::node::arbiter::arbitration) async fn store_late_changes(
     parts: &NodeParts,
     arbitration: &Arbitration,
 ) {
-    let Some(keeper) = &arbitration.keeper else { return };
-    let Some(last) = keeper.last.lock().take() else { return };
-    let (own, has_changed) = refresh(parts, last).await;
+    let Some(copy_client) = &arbitration.copy_client else { return };
+    let Some(last) = copy_client.last.lock().take() else { return };
+    let (local_copy, has_changed) = refresh(parts, last).await;
     let deadline = Instant::now() + arbitration.window;
     if has_changed
-        && let Err(why) = store_or_fail(parts, arbitration, keeper, &own, Outlook::Unknown, deadline).await
+        && let Err(why) =
+            store_or_fail(parts, arbitration, copy_client, &local_copy, Outlook::Unknown, deadline).await
     {
         tracing::warn!(%why, "changes during the stop not stored in the arbiter, they may be lost");
     }
@@ -116,20 +121,20 @@ async fn wait_for_hooks(parts: &NodeParts) -> bool {
 async fn store_or_fail(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    keeper: &Keeper,
-    own: &ClusterCopy,
+    copy_client: &CopyClient,
+    local_copy: &ClusterCopy,
     outlook: Outlook,
     deadline: Instant,
 ) -> Result<Stored, CopyFailure> {
-    let storing = store_until(parts, arbitration, keeper, own, outlook, deadline);
+    let storing = store_until(parts, arbitration, copy_client, local_copy, outlook, deadline);
     if !parts.identity.info.shows(Mark::InMemory) {
         return storing.await;
     }
 
     // The stop may drop this future at its deadline.
-    *keeper.last_failure.lock() = Some(CopyFailure::Timeout(parts.lifecycle.stop_within));
+    *copy_client.last_failure.lock() = Some(CopyFailure::Timeout(parts.lifecycle.stop_within));
     let outcome = storing.await;
-    *keeper.last_failure.lock() = outcome.clone().err().filter(|why| *why != CopyFailure::Incomplete);
+    *copy_client.last_failure.lock() = outcome.clone().err().filter(|why| *why != CopyFailure::Incomplete);
     outcome
 }
 
@@ -137,15 +142,16 @@ async fn store_or_fail(
 async fn store_until(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    keeper: &Keeper,
-    own: &ClusterCopy,
+    copy_client: &CopyClient,
+    local_copy: &ClusterCopy,
     outlook: Outlook,
     deadline: Instant,
 ) -> Result<Stored, CopyFailure> {
     let begun = Instant::now();
     let deadline = deadline.min(begun + arbitration.window);
     loop {
-        let outcome = timeout_at(deadline, store_copy(parts, arbitration, keeper, own, outlook)).await;
+        let outcome =
+            timeout_at(deadline, store_copy(parts, arbitration, copy_client, local_copy, outlook)).await;
         let outcome = outcome.map_err(|_| CopyFailure::Timeout(begun.elapsed()))?;
         let pause = match outcome {
             Err(CopyFailure::Outrun | CopyFailure::Timeout(_)) => ASK_EVERY,

@@ -1,13 +1,18 @@
-//! The way of the copy into the next generation.
+//! Passes the copy to the lineage that a takeover begins. [`arbitration`](super::super) has a worked example.
 //!
 //! ```text
-//!  read ─▶ claim the record ─▶ adopt ─▶ found or recover ─▶ each primary restores its empty or outdated directories
+//!  read_copy ─▶ describe_copy_in_claim ─▶ swap the claim ─▶ adopt_copy ─▶ bootstrap or recover ─▶ restore_directories
 //! ```
+//!
+//! The read comes before the claim, so a node that can't get the copy leaves the record to one that can. The adoption comes after
+//! the claim, because only the winner may relabel the copy.
+//!
+//! In this file, `survivor` is the lineage whose data this node has. It is `None` for a founder.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Keeping, Loss, Record};
+use tumen_core::cluster::arbiter::{CopyStatus, Loss, Record};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
@@ -18,7 +23,7 @@ use tumen_core::names::directories;
 use tumen_core::names::registry::request::Request;
 
 use super::refresh;
-use crate::node::arbiter::cluster_copy::{CopyFailure, Form, Found, Keeper, Overwrite};
+use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, FetchedCopy, Form, Overwrite};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::node::recovery::recovering::NotRecovered;
@@ -34,32 +39,32 @@ const PART_WITHIN: Duration = Duration::from_secs(2);
 /// Number of swaps with which a node tries to adopt the copy.
 const ADOPTIONS_MAX: usize = 3;
 
-/// Reads the copy before a claim. `None`: the node needs none. `ours` is the generation of a survivor.
+/// Reads the copy before a claim. `None`: the arbiter keeps none, or this survivor may not use it.
 pub(in crate::node::arbiter::arbitration) async fn read_copy(
     arbitration: &Arbitration,
-    ours: Option<Lineage>,
-) -> Result<Option<Found>, NotRecovered> {
-    let Some(keeper) = &arbitration.keeper else { return Ok(None) };
-    let has_copy = arbitration.keeping().has_copy;
-    if ours.is_some() && !has_copy {
+    survivor: Option<Lineage>,
+) -> Result<Option<FetchedCopy>, NotRecovered> {
+    let Some(copy_client) = &arbitration.copy_client else { return Ok(None) };
+    let is_valid = arbitration.copy_status().is_valid;
+    if survivor.is_some() && !is_valid {
         return Ok(None);
     }
 
-    let mut found = keeper.store.read().await.map_err(|why| hold_up(keeper, why))?;
-    let is_needed = has_copy && ours.is_none() && !arbitration.state.lock().is_ordered_to_found;
-    if is_needed && found.exists() && found.copy.is_none() {
-        return Err(hold_up(keeper, CopyFailure::Unreadable));
+    let mut fetched = copy_client.store.read().await.map_err(|why| block_takeover(copy_client, why))?;
+    let is_needed = is_valid && survivor.is_none() && !arbitration.state.lock().is_ordered_to_found;
+    if is_needed && fetched.exists() && fetched.copy.is_none() {
+        return Err(block_takeover(copy_client, CopyFailure::Unreadable));
     }
 
     // Earlier releases wrote no time. Their copy is as old as the record beside it, if they kept it up.
     if let Some(record) = arbitration.state.lock().watch.stored()
-        && found.copy.as_ref().is_some_and(|it| it.holder == record.holder)
-        && record.keeping.has_copy
-        && !record.keeping.is_behind()
+        && fetched.copy.as_ref().is_some_and(|it| it.holder == record.holder)
+        && record.copy_status.is_valid
+        && !record.copy_status.is_behind()
     {
-        found.stored.header.time.get_or_insert(record.time);
+        fetched.stored.header.time.get_or_insert(record.time);
     }
-    Ok(Some(found))
+    Ok(Some(fetched))
 }
 
 /// Passes the copy to the generation of this node's claim. Returns the configuration with which that begins, unless the node's
@@ -67,21 +72,23 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
 pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    ours: Option<Lineage>,
+    survivor: Option<Lineage>,
     claim: &Record,
-    found: Option<Found>,
+    fetched: Option<FetchedCopy>,
 ) -> Result<Option<Configuration>, NotRecovered> {
-    let Some(keeper) = &arbitration.keeper else { return Ok(None) };
-    let Some(found) = found else { return Ok(None) };
-    *keeper.obstacle.lock() = None;
-    if !claim.keeping.has_copy {
+    let Some(copy_client) = &arbitration.copy_client else { return Ok(None) };
+    let Some(fetched) = fetched else { return Ok(None) };
+    *copy_client.obstacle.lock() = None;
+    if !claim.copy_status.is_valid {
         return Ok(None);
     }
 
-    let former = adopt(parts, keeper, ours, claim, found).await.map_err(|why| hold_up(keeper, why))?;
-    let Some(ours) = ours else {
-        tracing::info!(children = former.child_count(), "restoring the arbiter's copy of the children");
-        return Ok(former.configuration_after(None, &Configuration::default()));
+    let inherited = adopt(parts, copy_client, survivor, claim, fetched)
+        .await
+        .map_err(|why| block_takeover(copy_client, why))?;
+    let Some(survivor) = survivor else {
+        tracing::info!(children = inherited.child_count(), "restoring the arbiter's copy of the children");
+        return Ok(inherited.configuration_after(None, &Configuration::default()));
     };
 
     let table = parts.runtime.names.table();
@@ -89,43 +96,45 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
     for directory in directories() {
         let logged = held.iter().find(|it| it.partition == directory).map(|it| it.last);
         let position = table.position(directory).max(logged.unwrap_or_default());
-        table.set_outdated(directory, former.is_ahead_of(ours, directory, position));
+        table.set_outdated(directory, inherited.is_ahead_of(survivor, directory, position));
     }
 
     let committed = parts.raft.stored_state().map(|it| it.state.configuration).unwrap_or_default();
-    let followed = parts.configuration.of(ours.cluster).filter(|it| it.version() > committed.version());
-    Ok(former.configuration_after(Some(ours), &followed.unwrap_or(committed)))
+    let followed = parts.configuration.of(survivor.cluster).filter(|it| it.version() > committed.version());
+    Ok(inherited.configuration_after(Some(survivor), &followed.unwrap_or(committed)))
 }
 
-/// Lets a claim vouch only for a copy that the node will adopt. A founder's claim also names what the `former` cluster has lost.
-/// `None`: the record has begun to vouch for a copy since the node decided to read none.
-pub(in crate::node::arbiter::arbitration) fn amend_claim(
+/// Writes into a claim whether this node will adopt the copy, so that a later takeover restores no copy that this one has
+/// rejected. A founder's claim also says what was lost with the previous cluster.
+///
+/// `None`: the copy has become valid since this node decided not to read it, so the takeover has to start again.
+pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     mut claim: Record,
-    former: Option<&Record>,
-    found: Option<&Found>,
+    previous_record: Option<&Record>,
+    fetched: Option<&FetchedCopy>,
     is_founder: bool,
 ) -> Option<Record> {
-    if claim.keeping.has_copy && found.is_none() {
+    if claim.copy_status.is_valid && fetched.is_none() {
         return None;
     }
 
     // An operator has let this node take the record of another cookie. That cluster's children must not run here.
     let shares_cookie =
         |it: &Record| it.cookies.is_empty() || it.cookies.iter().any(|one| claim.cookies.contains(one));
-    let is_vouched = claim.keeping.has_copy && (!is_founder || former.is_some_and(shares_cookie));
-    let copy = found.and_then(|it| it.copy.as_ref()).filter(|_| is_vouched);
+    let may_adopt = claim.copy_status.is_valid && (!is_founder || previous_record.is_some_and(shares_cookie));
+    let copy = fetched.and_then(|it| it.copy.as_ref()).filter(|_| may_adopt);
     if copy.is_none() {
-        claim.keeping = Keeping::default();
+        claim.copy_status = CopyStatus::default();
     }
-    claim.keeping.found_time = found.and_then(Found::time);
-    claim.keeping.adopted_at = copy.map(|_| claim.time);
+    claim.copy_status.copy_time = fetched.and_then(FetchedCopy::time);
+    claim.copy_status.adopted_at = copy.map(|_| claim.time);
 
     if is_founder {
-        let loss = match (copy, former) {
-            (Some(copy), Some(former)) => {
-                copy.loss_after(former).or(former.loses_data_to(&claim).then_some(Loss::Data))
-            }
-            _ if found.is_some_and(Found::exists) => Some(Loss::CopyUnused),
+        let loss = match (copy, previous_record) {
+            (Some(copy), Some(previous_record)) => copy
+                .loss_after(previous_record)
+                .or(previous_record.loses_data_to(&claim).then_some(Loss::Data)),
+            _ if fetched.is_some_and(FetchedCopy::exists) => Some(Loss::CopyUnused),
             (_, Some(_)) => Some(Loss::Cluster),
             (_, None) => None,
         };
@@ -134,27 +143,29 @@ pub(in crate::node::arbiter::arbitration) fn amend_claim(
     Some(claim)
 }
 
-fn hold_up(keeper: &Keeper, why: CopyFailure) -> NotRecovered {
+/// Notes for health why this node does not take over.
+fn block_takeover(copy_client: &CopyClient, why: CopyFailure) -> NotRecovered {
     let text = format!("it does not have the arbiter's copy of the children: {why}");
-    *keeper.obstacle.lock() = Some(why);
+    *copy_client.obstacle.lock() = Some(why);
     NotRecovered::Unable(text)
 }
 
-/// Returns the copy as it was before, or an empty one if it precedes the survivor's generation.
+/// Relabels the stored copy with the claim's lineage, and adds what a survivor has. Returns the copy as it was before, for the
+/// survivor to compare its directories with. That is an empty one if the copy is from before the survivor's lineage.
 async fn adopt(
     parts: &NodeParts,
-    keeper: &Keeper,
-    ours: Option<Lineage>,
+    copy_client: &CopyClient,
+    survivor: Option<Lineage>,
     claim: &Record,
-    mut found: Found,
+    mut fetched: FetchedCopy,
 ) -> Result<ClusterCopy, CopyFailure> {
     // A survivor's table may have more of a directory without a replica here than the copy, which will fill it.
-    let mut own = None;
-    if let Some(ours) = ours {
-        own = Some(refresh(parts, ClusterCopy::new(ours)).await.0);
+    let mut local_copy = None;
+    if let Some(survivor) = survivor {
+        local_copy = Some(refresh(parts, ClusterCopy::new(survivor)).await.0);
     }
 
-    let own_time = match parts.view.snapshots.newest() {
+    let snapshot_time = match parts.view.snapshots.newest() {
         Some(snapshot) => Some(snapshot.computed_at),
         None => parts.runtime.replication.storage().stored_snapshot().map(|it| it.computed_at),
     };
@@ -162,14 +173,14 @@ async fn adopt(
     let next = claim.holder;
     let mut failure = CopyFailure::Outrun;
     for _ in 0..ADOPTIONS_MAX {
-        let mut former = found.copy.take().ok_or(CopyFailure::Unreadable)?;
-        let mut adopted = former.clone();
-        if let Some(ours) = ours
-            && former.precedes(claim.keeping.found_time, ours, own_time)
+        let mut inherited = fetched.copy.take().ok_or(CopyFailure::Unreadable)?;
+        let mut adopted = inherited.clone();
+        if let Some(survivor) = survivor
+            && inherited.precedes(claim.copy_status.copy_time, survivor, snapshot_time)
         {
             // It keeps only the directories that the survivor lacks.
-            adopted = adopted.adopted_by(ours);
-            former = ClusterCopy::new(ours);
+            adopted = adopted.adopted_by(survivor);
+            inherited = ClusterCopy::new(survivor);
         }
 
         // Checked after the read: once the permit has ended, that copy may be a successor's.
@@ -177,34 +188,34 @@ async fn adopt(
             break;
         }
 
-        if let Some(own) = &own {
-            adopted.merge(own);
+        if let Some(local_copy) = &local_copy {
+            adopted.merge(local_copy);
         }
-        match keeper
+        match copy_client
             .store
-            .replace(found, adopted.adopted_by(next), claim.time, Form::Whole, Overwrite::Adoption)
+            .replace(fetched, adopted.adopted_by(next), claim.time, Form::Whole, Overwrite::Adoption)
             .await
         {
-            Ok(_) => return Ok(former),
+            Ok(_) => return Ok(inherited),
             Err(why @ CopyFailure::TooLarge { .. }) => {
-                own = None;
+                local_copy = None;
                 failure = why;
             }
             Err(why) => failure = why,
         }
 
         // A swap whose answer was lost may have happened.
-        found = keeper.store.read().await?;
-        if found.copy.as_ref().is_some_and(|it| it.holder == next) {
-            return Ok(former);
+        fetched = copy_client.store.read().await?;
+        if fetched.copy.as_ref().is_some_and(|it| it.holder == next) {
+            return Ok(inherited);
         }
     }
     Err(failure)
 }
 
 /// Restores the directories that this node leads, whenever one awaits the copy.
-pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
-    let Some(keeper) = &arbitration.keeper else { return };
+pub(super) async fn restore_directories(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
+    let Some(copy_client) = &arbitration.copy_client else { return };
     let names = &parts.runtime.names;
     let mut snapshots = parts.view.snapshots.subscribe();
     let mut pause = RETRY_AFTER;
@@ -239,13 +250,14 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbit
             continue;
         }
 
-        match keeper.store.read().await {
-            Ok(found) => {
-                let ours = Lineage::from(&*snapshot);
-                let keeping = arbitration.keeping();
-                let contents = |directory| found.copy.as_ref()?.contents_for(ours, directory, keeping);
+        match copy_client.store.read().await {
+            Ok(fetched) => {
+                let lineage = Lineage::from(&*snapshot);
+                let copy_status = arbitration.copy_status();
+                let contents =
+                    |directory| fetched.copy.as_ref()?.contents_for(lineage, directory, copy_status);
                 let restores =
-                    led.into_iter().map(|directory| restore(&parts, ours, directory, contents(directory)));
+                    led.into_iter().map(|directory| restore(&parts, lineage, directory, contents(directory)));
                 task::join_all(restores.collect::<Vec<_>>()).await;
             }
             Err(why) => {
@@ -257,9 +269,9 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbit
 }
 
 /// Sends the parts until one fails. A directory of which the copy has nothing gets an empty part, and then serves.
-async fn restore(parts: &NodeParts, ours: Lineage, directory: PartitionId, contents: Option<&Contents>) {
+async fn restore(parts: &NodeParts, lineage: Lineage, directory: PartitionId, contents: Option<&Contents>) {
     let nothing = Contents::default();
-    for part in contents.unwrap_or(&nothing).parts(directory, ours, &parts.id) {
+    for part in contents.unwrap_or(&nothing).parts(directory, lineage, &parts.id) {
         if let Err(error) = parts.runtime.names.send(Request::Restore(Box::new(part)), PART_WITHIN).await {
             return tracing::debug!(%directory, %error, "directory not restored, retrying");
         }
@@ -267,13 +279,13 @@ async fn restore(parts: &NodeParts, ours: Lineage, directory: PartitionId, conte
 }
 
 /// Returns whether a peer that would restore nothing gets no lease yet. As a primary it would serve an empty directory.
-pub(in crate::node::arbiter::arbitration) fn holds_back(
+pub(in crate::node::arbiter::arbitration) fn must_wait_for_restore(
     parts: &NodeParts,
     arbitration: &Arbitration,
     peer: &NodeBoot,
 ) -> bool {
     let is_restoring = parts.view.snapshots.newest().is_none() || parts.runtime.names.table().awaits_copy();
-    if !is_restoring || arbitration.keeper.is_none() || !arbitration.keeping().has_copy {
+    if !is_restoring || arbitration.copy_client.is_none() || !arbitration.copy_status().is_valid {
         return false;
     }
     let up = parts.members.sessions().up();

@@ -5,20 +5,20 @@
 
 use tumen_core::time::UnixMillis;
 
-use super::{Form, Found, LOG_TARGET, Store};
+use super::{FetchedCopy, Form, LOG_TARGET, Store};
 use crate::node::arbiter::cluster_copy::places::{CopyFailure, HEAD, Overwrite};
 use crate::node::arbiter::cluster_copy::text::{Header, UNREADABLE, is_former_copy};
 
 impl Store {
-    /// Saves the copy that was `found` in another place. Returns what the caller may then replace.
-    pub(crate) async fn set_aside(&self, found: Found) -> Result<Found, CopyFailure> {
+    /// Saves the copy that was `fetched` in another place. Returns what the caller may then replace.
+    pub(crate) async fn set_aside(&self, fetched: FetchedCopy) -> Result<FetchedCopy, CopyFailure> {
         if self.places.for_parts().is_empty() {
             tracing::warn!(target: LOG_TARGET, "copy of a former cluster is overwritten, because the arbiter has no places for parts");
-            return Ok(found);
+            return Ok(fetched);
         }
 
-        let found = self.join_parts(found).await?;
-        let text = self.former_text(&found).await?;
+        let fetched = self.join_parts(fetched).await?;
+        let text = self.former_text(&fetched).await?;
         let mut usable = Vec::new();
         for place in self.places.for_parts() {
             let record = self.places.peek(place).await?;
@@ -30,7 +30,7 @@ impl Store {
             if text.starts_with(&former.text)
                 && self.places.read(place).await?.is_some_and(|(_, it)| *it == text)
             {
-                return Ok(found);
+                return Ok(fetched);
             }
         }
 
@@ -40,13 +40,13 @@ impl Store {
             return Err(CopyFailure::NoPlaceForFormer);
         }
         // A newer head could name that place. A writer after this check changes the place's version.
-        if self.places.peek(HEAD).await?.map(|it| it.version) != found.version {
+        if self.places.peek(HEAD).await?.map(|it| it.version) != fetched.version {
             return Err(CopyFailure::Outrun);
         }
 
         self.places.overwrite(*place, version.as_deref(), &text, Overwrite::SettingAside).await?;
         tracing::warn!(target: LOG_TARGET, place, "copy of a former cluster set aside, see `tumen cluster former-copies`");
-        Ok(found)
+        Ok(fetched)
     }
 
     /// Returns the place and the time of each former copy. An unreadable one has no time.
@@ -75,25 +75,25 @@ impl Store {
     }
 
     /// Rewrites a readable copy as one text, which frees the places of its parts.
-    async fn join_parts(&self, mut found: Found) -> Result<Found, CopyFailure> {
-        if found.stored.has_form(Form::Whole) {
-            return Ok(found);
+    async fn join_parts(&self, mut fetched: FetchedCopy) -> Result<FetchedCopy, CopyFailure> {
+        if fetched.stored.has_form(Form::Whole) {
+            return Ok(fetched);
         }
-        let Some(copy) = found.copy.take() else { return Ok(found) };
+        let Some(copy) = fetched.copy.take() else { return Ok(fetched) };
 
-        let time = found.time().unwrap_or_default();
-        let whole = self.replace(found, copy, time, Form::Whole, Overwrite::Update).await?;
-        let found = self.read().await?;
-        if found.stored.id == whole.id { Ok(found) } else { Err(CopyFailure::Outrun) }
+        let time = fetched.time().unwrap_or_default();
+        let whole = self.replace(fetched, copy, time, Form::Whole, Overwrite::Update).await?;
+        let fetched = self.read().await?;
+        if fetched.stored.id == whole.id { Ok(fetched) } else { Err(CopyFailure::Outrun) }
     }
 
-    async fn former_text(&self, found: &Found) -> Result<String, CopyFailure> {
-        if found.copy.is_some() {
-            return Ok(found.head.to_string());
+    async fn former_text(&self, fetched: &FetchedCopy) -> Result<String, CopyFailure> {
+        if fetched.copy.is_some() {
+            return Ok(fetched.head.to_string());
         }
 
-        let mut text = format!("{UNREADABLE}|{}", found.head);
-        for link in &found.stored.header.parts {
+        let mut text = format!("{UNREADABLE}|{}", fetched.head);
+        for link in &fetched.stored.header.parts {
             text.extend(self.places.read_part(*link).await?.map(|part| format!("|{part}")));
         }
         Ok(text)

@@ -6,13 +6,13 @@ use crate::time::UnixMillis;
 
 /// What the record says about the copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Keeping {
-    /// True if a copy was stored, and only nodes that keep it up have written the record since.
-    pub has_copy: bool,
+pub struct CopyStatus {
+    /// True if a takeover may restore the copy: one was stored, and only nodes that keep it current have written the record since.
+    pub is_valid: bool,
     /// The trouble with the last attempt to store one.
     pub trouble: Option<CopyTrouble>,
     /// The time of the copy that the last takeover has found.
-    pub found_time: Option<UnixMillis>,
+    pub copy_time: Option<UnixMillis>,
     /// The time of that takeover, if it has adopted the copy.
     pub adopted_at: Option<UnixMillis>,
 }
@@ -39,24 +39,24 @@ impl CopyTrouble {
     }
 }
 
-impl Keeping {
+impl CopyStatus {
     /// Reads the record's keys that begin with `copy`.
     pub(super) fn parse<'a>(field: impl Fn(&str) -> Option<&'a str>) -> Self {
         let troubles = [CopyTrouble::Large, CopyTrouble::Outgrown, CopyTrouble::Failing];
         let time = |key: &str| field(key)?.parse().ok().map(UnixMillis);
         Self {
-            has_copy: field("copy") == Some("true"),
+            is_valid: field("copy") == Some("true"),
             trouble: troubles.into_iter().find(|it| field("copy_trouble") == Some(it.name())),
-            found_time: time("copy_found"),
+            copy_time: time("copy_found"),
             adopted_at: time("copy_adopted"),
         }
     }
 
     /// Returns these keys, each after a space.
     pub(super) fn text(self) -> String {
-        let mut text = format!(" copy={}", self.has_copy);
+        let mut text = format!(" copy={}", self.is_valid);
         text.extend(self.trouble.map(|it| format!(" copy_trouble={}", it.name())));
-        text.extend(self.found_time.map(|time| format!(" copy_found={time}")));
+        text.extend(self.copy_time.map(|time| format!(" copy_found={time}")));
         text.extend(self.adopted_at.map(|time| format!(" copy_adopted={time}")));
         text
     }
