@@ -26,6 +26,8 @@ const STATE_LEN: u64 = 256 << 10;
 const STOP_DEADLINE: Duration = Duration::from_secs(40);
 /// A write that takes longer counts as stalled. An election and a move take less.
 const WRITE_WITHIN: Duration = Duration::from_secs(3);
+/// The bound of the manual's section "Stop several nodes". A copy begins again if its sender exits or its partition moves.
+const COPIES_PER_NEEDED_MAX: f64 = 1.5;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Store {
@@ -119,6 +121,9 @@ fn no_partition_stalls_in_a_wave_that_has_time_for_its_copies() {
 
     eprintln!("{copies:.0} copies in the waves that had time, and at least {least_copies} were needed");
     assert_eq!(failing_seeds, Vec::<u64>::new());
+    assert!(copies <= COPIES_PER_NEEDED_MAX * least_copies as f64, "{copies:.1} copies for {least_copies}");
+    // Otherwise the events miss the copies, and the bound above proves nothing.
+    assert!(copies >= least_copies as f64 / 2.0, "{copies:.1} copies for {least_copies}");
 }
 
 /// Three of six nodes have all replicas of some partitions, and no copy can end in time.
