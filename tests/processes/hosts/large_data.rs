@@ -269,8 +269,18 @@ fn kill_until_closed(cluster: &mut Cluster, victim: usize) -> Instant {
     closing.join().unwrap()
 }
 
-/// The median time from the end of a follower's sockets to a write of its key, and the least from its start until all nodes serve.
-fn failover_and_restart(count: usize) -> [Duration; 2] {
+/// The times of five kills after a fill.
+#[derive(Debug)]
+struct Recoveries {
+    /// The median time from the end of a follower's sockets to a write of its key.
+    failover: Duration,
+    /// The least time from its start until all nodes serve. A cost of the stored data would show in each restart.
+    shortest_restart: Duration,
+    /// The first restarts also read the logs of the fill.
+    median_restart: Duration,
+}
+
+fn failover_and_restart(count: usize) -> Recoveries {
     let mut cluster = fresh_cluster();
     Clients::of(&cluster).fill(count, LEN);
     let mut failovers = Vec::new();
@@ -290,17 +300,19 @@ fn failover_and_restart(count: usize) -> [Duration; 2] {
     eprintln!("  {} MB: failovers {failovers:.2?}, restarts {restarts:.2?}", (count * LEN) as u64 / MB);
     failovers.sort_unstable();
     restarts.sort_unstable();
-    // The first restarts also read the logs of the fill. A cost of the stored data would show in each one.
-    [failovers[failovers.len() / 2], restarts[0]]
+    Recoveries { failover: failovers[2], shortest_restart: restarts[0], median_restart: restarts[2] }
 }
 
+/// `docs/guarantees.md` states the bounds for restarts.
 #[test]
 #[ignore = "needs the machine for itself: .ci/full hosts"]
 fn failover_and_restart_take_little_longer_with_ten_times_the_data() {
     let [small, large] = [100, 10].map(|part| failover_and_restart(large_count() / part));
-    let ratios = [0, 1].map(|at| large[at].as_secs_f64() / small[at].as_secs_f64());
-    eprintln!(
-        "  failover and restart: {small:.2?}, with ten times the data {large:.2?}, ratios {ratios:.2?}"
-    );
-    assert!(ratios.iter().all(|ratio| *ratio <= 1.5));
+    eprintln!("  {small:.2?}, with ten times the data {large:.2?}");
+
+    assert!(large.failover <= small.failover.mul_f64(1.5));
+    assert!(large.shortest_restart <= small.shortest_restart.mul_f64(1.5));
+    for times in [small, large] {
+        assert!(times.median_restart <= times.shortest_restart + Duration::from_secs(2), "{times:.2?}");
+    }
 }
