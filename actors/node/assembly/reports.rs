@@ -25,11 +25,10 @@ pub(super) fn partitions(parts: &NodeParts, kinds: &KindsByGroup) -> PartitionRe
     );
     PartitionReports::new(
         parts.id.clone(),
-        parts.clock,
         &parts.hub,
         Arc::clone(&parts.view),
         parts.runtime.replication.clone(),
-        parts.runtime.lease_guard.restore_pause().clone(),
+        &parts.runtime.lease_guard,
         directories,
         crate::entities::kinds_in(&kinds.users),
     )

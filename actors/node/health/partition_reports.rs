@@ -41,6 +41,7 @@ use super::message_reports::LetterReports;
 use super::retained_report::RetainedReport;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
+use crate::cluster::LeaseGuard;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::health_monitor::HealthInputs;
 use crate::cluster::pubsub::Hub;
@@ -103,20 +104,20 @@ pub(crate) struct PartitionReports {
 impl PartitionReports {
     pub(crate) fn new(
         id: NodeBoot,
-        clock: Clock,
         hub: &Hub,
         view: Arc<ClusterView>,
         replication: Replication,
-        restore_pause: RestorePause,
+        lease_guard: &LeaseGuard,
         directories: UnservedDirectories,
         entity_kinds: EntityKinds,
     ) -> Self {
+        let restore_pause = lease_guard.restore_pause().clone();
         let letters = LetterReports::new(entity_kinds.clone(), restore_pause.clone(), hub);
         let entities = EntityReports::new(entity_kinds, hub);
         Self {
             departure: OwnDeparture::new(id.clone()),
             id,
-            clock,
+            clock: lease_guard.clock(),
             view,
             replication,
             restore_pause,
