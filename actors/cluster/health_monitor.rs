@@ -215,10 +215,10 @@ impl Health {
         *present = reason;
     }
 
-    /// Sets the background work that keeps failing, and requests a check if some begins or ends.
+    /// Sets the background work that keeps failing, and requests a check if the number of works or keys has changed.
     pub fn report_work(&self, failing: Vec<FailingWork>) {
         let mut present = self.shared.work.lock();
-        if present.len() != failing.len() {
+        if present.iter().map(|it| it.keys.len()).ne(failing.iter().map(|it| it.keys.len())) {
             self.request_check();
         }
         *present = failing;
@@ -393,7 +393,8 @@ impl HealthMonitor {
             }
         };
 
-        let is_first = was.is_none();
+        // The first assessment of a node that has just started is no sign of trouble.
+        let is_unexpected = was.is_some() && !raised.iter().all(is_part_of_restart);
         let was = was.map(display);
         let subject = if node.is_some() { "node" } else { "cluster" };
         let reasons = listed(raised);
@@ -402,8 +403,7 @@ impl HealthMonitor {
             Some(Status::Critical) => {
                 tracing::error!(node, status = "critical", was, reasons, cleared, "{subject} health changed");
             }
-            // The first assessment of a node that has just started is no sign of trouble.
-            Some(Status::Degraded) if !is_first => {
+            Some(Status::Degraded) if is_unexpected => {
                 tracing::warn!(node, status = "degraded", was, reasons, cleared, "{subject} health changed");
             }
             Some(status) => {
@@ -412,6 +412,20 @@ impl HealthMonitor {
             None => tracing::info!(node, was, "unhealthy node is no longer a member"),
         }
     }
+}
+
+/// Returns whether an orderly stop or start causes this reason. After a crash, the reason about the node is the warning.
+const fn is_part_of_restart(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::NoPlan
+            | Reason::NotMember
+            | Reason::NodeLeft
+            | Reason::NodeAway { .. }
+            | Reason::CopiesMissing { .. }
+            | Reason::CopiesJoining { .. }
+            | Reason::PartitionsOpening(_)
+    )
 }
 
 /// The reasons as one text. `None` if there are none.

@@ -28,6 +28,9 @@ use crate::task;
 use crate::transport::{Channel, Transport};
 use crate::upkeep;
 
+/// Time without a lease from which the node logs a warning.
+const LONG_PAUSE: Duration = Duration::from_secs(1);
+
 /// Receives the frames that this node sends to itself while it leads.
 pub type LocalRequestHandler = Arc<dyn Fn(LeaseFrame) + Send + Sync>;
 
@@ -156,6 +159,8 @@ pub struct LeaseKeeperState {
     reports_need: bool,
     /// Time at which the last request was sent.
     requested_at: Moment,
+    /// Time at which the lease expired, until the next one is granted.
+    paused_at: Option<Moment>,
 }
 
 impl LeaseKeeper {
@@ -194,11 +199,18 @@ impl LeaseKeeper {
                         was_stalled,
                     );
                     let reason = self.lease.refusal().map(tracing::field::display);
-                    tracing::warn!(node = %self.me, reason, "lease expired, worker replies are held back");
+                    // Each change of the leader may cause a short pause. Health reports one that doesn't end.
+                    tracing::info!(node = %self.me, reason, "lease expired, worker replies are held back");
+                    state.paused_at = Some(now);
                 }
                 Effect::Resume => {
                     state.need.handle_resume(self.clock.now(), self.lease.config().length);
-                    tracing::info!(node = %self.me, "lease granted, serving");
+                    match state.paused_at.take().map(|at| self.clock.now().since(at)) {
+                        Some(pause) if pause >= LONG_PAUSE => {
+                            tracing::warn!(node = %self.me, ?pause, "lease granted after a long pause, serving");
+                        }
+                        _ => tracing::info!(node = %self.me, "lease granted, serving"),
+                    }
                 }
             }
         }

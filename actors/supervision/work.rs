@@ -11,6 +11,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::sorting::SharedSort;
@@ -27,6 +29,8 @@ const COUNTERS_MAX: usize = 1024;
 const OTHER: &str = "(other)";
 /// Number of failing actors of one counter that are remembered.
 const STREAKS_MAX: usize = 64;
+/// Number of reports that list one success, so that each node reads it.
+const SUCCESS_REPORTS: u8 = 3;
 /// Time for which the last failure is shown.
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(300);
 /// Each counter logs at most one rejection in this time.
@@ -79,6 +83,16 @@ pub struct WorkTotals {
     pub last_failure: Option<(String, String)>,
 }
 
+/// A success of work that fails on some node. A child that keeps failing tries one node after the other, and those that it
+/// has left must learn of its recovery. Other nodes decode this type, so its fields never change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Recovery {
+    work: String,
+    kind: String,
+    method: String,
+    key: String,
+}
+
 /// The outcomes of one node's background work.
 pub struct WorkOutcomes {
     clock: Clock,
@@ -107,6 +121,8 @@ struct Problems {
     rejected: Option<WorkStreak>,
     logged_at: Option<Moment>,
     last_failure: Option<LastFailure>,
+    /// Set while this work fails on some node: the keys that have succeeded here, each with the number of its further reports.
+    recovered: Option<SortedMap<String, u8>>,
 }
 
 struct LastFailure {
@@ -154,11 +170,16 @@ impl WorkOutcome {
         match result {
             Ok(_) => Self::Succeeded,
             Err(error @ CallError::Rejected(_)) if Refusal::of(error).is_none() => {
-                Self::Rejected(error.to_string())
+                Self::Rejected(text_of(error))
             }
-            Err(error) => Self::Failed(error.to_string()),
+            Err(error) => Self::Failed(text_of(error)),
         }
     }
+}
+
+/// Returns the application's own words. The rest of an error's text is advice for a caller, and this work has none.
+pub(crate) fn text_of(error: &CallError) -> String {
+    error.failure().map_or_else(|| error.to_string(), |it| with_details(it.reason(), it.details.as_deref()))
 }
 
 impl WorkOutcomes {
@@ -183,21 +204,48 @@ impl WorkOutcomes {
         let mut totals: Vec<_> = self.counters.load().values().map(|it| it.totals(now)).collect();
         totals.shared_sort_by(|a, b| (a.work, &a.kind, &a.method).cmp(&(b.work, &b.kind, &b.method)));
 
-        // A task that fails restarts its actor, and the two reports would have one cause.
-        let tasks = totals.iter().filter(|it| it.work == Work::Task).filter_map(|it| it.failing.as_ref());
-        let explained: Vec<_> = tasks.map(|it| it.kind.clone()).collect();
-        for restarts in totals.iter_mut().filter(|it| it.work == Work::Restart) {
-            restarts.failing.take_if(|it| explained.contains(&it.kind));
-        }
         totals
     }
 
     /// The work that keeps failing.
     pub fn failing(&self) -> Vec<FailingWork> {
-        if !self.counters.load().values().any(|counter| counter.has_streaks.load(Relaxed)) {
+        let counters = self.counters.load();
+        if !counters.values().any(|counter| counter.has_streaks.load(Relaxed)) {
             return Vec::new();
         }
+
+        // A task that fails restarts its actor. Those restarts would be a second report, which no success of the task ends.
+        let is_failing_task = |it: &&WorkTotals| it.work == Work::Task && it.failing.is_some();
+        for task in self.totals().iter().filter(is_failing_task) {
+            let restarts = counters.values().find(|it| it.work == Work::Restart && it.kind == task.kind);
+            restarts.into_iter().for_each(|it| it.problems.lock().failing.clear());
+        }
         self.totals().into_iter().filter_map(|it| it.failing).collect()
+    }
+
+    /// Learns what fails in the cluster, and ends the failures of what has succeeded elsewhere. Returns this node's recoveries.
+    pub(crate) fn exchange(&self, failing: &[FailingWork], elsewhere: &[Recovery]) -> Vec<Recovery> {
+        let mut own = Vec::new();
+        for counter in self.counters.load().values() {
+            let is_failing = failing.iter().any(|it| counter.is(&it.work, &it.kind, &it.method));
+            if !is_failing && !counter.has_streaks.load(Relaxed) {
+                continue;
+            }
+
+            let mut problems = counter.problems.lock();
+            for recovery in elsewhere.iter().filter(|it| counter.is(&it.work, &it.kind, &it.method)) {
+                problems.failing.remove(&recovery.key);
+            }
+            own.extend(problems.report_recoveries(is_failing).into_iter().map(|key| Recovery {
+                work: counter.work.as_str().to_owned(),
+                kind: counter.kind.clone(),
+                method: counter.method.clone(),
+                key,
+            }));
+            counter.has_streaks.store(problems.awaits_success(), Relaxed);
+        }
+        own.shared_sort_by(|a, b| (&a.kind, &a.method, &a.key).cmp(&(&b.kind, &b.method, &b.key)));
+        own
     }
 
     #[cold]
@@ -241,14 +289,15 @@ impl Counter {
 
         let mut problems = self.problems.lock();
         match outcome {
-            WorkOutcome::Succeeded => {
-                problems.failing.remove(run.unit());
-                problems.rejected = None;
-            }
+            WorkOutcome::Succeeded => problems.add_success(run),
             WorkOutcome::Rejected(why) => problems.add_rejection(clock.now(), run, why),
             WorkOutcome::Failed(error) => problems.add_failure(clock.now(), run, error),
         }
-        self.has_streaks.store(!problems.failing.is_empty() || problems.rejected.is_some(), Relaxed);
+        self.has_streaks.store(problems.awaits_success(), Relaxed);
+    }
+
+    fn is(&self, work: &str, kind: &str, method: &str) -> bool {
+        self.work.as_str() == work && self.kind == kind && self.method == method
     }
 
     fn totals(&self, now: Moment) -> WorkTotals {
@@ -274,8 +323,42 @@ impl Counter {
 }
 
 impl Problems {
+    fn awaits_success(&self) -> bool {
+        !self.failing.is_empty() || self.rejected.is_some() || self.recovered.is_some()
+    }
+
+    fn add_success(&mut self, run: WorkRun<'_>) {
+        self.failing.remove(run.unit());
+        self.rejected = None;
+        if let Some(recovered) = &mut self.recovered
+            && !run.is_of_entity
+            && recovered.len() < STREAKS_MAX
+        {
+            recovered.insert(run.key.to_owned(), SUCCESS_REPORTS);
+        }
+    }
+
+    /// Returns the keys for the next report.
+    fn report_recoveries(&mut self, is_failing: bool) -> Vec<String> {
+        if !is_failing {
+            self.recovered = None;
+            return Vec::new();
+        }
+
+        let recovered = self.recovered.get_or_insert_default();
+        let keys = recovered.keys().cloned().collect();
+        recovered.retain(|_, reports| {
+            *reports -= 1;
+            *reports > 0
+        });
+        keys
+    }
+
     fn add_failure(&mut self, now: Moment, run: WorkRun<'_>, error: &str) {
         self.failures += 1;
+        if let Some(recovered) = &mut self.recovered {
+            recovered.remove(run.key);
+        }
         self.last_failure = Some(LastFailure { at: now, key: shortened(run.key), error: shortened(error) });
 
         if self.failing.len() >= STREAKS_MAX && !self.failing.contains_key(run.unit()) {

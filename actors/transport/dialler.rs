@@ -185,7 +185,12 @@ fn record_cause(network: &Network, target: &Target, cause: &str) {
     let reported = network.dial_schedule().handle_cause(network.now(), target, cause);
     if let Some(reachability::UnreachableAddress { address, cause, next_try }) = reported {
         let next_try = reachability::format_wait(next_try);
-        tracing::warn!(address, cause, next_try, "no node reached at this address, retrying");
+        if network.dial_schedule().has_members() {
+            // Only health knows whether a member has stopped on purpose, and it warns if not.
+            tracing::info!(address, cause, next_try, "no node reached at this address, retrying");
+        } else {
+            tracing::warn!(address, cause, next_try, "no node reached at this address, retrying");
+        }
     }
 }
 

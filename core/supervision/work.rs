@@ -20,7 +20,7 @@ use crate::time::Moment;
 const LASTING: Duration = Duration::from_secs(30);
 /// Work that was cancelled never succeeds. So a streak also ends after three of its longest gaps, but not before this time.
 const QUIET_MIN: Duration = Duration::from_secs(60);
-/// A task may continue on another node, whose successes this node doesn't see.
+/// The owner of a task may have ended for good, and no node would learn that.
 const TASK_QUIET_MAX: Duration = Duration::from_secs(3600);
 /// An actor, or a task without a watchdog, has succeeded once it has run for this time.
 pub const SUCCEEDED_AFTER: Duration = Duration::from_secs(600);
@@ -113,7 +113,11 @@ impl WorkStreak {
 
     /// Returns whether the failures seem to have ended.
     pub fn is_quiet(&self, now: Moment) -> bool {
-        let quiet_max = if self.work == Work::Task { TASK_QUIET_MAX } else { Duration::MAX };
+        let quiet_max = match self.work {
+            Work::Task => TASK_QUIET_MAX,
+            Work::Restart => SUCCEEDED_AFTER,
+            _ => Duration::MAX,
+        };
         now.since(self.last) >= self.longest_gap.saturating_mul(3).clamp(QUIET_MIN, quiet_max)
     }
 

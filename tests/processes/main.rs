@@ -5,6 +5,7 @@
 mod history;
 
 mod advice;
+mod alerts;
 mod available;
 mod backup;
 mod certificates;

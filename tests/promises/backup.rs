@@ -144,6 +144,10 @@ fn kinds_without_a_backup_are_named_and_a_damaged_file_is_found() {
     for command in ["status", "doctor"] {
         assert!(apps.tumen(&[command]).1.contains("tumen restore --abandon"), "{command}");
     }
+    wait_until("the metric of the critical alert shows the restore", PATIENCE, || {
+        let metrics = apps.get("/metrics");
+        check(metrics.contains(r#"{code="restore_unfinished",status="critical","#), || metrics.clone())
+    });
     let (done, printed, printed_errors) = apps.tumen(&["restore", dir]);
     assert!(done && printed.contains("1 of children"), "{printed}{printed_errors}");
     assert_eq!(apps.nodes[0].ask("add ann 0"), "9", "the data was complete, and is not written again");

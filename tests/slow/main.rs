@@ -13,6 +13,7 @@ mod clients;
 mod http_client;
 
 mod arbiter;
+mod background_work;
 mod backup_client;
 mod busy_keys;
 mod by_load;

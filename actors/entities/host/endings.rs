@@ -22,7 +22,7 @@ use crate::entities::messages::store::InboxLetter;
 use crate::entities::partition::oversight::Ending;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::projections::writes::Additions;
-use crate::supervision::{WorkOutcome, WorkRun};
+use crate::supervision::{WorkOutcome, WorkRun, text_of};
 
 impl EntityHost {
     /// Prepares the log entry of a handler. The steps fill in one [`Ended`] in place, because it is large.
@@ -98,9 +98,9 @@ impl EntityHost {
         let outcome = match reply {
             Ok(_) => WorkOutcome::Succeeded,
             Err(why) if ending == Ending::Rejected || Refusal::of(why) == Some(Refusal::NoSuchEntity) => {
-                WorkOutcome::Rejected(why.to_string())
+                WorkOutcome::Rejected(text_of(why))
             }
-            Err(why) => WorkOutcome::Failed(why.to_string()),
+            Err(why) => WorkOutcome::Failed(text_of(why)),
         };
         let record = |work, name: Option<&str>| {
             let run = WorkRun::of_entity(work, &activation.id, name.unwrap_or_default());

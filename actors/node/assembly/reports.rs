@@ -56,6 +56,7 @@ pub(super) fn calls(parts: &NodeParts) -> CallReports {
 
 pub(super) fn work(parts: &NodeParts) -> WorkReports {
     WorkReports {
+        id: parts.id.clone(),
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
         overseer: parts.runtime.lease_guard.overseer().clone(),

@@ -5,6 +5,7 @@
 
 mod nodes;
 
+mod alerts;
 mod exchange;
 mod health;
 mod layers;

@@ -168,6 +168,11 @@ impl DialSchedule {
         self.members = members;
     }
 
+    /// Returns whether this node knows the members of a cluster.
+    pub fn has_members(&self) -> bool {
+        !self.members.is_empty()
+    }
+
     /// Forgets `node`, and stops dialling it.
     pub fn handle_node_forgotten(&mut self, node: &NodeName) {
         self.entries.remove(&Target::Node(node.clone()));

@@ -40,6 +40,12 @@ pub(super) struct Run {
 impl Life {
     /// Checks the health of a node whose call has just ended.
     pub(super) fn check_health(&self, node: &Node, target: Target, sent_at: Duration, sent: &Result<()>) {
+        let reasons = &node.health().reasons;
+        assert!(
+            reasons.iter().all(|it| it.code() != "work_failing"),
+            "the application is correct: {reasons:?}"
+        );
+
         let client = format!("{target:?} through {}", node.name());
         let mut failures = self.failures.borrow_mut();
         let former = failures.remove(&client).filter(|run| sent_at <= run.last + GAP_MAX);
