@@ -187,16 +187,14 @@ async fn a_changed_schedule_counts_from_the_last_run_and_invents_no_missed_one()
 }
 
 #[tokio::test]
-async fn a_failing_run_is_repeated_until_the_next_is_due_and_shows_in_health() {
+async fn a_rejected_run_is_repeated_until_the_next_is_due() {
     CONDUCT.set(Conduct::Fails);
     let (cluster, begun) = start(1, 10 * SECOND).await;
-    let health = || format!("{:?}", cluster.node(0).health().reasons);
     sleep(18 * SECOND).await;
-    assert!(health().contains("the printer is off"), "{}", health());
+    assert_eq!(cluster.node(0).health().reasons, [], "a rejection never changes health");
     CONDUCT.set(Conduct::Takes(Duration::ZERO));
     sleep(10 * SECOND).await;
     assert_eq!(dues(begun, SECOND), [10, 10, 10, 10, 10, 10, 20]);
-    assert!(!health().contains("printer"), "{}", health());
 
     CONDUCT.set(Conduct::Panics);
     sleep(30 * SECOND).await;
