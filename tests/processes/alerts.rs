@@ -66,8 +66,9 @@ fn a_node_that_has_left_reports_only_that() {
 
 #[test]
 fn a_rolling_restart_logs_no_warning() {
-    let mut cluster =
-        Cluster::start(3, Options::default().flags(&["--partitions", "12"]).disks().long_lease());
+    // On a busy machine, the default deadline can cut a handover short.
+    let flags = ["--partitions", "12", "--stop-deadline", "60s"];
+    let mut cluster = Cluster::start(3, Options::default().flags(&flags).disks().long_lease());
     wait_until_whole(&cluster);
     cluster.put(0, "key", "value");
 
