@@ -9,9 +9,11 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# Cargo's downloads and results outlive the build, so the next one compiles only the crates that have changed.
+# Cargo's downloads and results outlive the build, so the next one compiles no dependency again.
+# Cargo detects changes by file times, which COPY preserves. Without `touch`, a checkout with older times would ship cached code.
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/src/target,sharing=locked \
+    find . -path ./target -prune -o -type f -exec touch {} + && \
     cargo install --locked --profile fastest --path cli --features kubernetes,otlp,postgres --root /out
 
 FROM debian:bookworm-slim

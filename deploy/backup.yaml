@@ -9,7 +9,8 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 2
+      # A failed job is retried once.
+      backoffLimit: 1
       # A job that hangs must end before the next night's is due.
       activeDeadlineSeconds: 21600
       template:
@@ -32,13 +33,21 @@ spec:
               volumeMounts: &mounts
                 - { name: backup, mountPath: /backup }
                 - { name: secrets, mountPath: /etc/tumen, readOnly: true }
-            # Or rclone, with `copy /backup/nightly REMOTE:PATH` and a new path each night.
-            - name: upload
+            # A restic that was killed leaves a lock, which would fail every later night. This removes those older than 30 minutes.
+            - name: unlock
               image: &restic restic/restic:0.18.0
-              # Each pod has another name, and restic keeps the snapshots of each host apart.
-              args: [backup, --host, tumen, --tag, tumen, /backup/nightly]
+              args: [unlock]
               envFrom: &repository [{ secretRef: { name: tumen-restic } }]
               env: &scratch [{ name: RESTIC_CACHE_DIR, value: /backup/cache }, { name: TMPDIR, value: /backup }]
+              securityContext: *confined
+              volumeMounts: [{ name: backup, mountPath: /backup }]
+            # Or rclone, with `copy /backup/nightly REMOTE:PATH` and a new path each night.
+            - name: upload
+              image: *restic
+              # Each pod has another name, and restic keeps the snapshots of each host apart.
+              args: [backup, --host, tumen, --tag, tumen, /backup/nightly]
+              envFrom: *repository
+              env: *scratch
               securityContext: *confined
               volumeMounts: [{ name: backup, mountPath: /backup }]
             # Only now does the cluster count it, so a failed upload raises the alert too.
