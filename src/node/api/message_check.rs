@@ -1,4 +1,16 @@
 //! Compares what the partitions have sent to each other with what they have received.
+//!
+//! Messages keep flowing during the check, and no two partitions can be counted at the same moment. So the receivers are counted
+//! both before and after the senders, in three rounds:
+//!
+//! | Round | Count | Why at this time |
+//! |---|---|---|
+//! | 1 | received | Each of these was sent earlier, so round 2 must know it. Otherwise it has arrived *without its cause* |
+//! | 2 | sent | It needs the receivers' marks from round 1, to count the messages whose receipts are still in flight |
+//! | 3 | received | Each receipt of round 2 was given earlier, so this round must know its message. Otherwise that is *missing* |
+//!
+//! Without round 1, a message that is sent and received after round 2 would seem to have no cause. Without round 3, one that is
+//! received and confirmed after round 1 would seem to be missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
