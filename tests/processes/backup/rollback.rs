@@ -73,6 +73,7 @@ fn spoil_carts(dir: &str) {
         manifest["files"].as_array_mut().unwrap().iter_mut().find(|file| file["kind"] == "carts").unwrap();
     file["sha256"] =
         Sha256::digest(&packed).iter().map(|byte| format!("{byte:02x}")).collect::<String>().into();
+    manifest.as_object_mut().unwrap().remove("checksum");
     fs::write(format!("{dir}/carts.kind.jsonl.gz"), packed).unwrap();
     fs::write(format!("{dir}/backup.json"), manifest.to_string()).unwrap();
 }

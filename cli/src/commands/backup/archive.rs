@@ -114,6 +114,32 @@ impl Manifest {
     }
 }
 
+/// The contents of the manifest's file.
+#[derive(Serialize)]
+struct Sealed<'a> {
+    #[serde(flatten)]
+    manifest: &'a Manifest,
+    checksum: String,
+}
+
+/// Returns the SHA-256 of a manifest's other fields. Their order and the spaces between them don't count.
+fn checksum_of(mut fields: serde_json::Value) -> String {
+    fields.sort_all_objects();
+    HEXLOWER.encode(&Sha256::digest(fields.to_string()))
+}
+
+/// Returns whether the fields of a manifest's file are as they were written.
+fn is_intact(mut fields: serde_json::Value, manifest: &Manifest) -> bool {
+    let Some(named) = fields.as_object_mut() else { return false };
+    if let Some(checksum) = named.remove("checksum") {
+        return checksum == checksum_of(fields);
+    }
+
+    // Earlier versions wrote no checksum. An unknown field is one with a damaged name, which may have been the checksum.
+    let known = serde_json::to_value(manifest).unwrap_or_default();
+    named.keys().all(|name| known.get(name).is_some())
+}
+
 /// One file of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileInfo {
@@ -211,8 +237,10 @@ impl NewArchive {
     /// Writes the manifest, which ends the backup.
     pub(crate) fn complete(&self, manifest: &Manifest) -> Result<(), CliError> {
         let (partial, mut file) = self.create("backup.json.partial")?;
-        let json =
-            serde_json::to_vec_pretty(manifest).map_err(io::Error::from).map_err(file_error(&partial))?;
+        let checksum = checksum_of(serde_json::to_value(manifest).map_err(io::Error::from)?);
+        let json = serde_json::to_vec_pretty(&Sealed { manifest, checksum })
+            .map_err(io::Error::from)
+            .map_err(file_error(&partial))?;
         file.write_all(&json).and_then(|()| file.write_all(b"\n")).map_err(file_error(&partial))?;
         file.sync_all().map_err(file_error(&partial))?;
         let name = if manifest.missing.is_empty() { MANIFEST } else { INCOMPLETE };
@@ -220,12 +248,17 @@ impl NewArchive {
         File::open(&self.dir).and_then(|dir| dir.sync_all()).map_err(file_error(&self.dir))
     }
 
-    /// Removes the files written so far, after a failed backup.
-    pub(crate) fn remove(&self) {
+    /// Removes the files written so far.
+    pub(super) fn clear(&self) {
         // A file that cannot be removed does no harm: a restore refuses a directory without a manifest.
-        for path in self.written.lock().iter() {
+        for path in self.written.lock().drain(..) {
             drop(fs::remove_file(path));
         }
+    }
+
+    /// The same after a failed backup, together with a directory that the backup has created.
+    pub(crate) fn remove(&self) {
+        self.clear();
         if self.created_dir {
             drop(fs::remove_dir(&self.dir));
         }
@@ -282,16 +315,6 @@ impl NewFile {
         }
         state.records += records;
         state.bytes += bytes;
-        Ok(())
-    }
-
-    /// Empties the file.
-    pub(crate) fn clear(&self) -> Result<(), CliError> {
-        let state = &mut *self.state.lock();
-        state.file.set_len(0).and_then(|()| state.file.rewind()).map_err(file_error(&self.path))?;
-        state.hash = Sha256::new();
-        state.records = 0;
-        state.bytes = 0;
         Ok(())
     }
 
@@ -362,7 +385,29 @@ impl Archive {
                 return Err(refused(format!("{name:?} is not the name of a file in this directory")));
             }
         }
+        if !is_intact(serde_json::from_str(&text).map_err(unreadable)?, &manifest) {
+            let why = "this file is damaged; nothing was changed. Use another copy of the backup. If you have edited the file, \
+                remove its field \"checksum\"";
+            return Err(refused(why.into()));
+        }
         Ok(Self { dir: dir.to_owned(), manifest })
+    }
+
+    /// Checks that the manifest lists each file of records under its own kind or subject. That finds the worst damage in a
+    /// manifest without a checksum.
+    pub(super) fn check_listed(&self) -> Result<(), CliError> {
+        for entry in fs::read_dir(&self.dir).map_err(file_error(&self.dir))? {
+            let name = entry.map_err(file_error(&self.dir))?.file_name().to_string_lossy().into_owned();
+            let Some(about) = name.strip_suffix(".kind.jsonl.gz").or(name.strip_suffix(".jsonl.gz")) else {
+                continue;
+            };
+            if !self.manifest.files.iter().any(|file| file.name == name && file.about() == about) {
+                let why =
+                    format!("this file is damaged, or {name} belongs to another backup: it is not listed");
+                return Err(CliError::File { path: self.dir.join(MANIFEST), why });
+            }
+        }
+        Ok(())
     }
 
     /// Compares the checksums of all files.
@@ -516,6 +561,40 @@ mod tests {
         for bytes in [marked.into_bytes(), utf_16] {
             fs::write(dir.path().join(MANIFEST), bytes).unwrap();
             assert_eq!(Archive::open(dir.path()).unwrap().manifest.format, FORMAT);
+        }
+    }
+
+    #[test]
+    fn no_changed_bit_of_a_manifest_goes_unnoticed() {
+        let dir = tempfile::tempdir().unwrap();
+        let new = NewArchive::new(dir.path()).unwrap();
+        let file =
+            FileInfo { kind: Some("kv".into()), ..new.file("kv.kind.jsonl.gz").unwrap().finish().unwrap() };
+        let manifest =
+            Manifest { files: vec![file], is_one_moment: true, ..Manifest::default() }.with_versions();
+        new.complete(&manifest).unwrap();
+        assert_eq!(Archive::open(dir.path()).unwrap().manifest, manifest);
+
+        let path = dir.path().join(MANIFEST);
+        let intact = fs::read(&path).unwrap();
+        for at in 0..intact.len() {
+            let mut damaged = intact.clone();
+            damaged[at] ^= 1;
+            fs::write(&path, &damaged).unwrap();
+            assert!(Archive::open(dir.path()).is_err(), "{}", String::from_utf8_lossy(&damaged));
+        }
+    }
+
+    #[test]
+    fn a_manifest_without_a_checksum_must_list_each_file_under_its_kind() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = NewArchive::new(dir.path()).unwrap().file("kv.kind.jsonl.gz").unwrap().finish().unwrap();
+        for (kinds, is_intact) in [(&["kv"][..], true), (&["kw"], false), (&[], false)] {
+            let files =
+                kinds.iter().map(|kind| FileInfo { kind: Some((*kind).into()), ..file.clone() }).collect();
+            let json = serde_json::to_string(&Manifest { files, ..Manifest::default() }).unwrap();
+            fs::write(dir.path().join(MANIFEST), json).unwrap();
+            assert_eq!(Archive::open(dir.path()).unwrap().check_listed().is_ok(), is_intact, "{kinds:?}");
         }
     }
 

@@ -5,6 +5,7 @@
 //! ```
 
 mod reading;
+mod retries;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,8 +18,9 @@ use tumen::http::shapes::{BackupContents, BackupSettings, CompleteBackup, LastBa
 
 use self::reading::{Reader, Target};
 pub(crate) use self::reading::{in_parallel, read_records};
+use self::retries::Retries;
 use super::archive::{Archive, FileInfo, INCOMPLETE, Manifest, NewArchive};
-use super::missing::{Missing, missing_text};
+use super::missing::{Missing, is_unavailable, missing_text};
 use super::restore::abandoning;
 use crate::commands::client::{CliError, Client, CommonArgs};
 use crate::commands::interrupt::on_interrupt;
@@ -63,17 +65,7 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     let known: Vec<&str> = contents.kinds.iter().map(|one| &*one.kind).chain(SUBJECTS).collect();
     check_without(&args.without, &known)?;
 
-    let kinds: Vec<_> = contents.kinds.iter().filter(|one| !args.without.contains(&one.kind)).collect();
-    let unsupported: Vec<&str> = kinds.iter().filter(|one| !one.backs_up).map(|one| &*one.kind).collect();
-    if !unsupported.is_empty() {
-        let without: Vec<String> = unsupported.iter().map(|kind| format!("--without {kind}")).collect();
-        return Err(CliError::Backup(format!(
-            "workers of these kinds have state that cannot be backed up: {}. Nothing was written. Implement tumen::Backup for them and \
-             register them with .backs_up(), or exclude them with {}",
-            unsupported.join(", "),
-            without.join(" ")
-        )));
-    }
+    kinds_to_write(&contents, args)?;
 
     let unregistered = client.get::<UnregisteredKinds>("/backup")?.value.unregistered;
     for kind in &unregistered {
@@ -87,10 +79,9 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
         eprintln!("warning: after an abandoned restore the cluster lacks {missing}, and so does this backup");
     }
 
-    let kinds: Vec<&str> = kinds.iter().map(|one| &*one.kind).collect();
     let settings = client.get::<BackupSettings>("/backup")?.value.settings;
     let manifest = create(&args.dir, args.common.json, |archive| {
-        Ok(Manifest { unregistered, settings, ..write(client, args, &contents, &kinds, archive)? })
+        Ok(Manifest { unregistered, settings, ..write_with_retries(client, args, contents, archive)? })
     })?;
 
     if !manifest.is_one_moment {
@@ -107,11 +98,28 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Returns the kinds that the backup includes.
+fn kinds_to_write<'a>(contents: &'a BackupContents, args: &BackupArgs) -> Result<Vec<&'a str>, CliError> {
+    let kinds: Vec<_> = contents.kinds.iter().filter(|one| !args.without.contains(&one.kind)).collect();
+    let unsupported: Vec<&str> = kinds.iter().filter(|one| !one.backs_up).map(|one| &*one.kind).collect();
+    if !unsupported.is_empty() {
+        let without: Vec<String> = unsupported.iter().map(|kind| format!("--without {kind}")).collect();
+        return Err(CliError::Backup(format!(
+            "workers of these kinds have state that cannot be backed up: {}. Nothing was written. Implement tumen::Backup for them and \
+             register them with .backs_up(), or exclude them with {}",
+            unsupported.join(", "),
+            without.join(" ")
+        )));
+    }
+    Ok(kinds.iter().map(|one| &*one.kind).collect())
+}
+
 /// Checks an existing backup, and with `--record` tells its cluster.
 fn check(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     let archive = Archive::open(&args.dir)?;
     let manifest = &archive.manifest;
     archive.check_all()?;
+    archive.check_listed()?;
     for file in manifest.files.iter().filter(|file| !file.is_state) {
         let mut records = 0;
         archive.each_line(file, |_| {
@@ -249,17 +257,39 @@ pub(crate) fn bar(len: u64, template: &str) -> ProgressBar {
     ProgressBar::new(len).with_style(style)
 }
 
+fn write_with_retries(
+    client: &Client,
+    args: &BackupArgs,
+    mut contents: BackupContents,
+    archive: &NewArchive,
+) -> Result<Manifest, CliError> {
+    let missing = Missing::new(client, contents.partitions);
+    let mut retries = Retries::default();
+    loop {
+        let mut why = match write(client, args, &contents, &missing, archive) {
+            Ok(manifest) => return Ok(manifest),
+            Err(why) => why,
+        };
+        archive.clear();
+        if is_unavailable(&why) {
+            why = missing.find_unserved(&why).err().unwrap_or(why);
+        }
+        contents = retries.wait(client, &contents, why)?;
+    }
+}
+
 fn write(
     client: &Client,
     args: &BackupArgs,
     contents: &BackupContents,
-    kinds: &[&str],
+    missing: &Missing<'_>,
     archive: &NewArchive,
 ) -> Result<Manifest, CliError> {
+    let kinds = kinds_to_write(contents, args)?;
     let partitions = contents.partitions;
     let bar =
         bar(u64::from(partitions) * kinds.len() as u64, "{msg} {bar:30} {pos}/{len} partitions, {elapsed}");
-    let reader = Reader { client, partitions, missing: Missing::new(client, partitions), bar: &bar };
+    let reader = Reader { client, partitions, missing, bar: &bar };
 
     let mut targets = Vec::new();
     for name in kinds {

@@ -13,13 +13,9 @@ use tumen_core::wire::stable_hash;
 
 use super::{CONCURRENCY, KEYS};
 use crate::commands::backup::archive::{CHUNK_LEN, NewFile, next_line};
-use crate::commands::backup::missing::{Missing, is_unavailable, needs_new_cut};
+use crate::commands::backup::missing::Missing;
 use crate::commands::client::{CliError, Client, encoded};
 
-/// Number of cuts that a backup tries to read.
-const CUT_TRIES: u32 = 5;
-/// Growth of the pause between two cuts. A cut that met damage needs the time for its repair.
-const CUT_PAUSE: Duration = Duration::from_secs(2);
 /// Time for which a node may try to take a cut. It first waits for failovers.
 const CUT_WITHIN: Duration = Duration::from_secs(120);
 /// Number of partitions whose records wait in files of their own.
@@ -33,7 +29,7 @@ const KEEP_CUT_EVERY: Duration = Duration::from_secs(60);
 pub(super) struct Reader<'a> {
     pub(super) client: &'a Client,
     pub(super) partitions: u32,
-    pub(super) missing: Missing<'a>,
+    pub(super) missing: &'a Missing<'a>,
     pub(super) bar: &'a ProgressBar,
 }
 
@@ -46,22 +42,8 @@ pub(super) struct Target<'a> {
 }
 
 impl Reader<'_> {
-    /// Fills the files from one cut, and begins again if a primary has lost its copy. Returns whether all are of one moment.
+    /// Fills the files from one cut. Returns whether all are of one moment.
     pub(super) fn write_all(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
-        for failures in 0..CUT_TRIES - 1 {
-            match self.write_cut(targets) {
-                Err(why) if is_unavailable(&why) => self.missing.find_unserved(&why)?,
-                Err(why) if needs_new_cut(&why) => {}
-                ended => return ended,
-            }
-            targets.iter().try_for_each(|target| target.file.clear())?;
-            self.bar.set_position(0);
-            std::thread::sleep(CUT_PAUSE * failures);
-        }
-        self.write_cut(targets)
-    }
-
-    fn write_cut(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
         let client = self.client;
         let without = self.missing.unserved();
         let path = format!("/backup/cuts?without={without}");
