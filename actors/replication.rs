@@ -76,6 +76,7 @@ use self::perform::Perform;
 use self::questions::ReplicaRequestHandler;
 use self::reclaiming::Reclaimer;
 pub(crate) use self::replica::KEYS_LEN_MAX;
+pub(crate) use self::replica::NewKeys;
 use self::replica::{Freshness, Queried, ReplicaActions};
 pub(crate) use self::replica_table::ReplicaTable;
 use self::stalled_disks::{Placement, StalledDisks};

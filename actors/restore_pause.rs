@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 use tumen_core::cluster::backup::restore::{Clear, Note, Restore, Stage};
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::ids::ConfigVersion;
+use tumen_core::ids::{ConfigVersion, Epoch};
 
 use crate::watch;
 
@@ -23,6 +23,7 @@ struct PauseState {
     blocks_timers: AtomicBool,
     /// The version that has held the effects, or zero.
     effects_hold: AtomicU64,
+    number_floor: AtomicU64,
     holds_work: AtomicBool,
     are_projections_released: AtomicBool,
     /// True if the node's cluster may have been founded in a pause.
@@ -45,6 +46,8 @@ impl RestorePause {
     pub(crate) fn handle_configuration(&self, configuration: &Configuration, is_known: bool) {
         let hold = Note::EffectsHeld.of(configuration).map_or(0, |entry| entry.version.0);
         self.shared.effects_hold.store(hold, Ordering::SeqCst);
+        let floor = Note::NumberFloor.of(configuration).map_or(0, |entry| entry.version.0);
+        self.shared.number_floor.store(floor, Ordering::SeqCst);
         // A node that has just started must not begin what the others hold.
         self.shared
             .holds_work
@@ -78,6 +81,18 @@ impl RestorePause {
     pub fn effects_hold(&self) -> Option<ConfigVersion> {
         let version = self.shared.effects_hold.load(Ordering::SeqCst);
         (version > 0).then_some(ConfigVersion(version))
+    }
+
+    /// Returns the [floor of numbers](tumen_core::cluster::configuration::FLOOR_KEY). Zero in most clusters.
+    #[inline]
+    pub fn number_floor(&self) -> u64 {
+        self.shared.number_floor.load(Ordering::SeqCst)
+    }
+
+    /// Returns an epoch as the application sees it in a position.
+    #[inline]
+    pub fn above_floor(&self, epoch: Epoch) -> Epoch {
+        Epoch(epoch.0 + self.number_floor())
     }
 
     /// Returns whether no attempt of an effect, or of a projection, may begin.

@@ -62,6 +62,7 @@ pub use handlers::EntityHandlers;
 pub(crate) use handlers::register;
 pub use listing::Entities;
 pub use methods::EntityMethods;
+pub(crate) use schedules::name_of as schedule_name;
 pub use sending::{MessageFor, Returned};
 pub use traits::{Entity, EntityAsyncQuery, EntityHandler, EntityQuery};
 pub use tumen_core::entities::watches::events::{EventId, EventIdError};

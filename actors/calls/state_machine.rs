@@ -157,6 +157,11 @@ pub trait DurableLog: Send + Sync + 'static {
     fn has_tables(&self) -> bool {
         false
     }
+
+    /// Returns the [floor of numbers](tumen_core::cluster::configuration::FLOOR_KEY).
+    fn number_floor(&self) -> u64 {
+        0
+    }
 }
 
 /// Collects the changes of one worker until they are logged.
@@ -181,6 +186,11 @@ impl ChangeBuffer {
     /// True after the cluster's switch of formats.
     pub fn has_tables(&self) -> bool {
         self.log.has_tables()
+    }
+
+    /// See [`DurableLog::number_floor`].
+    pub fn number_floor(&self) -> u64 {
+        self.log.number_floor()
     }
 
     /// See [`DurableLog::check_room`].

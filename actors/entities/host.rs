@@ -16,6 +16,7 @@ mod dispatch;
 mod endings;
 mod long_queries;
 mod messages;
+mod one_entity;
 mod orders;
 mod requests;
 mod restores;

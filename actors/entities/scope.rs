@@ -4,11 +4,13 @@
 //! |---|---|
 //! | `outgoing` | the messages and events that it produces, and their limits |
 //! | `effects` | the effects that it starts and cancels |
+//! | `origins` | the origins of the reminders that it sets |
 //! | `timers` | its timers, without their types |
 //! | `index_values` | the values of its state in each index |
 
 pub(crate) mod effects;
 pub(crate) mod index_values;
+mod origins;
 pub(crate) mod outgoing;
 pub(crate) mod timers;
 

@@ -15,6 +15,7 @@ use tumen_core::Moment;
 use tumen_core::cluster::backup::restore;
 use tumen_core::cluster::placement::coordinator::Urgency;
 use tumen_core::entities::WORKER_KIND;
+use tumen_core::entities::backup::one_entity::RESTORE_ONE;
 use tumen_core::entities::messages::requests::{DROP_ALL, SEND};
 use tumen_core::entities::requests::{CALL, Envelope, QUERY, RESTORE};
 use tumen_core::ids::{Epoch, GroupId, Kind, PartitionId};
@@ -318,7 +319,7 @@ impl WorkerSlot {
     #[cold]
     pub(crate) fn admits_during_restore(&self, delivery: &Delivery) -> bool {
         self.fence.partition.group != GroupId::Users
-            || [RESTORE, DROP_ALL, merging::message_id()].contains(&delivery.message)
+            || [RESTORE, RESTORE_ONE, DROP_ALL, merging::message_id()].contains(&delivery.message)
             || delivery.is_session_request()
             || restore::Clear::is_id(delivery.message)
             || self.workers.iter().any(|worker| restore::write_id(worker.kind.as_str()) == delivery.message)

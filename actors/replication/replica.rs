@@ -66,7 +66,7 @@ pub(crate) use self::logged_rows::KEYS_LEN_MAX;
 pub(crate) use self::logged_rows::plan_erasure;
 use self::pending_batch::PendingBatch;
 use self::primary::HeldReply;
-pub(crate) use self::primary::{Handled, PrimaryState};
+pub(crate) use self::primary::{Handled, NewKeys, PrimaryState};
 use self::role::Role;
 pub(crate) use self::snapshots::{Checkpoint, CopiedRows, StateCopy};
 use self::standing::Standing;

@@ -44,6 +44,11 @@ pub const CHANGES_SIZE_MAX: u64 = 1 << 20;
 /// Number of last writes that are recognised by their ids.
 pub const WRITE_IDS_MAX: usize = 4096;
 
+/// The reserved key of the *floor of numbers*. A cluster that restores another cluster's backup writes the time in microseconds
+/// here, and that change gets this number as its version. Versions of values and reported epochs continue above it too. So no
+/// number that a client or another system has kept from the other cluster is taken for a present one.
+pub const FLOOR_KEY: &str = "tumen:number-floor";
+
 /// Key of a value: 1 to [`KEY_LEN_MAX`] bytes of text without control characters. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Arc<str>);
@@ -153,7 +158,7 @@ pub struct Entry {
     pub value: Json,
 }
 
-/// One change. The changes of a cluster are numbered from 1, without gaps.
+/// One change. The changes of a cluster are numbered from 1. Only the [floor](FLOOR_KEY) leaves a gap.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// Its number.
@@ -263,7 +268,9 @@ impl Configuration {
             return Err(Refused::Full);
         }
 
-        let version = self.version.next();
+        let floor = write.value.as_ref().filter(|_| write.key.as_str() == FLOOR_KEY);
+        let floor = floor.and_then(|value| value.as_str().parse().ok()).unwrap_or(0);
+        let version = self.version.next().max(ConfigVersion(floor));
         let key = write.key.clone();
         let value = write.value.clone();
         self.record_change(Change { version, id: write.id, key, value });
@@ -324,6 +331,13 @@ impl Configuration {
     }
 
     fn record_change(&mut self, change: Change) {
+        if change.version != self.version.next() {
+            // The kept changes have consecutive numbers. A node that lags receives the whole configuration.
+            self.changes.clear();
+            self.changes_size = 0;
+            self.write_ids.clear();
+        }
+
         self.version = change.version;
         let former = match &change.value {
             Some(value) => {

@@ -98,11 +98,14 @@ pub enum Feature {
     /// The node takes part in a [cut](crate::backup) of all data, restores idempotency keys, reads the ids of letters, and obeys
     /// a hold of all work.
     Cuts,
+    /// The node restores [one entity](crate::entities::backup::one_entity) in one step, and obeys the
+    /// [floor of numbers](super::configuration::FLOOR_KEY).
+    SafeRestores,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 44] = [
+    pub const ALL: [Self; 45] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -147,6 +150,7 @@ impl Feature {
         Self::Waits,
         Self::Projections,
         Self::Cuts,
+        Self::SafeRestores,
     ];
 }
 

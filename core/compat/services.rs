@@ -239,6 +239,7 @@ impl Feature {
             Self::Waits => "waits",
             Self::Projections => "projections",
             Self::Cuts => "cuts",
+            Self::SafeRestores => "safe-restores",
         }
     }
 }

@@ -11,6 +11,8 @@
 //! A restore sends parts in any order, and some of them twice. So a record deletes the former items only if the stored record
 //! has another mark, and items are accepted only while it has theirs.
 
+pub mod one_entity;
+
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 

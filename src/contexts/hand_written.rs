@@ -144,7 +144,7 @@ impl<E: Entity> EntityContext<E> {
     /// handler has [deleted](Self::delete) it. Names that begin with `tumen.schedule/` are reserved.
     pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
         check_not_reserved(name)?;
-        self.set_reminder(name, delay, false)
+        self.set_reminder(name, delay, false, &|| tumen_core::encoding::fingerprint(name).ok())
     }
 
     /// Sets a reminder that fires at an interval until it is cancelled. Times that were missed count as one.
@@ -153,7 +153,7 @@ impl<E: Entity> EntityContext<E> {
     /// As [`Self::remind`], or the period is zero.
     pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
         check_not_reserved(name)?;
-        self.set_reminder(name, period, true)
+        self.set_reminder(name, period, true, &|| tumen_core::encoding::fingerprint(name).ok())
     }
 
     /// Cancels a reminder. Returns whether it was set.

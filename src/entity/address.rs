@@ -155,18 +155,24 @@ impl EntityAddress {
             Some(name) => Box::pin(node.message_sender().read_under_paths(name, &envelope, read)).await,
         };
 
+        let above_floor = |epoch| node.runtime().lease_guard().restore_pause().above_floor(epoch);
         if read.as_ref().is_err_and(is_unknown_type) {
             let position = Mutex::default();
             if let Some(reply) = call_instead(node, envelope, None, self.options(), Some(&position)).await {
                 let value = ReplyBody::new(reply, Encoding::Named, message_name)?;
                 let LogPosition { epoch, sequence } = position.into_inner();
-                return Ok(ReplicaRead { value, epoch, sequence, age: Duration::ZERO });
+                return Ok(ReplicaRead { value, epoch: above_floor(epoch), sequence, age: Duration::ZERO });
             }
         }
 
         let read = read.map_err(|failure| with_message_name(failure, message_name))?;
         let value = ReplyBody::new(Ok(read.body), Encoding::Named, message_name)?;
-        Ok(ReplicaRead { value, epoch: read.position.epoch, sequence: read.position.sequence, age: read.age })
+        Ok(ReplicaRead {
+            value,
+            epoch: above_floor(read.position.epoch),
+            sequence: read.position.sequence,
+            age: read.age,
+        })
     }
 }
 

@@ -138,7 +138,14 @@ impl<E: Entity> EntityContext<E> {
         stored.is_some_and(|stored| self.scope.reminders.take(&stored).is_some())
     }
 
-    pub(crate) fn set_reminder(&mut self, stored: &str, delay: Duration, repeats: bool) -> Result<()> {
+    /// `subject` returns a fingerprint of the reminder's purpose, from which the ids of its effects may be derived.
+    pub(crate) fn set_reminder(
+        &mut self,
+        stored: &str,
+        delay: Duration,
+        repeats: bool,
+        subject: &dyn Fn() -> Option<u64>,
+    ) -> Result<()> {
         self.check_not_deleted("a reminder")?;
         if repeats && delay.is_zero() {
             return Err(reminder_error(&ReminderError::Period));
@@ -149,7 +156,9 @@ impl<E: Entity> EntityContext<E> {
         self.scope
             .reminders
             .set(self.scope.clock.unix(), stored, delay, repeats)
-            .map_err(|why| reminder_error(&why))
+            .map_err(|why| reminder_error(&why))?;
+        self.scope.record_reminder(stored, subject);
+        Ok(())
     }
 
     pub(super) fn find_reminder(&self, name: &str) -> Option<&Reminder> {

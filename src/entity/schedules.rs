@@ -10,7 +10,7 @@ use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 use tumen_core::Kind;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::encoding::Encoding;
+use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::request::MessageId;
 
 use super::context::EntityContext;
@@ -133,14 +133,16 @@ impl<M: Message, E: EntityHandler<M>> Deliver<M> for Scheduled<'_, E> {
             ))));
         }
 
-        cx.set_reminder(&stored, delay, repeats)?;
+        cx.set_reminder(&stored, delay, repeats, &|| {
+            encoding::fingerprint(&(name, M::name(), &message)).ok()
+        })?;
         cx.node_handle().schedule_log().entity_has_set(E::KIND, cx.key(), name, delay, repeats);
         Ok(())
     }
 }
 
 /// Returns the name that the application gave a stored reminder or schedule.
-pub(super) fn name_of(stored: &str) -> &str {
+pub(crate) fn name_of(stored: &str) -> &str {
     split(stored).map_or(stored, |(name, _)| name)
 }
 

@@ -39,9 +39,9 @@ impl<E: Entity> EntityContext<E> {
     ) -> Result<()> {
         let node = self.node.get();
         let outgoing = Outgoing::of(node, O::KIND, key, condition, &message)?;
-        drop(message);
         let target = node.partition_client().partition_of(key.as_bytes())?;
-        self.scope.send(target.index, &outgoing.posted(delay)).map_err(Error::from)
+        let parameters = || encoding::fingerprint(&message).ok();
+        self.scope.send(target.index, &outgoing.posted(delay), &parameters).map_err(Error::from)
     }
 }
 

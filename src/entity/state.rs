@@ -10,6 +10,7 @@ use tumen_actors::entities::{EncodedState, EntityScope, ReadStateError, WriteSta
 use tumen_actors::table::Table;
 use tumen_core::encoding::{self, Container, Encoding, Outcome, Place, Rewrite, rewrite};
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::handlers::origin::holds_origins;
 use tumen_core::entities::watches::events::holds_events;
 use tumen_core::partitions::refusal;
 use tumen_core::partitions::request::CallError;
@@ -220,7 +221,7 @@ fn decode(slot: &mut dyn Slot, record: &EntityRecord) -> Result<Reading, ReadSta
 
 /// The collections that the state of a record has.
 pub(super) fn collections_of(record: &EntityRecord) -> impl Iterator<Item = CollectionId> {
-    record.collections().filter(|id| !holds_events(*id))
+    record.collections().filter(|id| !holds_events(*id) && !holds_origins(*id))
 }
 
 /// The ids of the handles in an encoded state.

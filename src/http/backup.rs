@@ -9,6 +9,7 @@
 //!  POST /backup/kinds/{kind}                 records; each goes to the partition of its key in this cluster
 //!  POST /backup/{config|meta|children}?existing=count|keep|replace|remove
 //!  POST /backup/keys                         idempotency keys; DELETE drops the present ones
+//!  POST /backup/entity                       one entity with its keys, while the application runs
 //!  POST /backup/states/{kind}                a salvaged state
 //!  POST /backup/kinds/{kind}/{partition}/clear
 //! ```
@@ -23,6 +24,7 @@
 mod cuts;
 mod keys;
 pub mod lost_rows;
+pub(crate) mod one_entity;
 mod records;
 pub(crate) mod restore;
 mod restoring;
@@ -129,8 +131,11 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
 
     let unregistered = app.node.backups().unregistered_kinds().await;
     let unregistered = unregistered.iter().map(ToString::to_string).collect();
-    let support =
-        shapes::RestoreSupport { can_replace: can_replace(&app), has_cuts: app.node.cuts().are_possible() };
+    let support = shapes::RestoreSupport {
+        can_replace: can_replace(&app),
+        has_cuts: app.node.cuts().are_possible(),
+        can_restore_entity: app.node.backups().all_have_safe_restores(),
+    };
     let settings = shapes::BackupSettings { settings: settings::of(&app.node) };
     Ok(Json(Contents {
         contents,

@@ -171,6 +171,7 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/backup/rows/{partition}", get(set_aside::streams::rows))
         .route("/backup/cuts", post(backup::take_cut))
         .route("/backup/cuts/{id}", put(backup::keep_cut).merge(delete(backup::end_cut)))
+        .route("/backup/entity", post(backup::one_entity::restore_entity))
         .route("/backup/messages", delete(backup::drop_messages))
         .route(
             "/backup/keys",

@@ -77,6 +77,12 @@ pub trait Backup: Replicated {
         Ok(())
     }
 
+    /// Commits the change of a part that is restored.
+    #[doc(hidden)]
+    fn commit_part(&mut self, change: Self::Change, cx: &mut Context<Self>) -> crate::Result<()> {
+        cx.commit(self, change)
+    }
+
     /// The table that has the state. Only the built-in key-value store has one.
     #[doc(hidden)]
     fn values_table(&self) -> Option<&Table> {
@@ -203,7 +209,7 @@ pub(super) fn write_parts<'a, W: Backup>(
         let changes: Vec<W::Change> =
             changes.iter().map(|change| decode_backup(change)).collect::<Result<_, _>>().map_err(refused)?;
         for (done, change) in changes.into_iter().enumerate() {
-            cx.commit(worker, change).map_err(|why| match done {
+            worker.commit_part(change, cx).map_err(|why| match done {
                 0 => why.into_call_error(),
                 _ => Error::failed(format!("{done} changes were committed before this error: {why}"))
                     .into_call_error(),

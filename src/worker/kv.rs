@@ -207,7 +207,7 @@ impl Kv {
 impl Kv {
     fn set(&mut self, key: &[u8], value: &Value, cx: &mut Context<Self>) -> Result<Stored> {
         let former = self.values.get(key)?;
-        let row = self.values.next_row(key, value);
+        let row = self.values.next_row(key, value, cx.number_floor());
         self.replace(former.as_ref(), row, cx)?;
         Ok(Stored { new: former.is_none(), version: self.values.version() })
     }
@@ -250,7 +250,7 @@ impl Replicated for Kv {
 
     fn apply(&mut self, change: Change) {
         self.values.write(match change {
-            Change::Set(key, value) => self.values.next_row(&key, &value),
+            Change::Set(key, value) => self.values.next_row(&key, &value, 0),
             Change::Unset(key) => Row::deletion(&key),
         });
     }
@@ -272,6 +272,14 @@ impl Replicated for Kv {
 impl Backup for Kv {
     fn parts(&self, after: &[u8]) -> impl Iterator<Item = (Vec<u8>, Change)> {
         self.values.after(Some(after)).map(|row| (row.key().to_vec(), Change::of(&row)))
+    }
+
+    fn commit_part(&mut self, change: Change, cx: &mut Context<Self>) -> Result<()> {
+        match change {
+            // Only a row can tell the replicas a version that isn't the next one.
+            Change::Set(key, value) if cx.number_floor() > 0 => self.set(&key, &value, cx).map(drop),
+            change => cx.commit(self, change),
+        }
     }
 
     fn values_table(&self) -> Option<&Table> {

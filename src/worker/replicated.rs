@@ -288,6 +288,11 @@ impl<W: Replicated> Context<W> {
         self.changes.as_ref().is_some_and(ChangeBuffer::has_tables)
     }
 
+    /// The number above which the versions of values must be.
+    pub(crate) fn number_floor(&self) -> u64 {
+        self.changes.as_ref().map_or(0, ChangeBuffer::number_floor)
+    }
+
     /// Returns the changes that replace a row of the key-value store, if its partition and its nodes have room for them.
     pub(crate) fn prepare_value(&self, former: Option<&Row>, row: Row, mut room: usize) -> Result<Changes> {
         let mut transaction = self.changes.as_ref().ok_or_else(not_replicated)?.begin(&mut room);

@@ -8,10 +8,13 @@ mod app;
 )]
 #[path = "../promises/backup/apps.rs"]
 mod apps;
+mod deploy;
 mod nightly;
+mod proxy;
 
 use std::fs;
 use std::path::Path;
+use std::process::{Command, Stdio};
 
 use serde_json::Value as Json;
 use tumen_harness::{PATIENCE, check, wait_until};
@@ -86,7 +89,10 @@ fn a_consumer_counts_each_record_once_through_both_kinds_of_restore() {
 
     let cluster = Apps::consuming(1, 7, &queue, &[("TUMEN_AWAIT_RESTORE", "true"), ("TUMEN_MODE", "async")]);
     assert_has(&cluster.run(&["status"]), "runs nothing until its restore");
-    cluster.refuse(&["restore", &backup], "--weaker-mode");
+    assert_has(
+        &cluster.run(&["restore", &backup, "--dry-run"]),
+        "the mode async can lose more writes than sync",
+    );
     for part in [["--entity", "account/ann"], ["--partition", "partition-1"]] {
         cluster.refuse(&[&["restore", &backup, "--yes"], &part[..]].concat(), "waits for a whole backup");
     }
@@ -104,20 +110,32 @@ fn a_consumer_counts_each_record_once_through_both_kinds_of_restore() {
 fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
     let cluster = Apps::start_with(1, 1, |_, _| {});
     let backup = cluster.path("monday");
-    for line in ["deposit ann early", "note ann 2", "promise ann bob", "note large 2000"] {
+    for line in [
+        "deposit ann early",
+        "note ann 2",
+        "promise ann bob",
+        "note large 2500",
+        "note large 2500",
+        "order large",
+    ] {
         cluster.ask(line);
     }
     cluster.run(&["backup", &backup]);
-    for line in ["deposit ann late", "note ann 1", "deposit bob late", "note large 1"] {
+    for line in ["deposit ann late", "note ann 1", "deposit bob late", "note large 1", "promise ann carl"] {
         cluster.ask(line);
     }
+    wait_until("the standing order is paid", PATIENCE, || {
+        check(cluster.ask("show large").starts_with("1 "), String::new)
+    });
 
     cluster.refuse(&["restore", &backup, "--entity", "account/bob", "--yes"], "has no entity");
-    cluster.run(&["restore", &backup, "--entity", "account/ann", "--dry-run"]);
+    let printed = cluster.run(&["restore", &backup, "--entity", "account/ann", "--dry-run"]);
+    assert_has(line_with(&printed, "account/carl"), "--drop-messages drops it");
     assert_eq!(cluster.ask("show ann"), "2 with 3 lines");
-    let printed = cluster.run(&["restore", &backup, "--entity", "account/ann", "--yes"]);
-    assert_has(&printed, "delayed message");
-    assert_has(&printed, "account/bob");
+    let printed = cluster.run(&["restore", &backup, "--entity", "account/ann", "--yes", "--drop-messages"]);
+    assert_has(line_with(&printed, "account/bob"), "delayed message");
+    assert_has(line_with(&printed, "account/bob"), "stays");
+    assert_has(line_with(&printed, "account/carl"), "dropped");
 
     assert_eq!(cluster.ask("deposit ann early"), "1");
     assert_eq!(cluster.ask("show ann"), "1 with 2 lines");
@@ -127,8 +145,32 @@ fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
     let backlog: Json = serde_json::from_str(&cluster.get("/cluster/messages")).unwrap();
     assert_eq!(backlog["delayed"], 1);
 
-    cluster.run(&["restore", &backup, "--entity", "account/large", "--yes"]);
-    assert_eq!(cluster.ask("show large"), "0 with 2000 lines");
+    let large = ["restore", &backup, "--entity", "account/large", "--yes"];
+    assert_has(&interrupt_in_pause(&cluster, &large), "the application may be PAUSED");
+    assert_has(&cluster.run(&large), "overdue schedules: rent; they are skipped");
+    assert_eq!(cluster.ask("show large"), "0 with 5000 lines");
+
+    cluster.run(&[&large[..], &["--run-overdue"]].concat());
+    wait_until("it is paid again", PATIENCE, || {
+        check(cluster.ask("show large") == "1 with 5000 lines", String::new)
+    });
+}
+
+#[track_caller]
+fn line_with<'a>(text: &'a str, part: &str) -> &'a str {
+    text.lines().find(|line| line.contains(part)).unwrap_or_else(|| panic!("no {part:?} in: {text}"))
+}
+
+/// Presses Ctrl-C when the command has paused the application and sends its first records. Returns what it has printed.
+fn interrupt_in_pause(cluster: &Apps, args: &[&str]) -> String {
+    let (proxy, requests) =
+        proxy::start(&cluster.nodes[0].http, "POST /backup/kinds/tumen.entities?forget_keys");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tumen"));
+    let command = command.args(args).args(["--http", &proxy]).stderr(Stdio::piped()).spawn().unwrap();
+
+    let _held = requests.recv_timeout(PATIENCE).unwrap();
+    assert!(Command::new("kill").args(["-INT", &command.id().to_string()]).status().unwrap().success());
+    String::from_utf8(command.wait_with_output().unwrap().stderr).unwrap()
 }
 
 #[test]
@@ -174,6 +216,13 @@ fn idle_data_gives_the_same_bytes_and_only_a_complete_backup_is_noted() {
 
     drop(cluster.nodes);
     assert_has(&tumen(&["backup", &first, "--check"]).1, "all files are whole");
+    let manifest = Path::new(&first).join("backup.json");
+    fs::write(
+        &manifest,
+        fs::read_to_string(&manifest).unwrap().replace(r#""partitions": 8"#, r#""partitions": 9"#),
+    )
+    .unwrap();
+    assert_has(&tumen(&["backup", &first, "--check"]).2, "backup.json: this file is damaged");
     fs::write(entities(&second), "damaged").unwrap();
     assert_has(&tumen(&["backup", &second, "--check"]).2, "the file is damaged");
 }

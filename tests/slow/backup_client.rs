@@ -14,6 +14,8 @@ const SUBJECTS: [&str; 3] = ["children", "meta", "config"];
 /// The records of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Backup {
+    /// The id of its cluster.
+    cluster: String,
     pub(crate) is_one_moment: bool,
     /// Each kind with its lines.
     pub(crate) kinds: Vec<(String, String)>,
@@ -84,13 +86,15 @@ impl<'a> Operator<'a> {
         if let Some(cut) = taken["cut"].as_u64() {
             self.request(&format!("DELETE /backup/cuts/{cut}"), "").await;
         }
-        Ok(Backup { is_one_moment, kinds, subjects, keys })
+        let cluster = contents["id"].as_str().unwrap().to_owned();
+        Ok(Backup { cluster, is_one_moment, kinds, subjects, keys })
     }
 
     pub(crate) async fn restore(self, backup: &Backup, existing: Existing) {
         let contents = self.json("GET /backup", "").await;
         let keeps_kinds = contents["kinds"].as_array().unwrap().len() > backup.kinds.len();
-        let begin = json!({ "backup": "monday", "overwrite": existing != Existing::Empty }).to_string();
+        let name = format!("{}@monday", backup.cluster);
+        let begin = json!({ "backup": name, "overwrite": existing != Existing::Empty }).to_string();
         let mut id = self.json("POST /restore", &begin).await["id"].clone();
         if existing == Existing::Replace {
             self.delete(backup, &id, contents["partitions"].as_u64().unwrap()).await;
@@ -124,6 +128,21 @@ impl<'a> Operator<'a> {
         let id = self.json(&format!("POST /restore/children?restore={id}"), "").await["id"].clone();
         self.request(&format!("POST /backup/children?restore={id}&existing={existing}"), children).await;
         self.request(&format!("DELETE /restore?restore={id}"), "").await;
+    }
+
+    /// Restores one entity, and returns the report. `options` are the parameters of the request.
+    pub(crate) async fn restore_entity(
+        self,
+        backup: &Backup,
+        id: &str,
+        options: &str,
+    ) -> Result<Value, String> {
+        let (_, records) = backup.kinds.iter().find(|(kind, _)| kind == ENTITIES).unwrap();
+        let list = |lines: &str| lines.lines().collect::<Vec<_>>().join(",");
+        let body =
+            format!(r#"{{"entity":"{id}","records":[{}],"keys":[{}]}}"#, list(records), list(&backup.keys));
+        let report = self.try_request(&format!("POST /backup/entity?{options}"), &body).await?;
+        Ok(serde_json::from_str(&report).unwrap())
     }
 
     async fn delete(self, backup: &Backup, id: &Value, partitions: u64) {

@@ -241,6 +241,14 @@ impl Activation {
         self.len = len;
     }
 
+    /// Drops the object, the timers and the tasks of a free entity whose record was replaced. Its queue stays.
+    pub(crate) fn reset(&mut self, stored: Option<EntityRecord>) {
+        self.entity = None;
+        self.timers = TimerCheckpoint::default();
+        self.tasks = None;
+        self.set_stored(stored);
+    }
+
     #[inline]
     pub(crate) fn for_turn(&self) -> TurnEntity<'_> {
         TurnEntity { id: &self.id, kind: self.kind.name, backlog: Some(&self.backlog) }

@@ -173,7 +173,7 @@ impl HandlerBatch {
                 Some(moves) => {
                     let Activation { id, running, .. } = &active[ended.place];
 
-                    let entry = MessageEntry { answer, changes, moves: *moves, receiver: id };
+                    let entry = MessageEntry { answer, changes, moves: *moves, receiver: id, keys: None };
                     let logged = messages.log(&mut log, entry);
                     if let (Err(why), Some(Cause::Letter(letter))) = (&logged, running) {
                         // Without this pause the letter would begin again at once, and the log would refuse it again.

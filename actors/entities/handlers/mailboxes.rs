@@ -62,6 +62,11 @@ impl Mailboxes {
             delivery.count_refusal(&partition.watched);
             return delivery.reply(Err(CallError::Overloaded));
         }
+        self.push_unlimited(activation, delivery);
+    }
+
+    /// Queues a request even if the mailbox is full. Only an operator's requests may do so.
+    pub(crate) fn push_unlimited(&mut self, activation: &mut Activation, delivery: Delivery) {
         self.queued_count += 1;
         let call = self.queued_count;
         // Only a call for which another handler waits can be part of a cycle.

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
-use tumen_core::entities::handlers::condition;
+use tumen_core::entities::handlers::{condition, origin};
 use tumen_core::entities::messages::Tray;
 use tumen_core::entities::watches::events::collection_of;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
@@ -124,6 +124,12 @@ impl HandlerRun {
     async fn activate_and_handle(self, oversight: &Oversight) -> Result<HandlerResult, Failure> {
         let Self { mut instance, stored, mut trigger, runs_twice } = self;
         instance.scope().outgoing.incarnation = stored.as_ref().and_then(collection_of);
+        instance.scope().outgoing.origins = stored.as_ref().and_then(origin::collection_of);
+        if let (Trigger::Reminder(_), Some(stored)) = (&trigger, &stored) {
+            // Boxed, because each handler's future would otherwise have room for it.
+            Box::pin(instance.scope().load_origin(stored)).await.map_err(CallError::from)?;
+        }
+
         let kind = &*oversight.kind;
         let activity = trigger.activity();
         let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
@@ -277,7 +283,7 @@ fn next_update(
     appended: Option<ItemChanges>,
 ) -> Result<Option<Update>, CallError> {
     let unchanged = |why: &str| format!("{why}; the entity is unchanged");
-    let Produced { mut letters, events, awaits_result, .. } =
+    let Produced { mut letters, events, awaits_result, origins, .. } =
         entity.scope().outgoing.produced.take().map(|it| *it).unwrap_or_default();
 
     if entity.scope().is_deleted {
@@ -319,16 +325,17 @@ fn next_update(
         ))));
     }
 
+    let origins = entity.scope().write_origins(stored, origins, &mut items);
     let EntityScope { id, reminders, outgoing, .. } = entity.scope();
     if let Some(change) = appended {
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
         items.push(change);
     }
-    // The state has no handle for its events, and the log entry deletes each collection that the record lacks.
-    if let Some(collection) = outgoing.incarnation
-        && let Err(at) = collections.binary_search(&collection)
-    {
-        collections.insert(at, collection);
+    // The state has no handles for these, and the log entry deletes each collection that the record lacks.
+    for collection in [outgoing.incarnation, origins].into_iter().flatten() {
+        if let Err(at) = collections.binary_search(&collection) {
+            collections.insert(at, collection);
+        }
     }
 
     let record = EntityRecord::owning(id, kind.state_version, &bytes, reminders, &collections);

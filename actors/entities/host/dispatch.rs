@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
+use tumen_core::entities::backup::one_entity::RESTORE_ONE;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::request::CallError;
 
@@ -188,6 +189,10 @@ impl EntityHost {
             return;
         }
         while let Some(delivery) = self.mailboxes.pop(&mut self.active[place]) {
+            if delivery.message == RESTORE_ONE {
+                self.restore_entity(delivery);
+                continue;
+            }
             self.admit_call(place, delivery);
             if self.active[place].running.is_some() {
                 return;

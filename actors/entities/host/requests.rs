@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::entities::backup::Export;
+use tumen_core::entities::backup::one_entity::RESTORE_ONE;
 use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::indexes::requests::{CHECK, FIND};
 use tumen_core::entities::messages::requests::{
@@ -86,6 +87,7 @@ impl EntityHost {
                     self.try_indexes(delivery);
                 }
                 (Ok(()), RESTORE) => self.prefetch(delivery, restores::prefetch_replaced),
+                (Ok(()), RESTORE_ONE) => self.prepare_entity_restore(delivery),
                 (Ok(()), DELIVER) => self.inbox_writer.push(&mut self.messages, delivery),
                 (Ok(()), REPORT) => self.effects.handle_report(&self.partition, &mut self.messages, delivery),
                 (Ok(()), SEND) => {
@@ -228,6 +230,7 @@ impl EntityHost {
             }
             DROP_DELAYED => delayed::handle_drop(&self.partition, &mut self.messages, delivery),
             RESTORE => self.write_parts(delivery),
+            RESTORE_ONE => self.queue_entity_restore(delivery),
             message if Clear::is_id(message) => self.clear_entities(delivery),
             _ => delivery.reply(Err(malformed())),
         }

@@ -37,7 +37,7 @@ const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has 
 const IDS_AT_ONCE: usize = 16_384;
 
 /// The former and the new record of an entity.
-struct Replacement {
+pub(super) struct Replacement {
     former: Option<EntityRecord>,
     record: EntityRecord,
 }
@@ -45,11 +45,11 @@ struct Replacement {
 type Replaced = SortedMap<String, Replacement>;
 
 /// The log entry for a list of parts.
-struct Restoring {
-    changes: Changes,
+pub(super) struct Restoring {
+    pub(super) changes: Changes,
     /// Those of the cursors of projections.
-    moves: Moves,
-    replaced: Replaced,
+    pub(super) moves: Moves,
+    pub(super) replaced: Replaced,
 }
 
 impl EntityHost {
@@ -58,7 +58,7 @@ impl EntityHost {
         let table = self.partition.records.table().clone();
         let kinds = self.partition.records.kinds().clone();
         let body = delivery.body.clone();
-        let read = if Clear::is_id(delivery.message) { cleared_records } else { replaced_records };
+        let read = if Clear::is_id(delivery.message) { cleared_records } else { records_in_body };
         self.reads.prefetch_with(delivery, async move {
             let records = table.run(move |table| read(table, &body)).await;
             index_functions::try_all(&kinds, &records).await;
@@ -98,11 +98,13 @@ impl EntityHost {
         }
     }
 
-    fn log_parts(&mut self, mut delivery: Delivery, parts: &[Bytes], reply: Bytes) {
+    pub(super) fn plan_parts(&mut self, parts: &[Bytes]) -> Result<Restoring, CallError> {
         let announce = |changes: &mut IndexChanges| self.indexes.handle_changes(changes, &self.alarm);
-        let restoring =
-            restoring(&self.partition, &self.messages, &self.active, &mut self.projections, parts, announce);
-        let Restoring { changes, moves, replaced } = match restoring {
+        restoring(&self.partition, &self.messages, &self.active, &mut self.projections, parts, announce)
+    }
+
+    fn log_parts(&mut self, mut delivery: Delivery, parts: &[Bytes], reply: Bytes) {
+        let Restoring { changes, moves, replaced } = match self.plan_parts(parts) {
             Ok(restoring) => restoring,
             Err(why) => return delivery.reply(Err(why)),
         };
@@ -115,7 +117,7 @@ impl EntityHost {
         let logged = if moves == Moves::default() {
             log.finish(answer, changes)
         } else {
-            self.messages.log(&mut log, MessageEntry { answer, changes, moves, receiver: PREFIX })
+            self.messages.log(&mut log, MessageEntry { answer, changes, moves, receiver: PREFIX, keys: None })
         };
         // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);
@@ -128,13 +130,24 @@ impl EntityHost {
             return;
         }
 
-        for (id, Replacement { former, record }) in replaced {
+        for id in replaced.keys() {
+            self.active.find(id).into_iter().for_each(|place| self.remove(place));
+        }
+        self.handle_replaced(&replaced);
+    }
+
+    /// The log has the new records of these entities.
+    pub(super) fn handle_replaced(&mut self, replaced: &Replaced) {
+        for (id, Replacement { former, record }) in replaced.iter() {
+            let stored = Some(record).filter(|record| !record.is_deletion());
             // An active entity keeps its former state, and its next handler would overwrite the restored one.
-            self.active.find(&id).into_iter().for_each(|place| self.remove(place));
-            self.partition.records.handle_logged(former.as_ref(), &record);
-            self.partition.records.check_readable(Some(&record).filter(|record| !record.is_deletion()));
-            self.waits.wake(&self.partition, &id);
-            self.watches.wake(&self.partition, &mut self.messages, &id);
+            if let Some(place) = self.active.find(id) {
+                self.active[place].reset(stored.cloned());
+            }
+            self.partition.records.handle_logged(former.as_ref(), record);
+            self.partition.records.check_readable(stored);
+            self.waits.wake(&self.partition, id);
+            self.watches.wake(&self.partition, &mut self.messages, id);
         }
     }
 
@@ -179,9 +192,12 @@ pub(super) fn prefetch_cleared(table: &Table, body: &[u8]) {
     }
 }
 
-/// The records in an encoded list of parts, and those that they replace.
-fn replaced_records(table: &Table, body: &[u8]) -> Vec<EntityRecord> {
-    let parts: Vec<Bytes> = codec::decode_body(body).unwrap_or_default();
+fn records_in_body(table: &Table, body: &[u8]) -> Vec<EntityRecord> {
+    replaced_records(table, &codec::decode_body::<Vec<Bytes>>(body).unwrap_or_default())
+}
+
+/// The records in a list of parts, and those that they replace.
+pub(super) fn replaced_records(table: &Table, parts: &[Bytes]) -> Vec<EntityRecord> {
     let mut records = Vec::new();
     for part in parts.iter().filter_map(|bytes| ExportPart::decode(bytes)) {
         let stored = table.entity(part.id()).ok().flatten();

@@ -23,7 +23,7 @@ use crate::entities::kind::EntityKinds;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::{Finished, Reads};
 use crate::entities::scope::outgoing::SharedMessages;
-use crate::replication::LockedLog;
+use crate::replication::{LockedLog, NewKeys};
 use crate::table::{Table, TableError};
 
 /// Number of letters that one entry moves, without its last batch.
@@ -44,6 +44,8 @@ pub(crate) struct MessageEntry<'a> {
     pub(crate) moves: Moves,
     /// The entity whose inbox the removed letters leave.
     pub(crate) receiver: &'a str,
+    /// The idempotency keys that a restore writes with the changes. Such an entry has no answer.
+    pub(crate) keys: Option<NewKeys<'a>>,
 }
 
 pub(crate) struct MessageStore {
@@ -309,7 +311,7 @@ impl MessageStore {
 
     /// As [`LockedLog::finish`], for an entry that also moves letters.
     pub(crate) fn log(&mut self, log: &mut LockedLog<'_>, entry: MessageEntry<'_>) -> Result<(), CallError> {
-        let MessageEntry { answer, mut changes, moves, receiver } = entry;
+        let MessageEntry { answer, mut changes, moves, receiver, keys } = entry;
         // Letters are numbered by their entry's position, which is only known under the lock (O3).
         let first = Number::first_at(log.next_position());
         self.has_ids |= moves.added.iter().any(|(_, letter)| Letter::id_in(letter).is_some());
@@ -317,7 +319,10 @@ impl MessageStore {
             changes.push_payload(log.kind(), change).expect("the entry has room for its letters");
         }
         // Memory follows the log, so a refused entry changes nothing here.
-        log.finish(answer, changes)?;
+        match keys {
+            None => log.finish(answer, changes)?,
+            Some(keys) => log.append_with_keys(changes, keys)?,
+        }
 
         self.lag = log.lag();
         self.is_active = true;

@@ -8,6 +8,7 @@ use futures_util::future::BoxFuture;
 use tumen_core::Kind;
 use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::crashes::{Work, fingerprint};
+use tumen_core::entities::backup::one_entity::RESTORE_ONE;
 use tumen_core::entities::effects::REPORT;
 use tumen_core::entities::handlers::condition;
 use tumen_core::entities::indexes::found::FoundBy;
@@ -52,7 +53,7 @@ pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     .concat();
     let messages = queries
         .iter()
-        .chain(&[CALL, RESTORE, SEND, ORDER, DROP_ALL, DROP_DELAYED, Clear::id(WORKER_KIND)])
+        .chain(&[CALL, RESTORE, RESTORE_ONE, SEND, ORDER, DROP_ALL, DROP_DELAYED, Clear::id(WORKER_KIND)])
         .map(|id| (*id, WORKER_KIND))
         .collect();
     let supervision = kinds.supervision();

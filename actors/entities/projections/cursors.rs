@@ -314,7 +314,7 @@ pub(crate) fn log_abandoned(
             entry.write_items(owing(name, [from]).into(), 0)?;
         }
     }
-    let entry = MessageEntry { changes: entry.finish(), moves, receiver: PREFIX, answer: None };
+    let entry = MessageEntry { changes: entry.finish(), moves, receiver: PREFIX, answer: None, keys: None };
     messages.log(&mut partition.lock_log(), entry)
 }
 

@@ -17,7 +17,7 @@ use tumen_core::entities::messages::{
 use tumen_core::entities::watches::events::{EVENT_LEN_MAX, new_collection};
 use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
 use tumen_core::partitions::request::CallError;
-use tumen_core::table::CollectionId;
+use tumen_core::table::{CollectionId, Row};
 use tumen_core::trace_context::TraceContext;
 use tumen_core::wire::stable_hash;
 
@@ -103,7 +103,9 @@ pub struct Outgoing {
     /// Hash of the name of the letter that the present handler takes.
     taken: Option<u64>,
     /// The stored work for which the present handler runs, if the program has effects.
-    origin: Option<Box<Origin>>,
+    pub(super) origin: Option<Box<Origin>>,
+    /// The stored entity's collection with the origins of its reminders.
+    pub(crate) origins: Option<CollectionId>,
     /// True if letters get ids.
     gives_ids: bool,
     /// See [`EntityScope::incarnation`].
@@ -120,6 +122,8 @@ pub(crate) struct Produced {
     pub(crate) events_kept: u32,
     /// True if an effect will send its result to the entity.
     pub(crate) awaits_result: bool,
+    /// Items for the collection of origins.
+    pub(crate) origins: Vec<Row>,
     /// Keeps the effects that the handler has cancelled from beginning.
     pub(super) claim: Option<Arc<()>>,
     len: usize,
@@ -127,7 +131,15 @@ pub(crate) struct Produced {
 
 impl Outgoing {
     pub(crate) const fn new(messages: SharedMessages, gives_ids: bool) -> Self {
-        Self { messages, origin: None, gives_ids, taken: None, incarnation: None, produced: None }
+        Self {
+            messages,
+            origin: None,
+            origins: None,
+            gives_ids,
+            taken: None,
+            incarnation: None,
+            produced: None,
+        }
     }
 
     pub(crate) fn empty_copy(&self) -> Self {
@@ -146,11 +158,11 @@ impl Outgoing {
     }
 
     /// Returns the id for a letter of the present handler.
-    fn next_id(&mut self, posted: &Posted<'_>) -> Option<u128> {
-        match &mut self.origin {
-            Some(origin) => Some(origin.next_letter(posted.name, posted.to)),
-            None => self.gives_ids.then(random_u128),
-        }
+    fn next_id(&mut self, posted: &Posted<'_>, parameters: &dyn Fn() -> Option<u64>) -> Option<u128> {
+        let origin = self.origin.as_mut();
+        let derived =
+            origin.and_then(|origin| Some(origin.next_letter(posted.name, posted.to, parameters()?)));
+        derived.or_else(|| self.gives_ids.then(random_u128))
     }
 
     /// The fullest backlog to which the present handler may add. The handler of a letter may add to a fuller one than a call,
@@ -200,11 +212,17 @@ fn too_much() -> CallError {
 }
 
 impl EntityScope {
-    /// Adds a message for an entity in the partition with the index `target`.
+    /// Adds a message for an entity in the partition with the index `target`. `parameters` is as in
+    /// [`Self::next_effect_id`].
     ///
     /// # Errors
     /// The message exceeds a limit, or its backlog is full. It was not added.
-    pub fn send(&mut self, target: u32, posted: &Posted<'_>) -> Result<(), CallError> {
+    pub fn send(
+        &mut self,
+        target: u32,
+        posted: &Posted<'_>,
+        parameters: &dyn Fn() -> Option<u64>,
+    ) -> Result<(), CallError> {
         if !self.log.has_tables() {
             return Err(refused(needs_upgrade("sending a message")));
         }
@@ -215,7 +233,7 @@ impl EntityScope {
         }
 
         let trace = call_chain::current_trace();
-        let id = self.outgoing.next_id(posted);
+        let id = self.outgoing.next_id(posted, parameters);
         let (due, letter) = seal(posted, id, &self.id, self.clock.unix(), trace.as_ref(), "")?;
         if due.is_some() {
             self.outgoing.messages.check_delayed(

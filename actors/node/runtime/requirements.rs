@@ -41,6 +41,11 @@ impl Runtime {
         let sets = self.names().table().select_meta(shards::KEY_PREFIX.as_bytes(), usize::MAX);
         let of_sets = sets.iter().filter_map(|(key, meta)| Record::decode(key, &meta.value)?.requirement());
         let has_projections = snapshot.members.iter().any(|member| member.info.shows(Mark::Projects));
-        of_sets.chain(has_projections.then_some(Requirement::PROJECTIONS)).collect()
+        let has_floor = self.lease_guard().restore_pause().number_floor() > 0;
+        let others = [
+            has_projections.then_some(Requirement::PROJECTIONS),
+            has_floor.then_some(Requirement::NUMBER_FLOOR),
+        ];
+        of_sets.chain(others.into_iter().flatten()).collect()
     }
 }

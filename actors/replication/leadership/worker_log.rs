@@ -30,7 +30,9 @@ use crate::replication::driver::Driver;
 use crate::replication::leadership::state::StateAtCut;
 use crate::replication::local_node::LocalNode;
 use crate::replication::perform::Perform;
-use crate::replication::replica::{Handled, LocalReplica, PrimaryState, ReplicaActions, plan_erasure};
+use crate::replication::replica::{
+    Handled, LocalReplica, NewKeys, PrimaryState, ReplicaActions, plan_erasure,
+};
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::store::storage::ReplicaStorage;
 use crate::supervision::Failure;
@@ -479,6 +481,13 @@ impl LockedLog<'_> {
         })
     }
 
+    /// Logs changes, and replaces idempotency keys in the same entry.
+    pub(crate) fn append_with_keys(&mut self, changes: Changes, keys: NewKeys<'_>) -> Result<(), CallError> {
+        let Self { log, now, .. } = *self;
+        log.charge(&changes);
+        self.serving()?.append_with_keys(now, &log.fence, changes, keys)
+    }
+
     /// Deletes the idempotency keys of these owners.
     pub(crate) fn forget_keys(&mut self, owners: Vec<u64>) -> Result<(), CallError> {
         let Self { log, now, .. } = *self;
@@ -615,6 +624,10 @@ impl DurableLog for WorkerLog {
 
     fn check_room(&self) -> Result<(), CallError> {
         self.services.capacity.write_gate().check_room(self.fence.partition)
+    }
+
+    fn number_floor(&self) -> u64 {
+        self.services.local.lease_guard.restore_pause().number_floor()
     }
 
     fn has_tables(&self) -> bool {

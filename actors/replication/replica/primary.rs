@@ -1,6 +1,6 @@
 //! A replica that is primary: its workers handle requests and write to its log, and replies wait for the other replicas.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use tumen_core::cluster::backup::restore;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::cluster::replication::capacity::KEYS_FULL;
 use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
-use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
+use tumen_core::partitions::entry::{CHANGES_MAX, Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::refusal::Refusal;
@@ -18,7 +18,7 @@ use tumen_core::partitions::replication::{
     AppendError, Body, Config, Effect, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::partitions::session::key_rows::{KeyRows, mark_deletion};
+use tumen_core::partitions::session::key_rows::{CopiedKey, KeyRows, mark_deletion};
 use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::table::{Payload, Row};
@@ -126,6 +126,13 @@ pub(crate) struct Handled {
     pub(crate) reply: Reply,
     /// True if the log has earlier changes of this handler.
     pub(crate) has_logged_steps: bool,
+}
+
+/// The idempotency keys of a backup, which replace all keys of these owners.
+#[derive(Clone, Copy)]
+pub(crate) struct NewKeys<'a> {
+    pub(crate) owners: &'a [u64],
+    pub(crate) keys: &'a [CopiedKey],
 }
 
 impl PrimaryState {
@@ -553,6 +560,37 @@ impl PrimaryState {
         };
         let has_more = matches!(order, KeyOrder::Clear(_)) && !entries.is_empty();
         self.append_all(fence, entries).map(|()| has_more)
+    }
+
+    /// Logs a restore's changes together with its keys, so that no failover keeps only one of the two.
+    pub(crate) fn append_with_keys(
+        &mut self,
+        now: Moment,
+        fence: &Fence,
+        mut changes: Changes,
+        NewKeys { owners, keys }: NewKeys<'_>,
+    ) -> Result<(), CallError> {
+        self.key_time(now);
+        let next = LogPosition::new(fence.epoch, self.log_end() + 1);
+        let (Some(rows), false) = (&mut self.rows, self.is_closed) else { return Err(CallError::NotReady) };
+
+        let deleted = rows.forgetting(owners);
+        let written = rows.restoring(keys, next, self.key_retention)?;
+        // The first row of each key counts, so a key of the backup stays.
+        let mut seen = BTreeSet::new();
+        let is_first =
+            |row: &&Payload| matches!(row, Payload::Runtime(row) if seen.insert(row.key().to_vec()));
+        let rows: Vec<Payload> =
+            written.iter().chain(&deleted).flat_map(Entry::rows).filter(is_first).cloned().collect();
+
+        // Only deletions can exceed one entry. Either all entries are appended, or none.
+        let entry =
+            |rows: &[Payload]| Entry::Rows { changes: std::mem::take(&mut changes), rows: rows.into() };
+        let entries: Vec<Entry> = rows.chunks(CHANGES_MAX).map(entry).collect();
+        if self.lag() + entries.len() as u64 > self.pending_entries_max {
+            return Err(CallError::Overloaded);
+        }
+        self.append_all(fence, entries)
     }
 
     /// Number of the idempotency keys from before the switch of formats. They are no rows, so their replies only expire.

@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::configuration::{Configuration, Entry, ExpectedVersion, Json, Key, Write};
+use crate::cluster::configuration::{Configuration, Entry, ExpectedVersion, FLOOR_KEY, Json, Key, Write};
 use crate::encoding::Encoding;
 use crate::ids::{ConfigVersion, Epoch, Generation, MessageId};
 
@@ -152,6 +152,8 @@ pub enum Note {
     WorkHeld,
     /// Projections are exempt from the hold.
     ProjectionsReleased,
+    /// See [`FLOOR_KEY`].
+    NumberFloor,
     /// It never has a value. Deleting it changes nothing, and brings a node the newest configuration.
     Nothing,
 }
@@ -184,6 +186,7 @@ impl Note {
             Self::EffectsHeld => "tumen:effects-held",
             Self::WorkHeld => "tumen:work-held",
             Self::ProjectionsReleased => "tumen:projections-released",
+            Self::NumberFloor => FLOOR_KEY,
             Self::Nothing => "tumen:nothing",
         }
     }

@@ -36,8 +36,15 @@ impl Requirement {
     pub const PROJECTIONS: Self =
         Self { feature: Feature::Projections, release: "0.1.11", data: "a projection" };
 
+    /// The configuration has a floor of numbers. An older voter would give the changes after it other versions.
+    pub const NUMBER_FLOOR: Self = Self {
+        feature: Feature::SafeRestores,
+        release: "0.1.13",
+        data: "the restored backup of another cluster",
+    };
+
     /// Every requirement of this build.
-    pub const ALL: [Self; 2] = [Self::CONSISTENT_MAPPING, Self::PROJECTIONS];
+    pub const ALL: [Self; 3] = [Self::CONSISTENT_MAPPING, Self::PROJECTIONS, Self::NUMBER_FLOOR];
 
     /// Returns why such data can't be written yet.
     pub fn obstacle(self, members: &[Member]) -> Option<String> {

@@ -100,6 +100,7 @@ impl Inboxes {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         let Some(letter) = inbox.take(number) else { return };
         if !inbox.failing.is_empty()
+            && inbox.failing.get(&Sender::of(&letter)).is_some_and(|failing| failing.letter.0 == number)
             && let Some((sender, failing)) = inbox.failing.remove_entry(&Sender::of(&letter))
         {
             if let Some(until) = failing.paused_until {
@@ -261,7 +262,7 @@ impl Inbox {
     fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
         match self.letters.iter().position(|(other, _)| *other == number) {
             Some(at) => self.letters.remove(at),
-            None => self.failing.values().map(|it| &it.letter).find(|(other, _)| *other == number).cloned(),
+            None => self.failing.values_mut().find_map(|failing| failing.take(number)),
         }
     }
 
@@ -274,6 +275,17 @@ impl Inbox {
         {
             failing.behind.extend(self.letters.pop_front());
         }
+    }
+}
+
+impl Failing {
+    /// Returns the failing letter if it has this number, or takes out one that waits behind it.
+    fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
+        if self.letter.0 == number {
+            return Some(self.letter.clone());
+        }
+        let at = self.behind.iter().position(|(other, _)| *other == number)?;
+        Some(self.behind.remove(at))
     }
 }
 

@@ -41,6 +41,11 @@ pub struct Reminder {
 }
 
 impl Reminder {
+    /// Returns whether it fires at a period.
+    pub const fn repeats(&self) -> bool {
+        self.period_ms > 0
+    }
+
     /// The time that identifies its next run. A repeating reminder keeps it through its retries.
     pub fn run_time(&self) -> UnixMillis {
         let offset_ms = if self.period_ms > 0 { self.retry_offset_ms(self.failures) } else { 0 };
@@ -163,6 +168,14 @@ impl Reminders {
     pub fn handle_fired(&mut self, now: UnixMillis) {
         let Some(fired) = self.take_first().filter(|fired| fired.period_ms > 0) else { return };
         self.insert(Reminder { due: fired.regular_time_after(now), failures: 0, ..fired });
+    }
+
+    /// Skips the runs that are due, and returns the names of their reminders. One that repeats continues after `now`.
+    pub fn skip_overdue(&mut self, now: UnixMillis) -> Vec<String> {
+        let overdue: Vec<String> =
+            self.iter().take_while(|it| it.due <= now).map(|it| it.name.clone()).collect();
+        overdue.iter().for_each(|_| self.handle_fired(now));
+        overdue
     }
 
     /// The handler of the first reminder failed. The reminder fires again after a growing delay. One that repeats keeps its

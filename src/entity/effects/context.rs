@@ -98,7 +98,8 @@ impl EffectContext {
     /// Returns a number that is the same in every attempt, and higher for each later effect of this key, also after a
     /// deletion. With it the other system can ignore a request that arrives late.
     ///
-    /// It may go back with a restore or an accepted loss of data. An effect that an operator retries keeps it.
+    /// It also rises in a new cluster that restores this cluster's backup. An effect that a rollback brings back gets a lower one,
+    /// and so may an effect after an accepted loss of data. An effect that an operator retries keeps its number.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -107,7 +108,9 @@ impl EffectContext {
     /// # Ok(()) }
     /// ```
     pub fn sequence(&self) -> u128 {
-        self.info.id.number.0
+        // The upper half is an epoch.
+        let floor = self.node.get().runtime().lease_guard().restore_pause().number_floor();
+        self.info.id.number.0 + (u128::from(floor) << 64)
     }
 
     /// Returns the key of the entity that started the effect.

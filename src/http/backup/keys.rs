@@ -56,10 +56,22 @@ impl KeyRecord {
         if self.partition >= self.partitions || former.validate(self.partitions).is_err() {
             return None;
         }
-        let digest = u128::from_str_radix(&self.key, 16).ok()?;
         let indexes = former.overlap(self.partition, self.partitions, &spec.partitioner, spec.partitions);
-        Some((CopiedKey { digest, age_ms: self.age_ms, record: self.value.0 }, indexes))
+        Some((self.into_key()?, indexes))
     }
+
+    fn into_key(self) -> Option<CopiedKey> {
+        let digest = u128::from_str_radix(&self.key, 16).ok()?;
+        Some(CopiedKey { digest, age_ms: self.age_ms, record: self.value.0 })
+    }
+}
+
+/// Returns the keys of these owners.
+pub(super) fn owned_by(records: Vec<KeyRecord>, owners: &[u64]) -> Result<Vec<CopiedKey>> {
+    let keys: Option<Vec<CopiedKey>> = records.into_iter().map(KeyRecord::into_key).collect();
+    let mut keys = keys.ok_or_else(|| Error::refused("the record of an idempotency key is damaged"))?;
+    keys.retain(|key| key.owner().is_some_and(|owner| owners.contains(&owner)));
+    Ok(keys)
 }
 
 pub(super) fn spec_of(node: &Node) -> Result<GroupSpec> {

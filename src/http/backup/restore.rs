@@ -114,9 +114,24 @@ pub(crate) async fn begin(
         Some(_) | None => overwrite,
     };
 
+    if is_foreign(&app, &backup, overwrite)? || former.as_ref().is_some_and(Restore::is_awaited) {
+        app.node.restores().raise_number_floor().await?;
+    }
+
     let source = source.unwrap_or_else(|| backup.clone());
     let next = Restore { id: ConfigVersion::ZERO, stage: Stage::Data, overwrite, backup, source };
     commit(&app, former.map(|former| former.id), next).await
+}
+
+/// Returns whether a backup comes from another cluster. Its name begins with its cluster's id, as in `5f0c3a9e1b7d2c44@…`.
+fn is_foreign(app: &AppState, backup: &str, overwrite: bool) -> Result<bool, ErrorResponse> {
+    let own = app.node.snapshot().ok_or_else(no_snapshot)?.cluster.to_string();
+    Ok(match backup.split_once('@') {
+        // A salvage doesn't know its cluster. Without `overwrite`, it goes into an empty one.
+        Some(("", _)) => !overwrite,
+        Some((id, _)) => id.len() == own.len() && id != own,
+        None => false,
+    })
 }
 
 pub(crate) async fn begin_children(

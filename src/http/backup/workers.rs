@@ -10,6 +10,7 @@ use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::backup::ExportPart;
+use tumen_core::entities::backup::one_entity::EntityRestore;
 use tumen_core::partitions::entry::{Change, KindId};
 use tumen_core::table::Payload;
 
@@ -72,11 +73,32 @@ impl Target<'_> {
         if self.is_check {
             return self.check(selected).map(|()| 0);
         }
-        if self.forgets_keys {
-            self.node.backups().forget_keys(&self.kind, &selected).await?;
-        }
+
         let written = selected.len() as u64;
-        self.node.backups().write_parts(&self.kind, selected).await.map(|()| written)
+        let backups = self.node.backups();
+        if self.forgets_keys {
+            let is_running = self.node.partition_client().check_not_restoring().is_ok();
+            if is_running && self.kind.as_str() == WORKER_KIND && backups.all_have_safe_restores() {
+                return self.replace_running_entities(&selected).await.map(|()| written);
+            }
+            backups.forget_keys(&self.kind, &selected).await?;
+        }
+        backups.write_parts(&self.kind, selected).await.map(|()| written)
+    }
+
+    /// Replaces each entity and deletes its keys in one step, because its handlers may run meanwhile.
+    async fn replace_running_entities(&self, parts: &[Part]) -> Result<()> {
+        for own in parts.chunk_by(|one, next| one.key == next.key) {
+            let request = EntityRestore {
+                id: String::from_utf8_lossy(&own[0].key).into_owned(),
+                parts: own.iter().map(|part| part.change.clone()).collect(),
+                keys: matches!(ExportPart::decode(&own[0].change), Some(ExportPart::Record(_)))
+                    .then(Vec::new),
+                ..EntityRestore::default()
+            };
+            self.node.backups().replace_entity(&request).await?;
+        }
+        Ok(())
     }
 
     /// Applies the parts to a state that is then dropped.

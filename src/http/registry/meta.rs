@@ -48,7 +48,7 @@ pub(crate) async fn list(
     }
 
     let more = found.len() > limit;
-    let meta: Vec<_> = found.iter().take(limit).map(|(key, meta)| meta_shape(key, meta)).collect();
+    let meta: Vec<_> = found.iter().take(limit).map(|(key, meta)| meta_shape(&app, key, meta)).collect();
     Ok(tagged_by_content(&headers, &AllMeta { count: meta.len(), meta, more }))
 }
 
@@ -58,7 +58,7 @@ pub(crate) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Json<E
         unavailability::check_name(app.node.runtime(), &key)?;
         return Err(no_metadata(&key));
     };
-    Ok(Json(meta_shape(&key, &meta)))
+    Ok(Json(meta_shape(&app, &key, &meta)))
 }
 
 pub(crate) async fn put(
@@ -84,9 +84,10 @@ pub(crate) async fn delete(State(app): State<AppState>, uri: Uri) -> Result<Stat
     }
 }
 
-fn meta_shape(key: &Name, names::Meta { number, value }: &names::Meta) -> ExactMeta {
+fn meta_shape(app: &AppState, key: &Name, names::Meta { number, value }: &names::Meta) -> ExactMeta {
     // A value that was not stored over HTTP may contain other bytes than JSON.
-    ExactMeta { key: text_of(key.as_bytes()), number: number.0, value: json::embedded(value) }
+    let number = number.0 + app.node.runtime().lease_guard().restore_pause().number_floor();
+    ExactMeta { key: text_of(key.as_bytes()), number, value: json::embedded(value) }
 }
 
 fn no_metadata(key: &Name) -> ErrorResponse {

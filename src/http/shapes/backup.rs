@@ -174,6 +174,8 @@ pub struct RestoreSupport {
     pub can_replace: bool,
     /// `true` if all nodes can copy their data at one moment, restore idempotency keys, and hold all work.
     pub has_cuts: bool,
+    /// `true` if all nodes can restore one entity while the application runs.
+    pub can_restore_entity: bool,
 }
 
 /// Body of `POST /backup/kinds/{kind}/{partition}/clear`, and its response.

@@ -59,7 +59,9 @@ impl Node {
         let json = serde_json::to_vec(value).map_err(|why| {
             Error::refused(format!("the metadata for {key} cannot be converted to JSON: {why}"))
         })?;
-        self.names().put_meta(&key, json.into(), self.config().call_deadline).await.explained(self.runtime())
+        let written = self.names().put_meta(&key, json.into(), self.config().call_deadline).await;
+        let FencingToken(number) = written.explained(self.runtime())?;
+        Ok(FencingToken(number + self.runtime().lease_guard().restore_pause().number_floor()))
     }
 
     /// Returns the metadata under a key, as far as this node knows. This is a local read. `None` if there is none.

@@ -8,6 +8,7 @@ use tumen_actors::codec;
 use tumen_core::backoff::Backoff;
 use tumen_core::backup::RENEW;
 use tumen_core::cluster::backup::restore::{Confirm, Note, Restore};
+use tumen_core::cluster::configuration::Json;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::{Claim, FencingToken, Name};
 use tumen_core::partitions::routing::RouteError;
@@ -96,6 +97,23 @@ impl Restores {
     pub(crate) async fn write_note(&self, note: Note, text: Option<&str>) -> Result<ConfigVersion> {
         let within = self.partitions.call_options().within;
         Ok(self.partitions.runtime().write_note(note, text.map(Note::value), within).await?)
+    }
+
+    /// Sets the [floor of numbers](tumen_core::cluster::configuration::FLOOR_KEY) to the present time, if all members know it.
+    pub(crate) async fn raise_number_floor(&self) -> Result<()> {
+        if !self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::SafeRestores))
+        {
+            tracing::warn!(
+                "ETags and versions of the backup's cluster may match again, because the upgrade is unfinished"
+            );
+            return Ok(());
+        }
+
+        let runtime = self.partitions.runtime();
+        let floor = runtime.lease_guard().clock().unix().0.saturating_mul(1000);
+        let value = Json::new(&floor.to_string()).map_err(Error::failed)?;
+        runtime.write_note(Note::NumberFloor, Some(value), self.partitions.call_options().within).await?;
+        Ok(())
     }
 
     /// Time since the moment of the last complete backup.

@@ -95,6 +95,7 @@ impl Node {
         let reply = encoded.send(self.message_sender(), target, options, &position).await;
         self.partition_client().check_cause(&reply.body, || self.partition_client().partition_of(key))?;
         let LogPosition { epoch, sequence } = *position.lock();
+        let epoch = self.runtime().lease_guard().restore_pause().above_floor(epoch);
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
     }
 
@@ -158,7 +159,7 @@ impl Node {
         let read = |id, body| self.runtime().replica_reads().read(key, id, body, max_age, within);
         let reply = encoded.send_with(self.message_sender(), read, |reply| reply.as_ref().err()).await;
         let reply = reply.map_err(|failure| with_message_name(failure, M::name()))?;
-        let epoch = reply.position.epoch;
+        let epoch = self.runtime().lease_guard().restore_pause().above_floor(reply.position.epoch);
         let sequence = reply.position.sequence;
         let age = reply.age;
         Ok(ReplicaRead {

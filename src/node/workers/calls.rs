@@ -71,7 +71,8 @@ impl WorkerClient {
         let prepared = self.prepare(None, &message, &options);
         drop(message);
         let (reply, position) = self.call_partition_prepared(partition, prepared, options).await?;
-        Ok(WithPosition { value: read_reply(Ok(reply))?, epoch: position.epoch, sequence: position.sequence })
+        let epoch = self.partitions.runtime().lease_guard().restore_pause().above_floor(position.epoch);
+        Ok(WithPosition { value: read_reply(Ok(reply))?, epoch, sequence: position.sequence })
     }
 
     /// Checks the key of a call, if it has one, and encodes its message.

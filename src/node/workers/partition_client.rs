@@ -13,6 +13,7 @@ use tumen_core::cluster::backup::restore::{CONFIRM, Clear, Confirm};
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
+use tumen_core::entities::backup::one_entity::RESTORE_ONE;
 use tumen_core::entities::messages::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::identity::LogPosition;
@@ -137,7 +138,7 @@ impl PartitionClient {
         let position = Mutex::default();
         loop {
             self.check_not_lost(|| Ok(partition))?;
-            if ![RESTORE, DROP_ALL, CONFIRM, KEYS, RENEW, write_id(kind)].contains(&message)
+            if ![RESTORE, RESTORE_ONE, DROP_ALL, CONFIRM, KEYS, RENEW, write_id(kind)].contains(&message)
                 && !Clear::is_id(message)
             {
                 self.check_not_restoring()?;

@@ -127,14 +127,14 @@ impl Values {
         self.table.read().room(Part::Values, TABLE_LEN_MAX)
     }
 
-    /// Returns the row that gives a key this value, with the next version.
-    pub(super) fn next_row(&self, key: &[u8], Value { bytes, content_type }: &Value) -> Row {
-        ValueRow { version: self.version() + 1, content_type, bytes }.to_row(key)
+    /// Returns the row that gives a key this value, with the next version above `floor`.
+    pub(super) fn next_row(&self, key: &[u8], Value { bytes, content_type }: &Value, floor: u64) -> Row {
+        ValueRow { version: self.version().max(floor) + 1, content_type, bytes }.to_row(key)
     }
 
     pub(super) fn write(&mut self, row: Row) {
         if self.table.is_ahead() {
-            self.version += u64::from(!row.is_deletion());
+            self.version = self.version.max(ValueRow::of(&row).map_or(0, |row| row.version));
             self.unlogged.push(row);
         } else {
             self.table.write(Write::Value(row));

@@ -78,6 +78,11 @@ impl Account {
         cx.send_to_after::<Self>(to, Duration::from_secs(3600)).deposit(100)
     }
 
+    /// Pays in 1, late enough for a backup to come first.
+    fn order_payment(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.schedule_once("rent", Duration::from_secs(10)).deposit(1)
+    }
+
     fn show(&self) -> String {
         format!("{} with {} lines", self.balance, self.lines.len())
     }
@@ -148,6 +153,7 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
         ["deposit", key, once_for] => account(key).once_for(once_for)?.deposit(1).await?.to_string(),
         ["note", key, count] => format!("{:?}", account(key).note(count.parse().unwrap()).await?),
         ["promise", key, to] => format!("{:?}", account(key).promise(to.to_owned()).await?),
+        ["order", key] => format!("{:?}", account(key).order_payment().await?),
         ["fill", count, step] => {
             let numbers = (0..count.parse().unwrap()).step_by(step.parse().unwrap());
             let orders =

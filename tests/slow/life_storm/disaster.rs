@@ -1,8 +1,10 @@
 //! The end of each life: a backup under load at a random moment, and its restore in place or into a cluster of another shape.
-//! The restored cluster must be in a state in which the original could have crashed.
+//! The restored cluster must be in a state in which the original could have crashed. The restore of one busy entity comes first.
 
 pub(crate) mod business;
 pub(crate) mod chains;
+pub(crate) mod subscriptions;
+pub(crate) mod wallets;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -12,11 +14,14 @@ use tumen::testing::TestCluster;
 
 use self::business::{CHARGES, Consumer, Customer, Issuer, USERS, Visitor, outside};
 use self::chains::Chain;
+use self::subscriptions::{Subscriber, check_purchases};
+use self::wallets::restore_a_busy_wallet;
 use super::{Life, Platform};
 use crate::SECOND;
 use crate::backup_client::{Backup, Existing, Operator};
 
 const CUSTOMERS: u32 = 24;
+const SUBSCRIBERS: usize = 6;
 /// Number of records in the queue. The consumer needs longer for them than the load lasts.
 const RECORDS: u64 = 200;
 
@@ -25,6 +30,8 @@ impl Life {
         outside(std::mem::take);
         let cluster = &self.cluster;
         cluster.set_latency(SECOND / 1000 * self.pick(&[1, 2, 5]));
+        let mut broken = Vec::from_iter(restore_a_busy_wallet(cluster).await.err());
+
         let chains = [Chain::new(cluster, "chain-a").await, Chain::new(cluster, "chain-b").await];
         self.begin_business().await;
 
@@ -45,13 +52,13 @@ impl Life {
         outside(|outside| outside.issues_tickets = false);
         sleep(15 * SECOND).await;
 
-        let mut broken = Vec::new();
         for chain in &chains {
             broken.extend(chain.check(&cluster).await.err());
         }
         broken.extend(check_queue(&cluster).await.err());
         broken.extend(check_tickets(&cluster).await.err());
         broken.extend(check_bills().err());
+        broken.extend(check_purchases(SUBSCRIBERS).err());
         broken.extend(check_tokens().err());
         assert!(broken.is_empty(), "after the disaster: {}", broken.join("; "));
         cluster.assert_invariants();
@@ -62,6 +69,10 @@ impl Life {
         for number in 0..CUSTOMERS {
             let due_in = SECOND / 100 * self.cluster.random(400) as u32;
             node.entity::<Customer>(format!("customer-{number}")).subscribe(number, due_in).await.unwrap();
+        }
+        for number in 0..SUBSCRIBERS {
+            let length = SECOND / 100 * self.cluster.random(300) as u32;
+            node.entity::<Subscriber>(format!("subscriber-{number}")).start_trial(length).await.unwrap();
         }
         node.spawn_child::<Consumer>("consumer", self.pick(&[1_u64, 1, 50])).await.unwrap();
         node.spawn_child::<Issuer>("issuer", ()).await.unwrap();

@@ -61,13 +61,16 @@ pub(crate) struct RestoreArgs {
     /// Accept what an abandoned restore has not written, so that health no longer reports it.
     #[arg(long, conflicts_with_all = ["dir", "abandon", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
     accept: bool,
-    /// Bring back only this entity, with its collections, schedules and idempotency keys, while the application runs. Its
-    /// messages and effects in the backup are listed, and not sent again.
-    #[arg(long, value_name = "KIND/KEY", conflicts_with_all = ["overwrite", "without", "replace", "partition", "hold_effects"])]
+    /// Bring back only this entity, with its collections, schedules and idempotency keys, while the application runs. The
+    /// command lists its overdue schedules, and its messages and effects in the backup and in the cluster.
+    #[arg(long, value_name = "KIND/KEY", group = "over_data", conflicts_with_all = ["overwrite", "without", "replace", "partition", "hold_effects"])]
     entity: Option<String>,
+    /// With --entity: run the schedules whose time has passed since the backup. They may have run already.
+    #[arg(long, requires = "entity")]
+    run_overdue: bool,
     /// Overwrite existing values under the same keys, and replace different children with the same names. All other data of
     /// the cluster stays.
-    #[arg(long)]
+    #[arg(long, group = "over_data")]
     overwrite: bool,
     /// Roll back to the backup: DELETE the cluster's data, messages, idempotency keys, configuration, metadata and children, and write those of
     /// the backup. Nothing is deleted before the cluster has read every record. Kinds that --without excludes, here or in the
@@ -84,11 +87,12 @@ pub(crate) struct RestoreArgs {
     /// Accept states of entities that the cluster's program cannot read. Calls to these entities fail until a deploy.
     #[arg(long)]
     unreadable: bool,
-    /// Accept a cluster whose mode can lose more writes than that of the backup's cluster.
+    /// Don't warn that this cluster's mode can lose more writes than that of the backup's cluster.
     #[arg(long)]
     weaker_mode: bool,
     /// With --overwrite: drop the messages that wait in the cluster, and its dead letters. Those of the backup take their place.
-    #[arg(long, requires = "overwrite")]
+    /// With --entity: drop the waiting messages and effects that the entity has produced since the backup.
+    #[arg(long, requires = "over_data")]
     drop_messages: bool,
     /// Hold all effects, projections, schedules, timers and tasks until `tumen effects release`. Use it for a drill: otherwise
     /// the backup's charges and mails are sent at once.
@@ -170,7 +174,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     let differences = settings::differences(client, &archive.manifest)?;
     differences.iter().for_each(|difference| eprintln!("warning: {difference}"));
     if !args.weaker_mode {
-        settings::check_mode(&differences)?;
+        settings::warn_of_weaker_mode(&differences);
     }
 
     let begin = scope.begin(&archive.manifest.name(), &source_of(&archive), args);

@@ -16,6 +16,9 @@ use tumen::names::SavedState;
 use tumen::prelude::*;
 use tumen::{Backup, Builder, EffectContext, Myself};
 
+use super::subscriptions::Subscriber;
+use super::wallets::Wallet;
+
 /// Number of users in the queue's records.
 pub(crate) const USERS: u64 = 7;
 /// Number of identical charges for one bill.
@@ -33,6 +36,10 @@ pub(crate) struct Outside {
     pub(crate) last_ticket: u64,
     /// The ids under which each customer was charged.
     pub(crate) charges: BTreeMap<u32, BTreeSet<u128>>,
+    /// The ids under which each subscriber was charged for each purchase.
+    pub(crate) purchases: BTreeMap<(String, String), BTreeSet<u128>>,
+    /// How often each subscriber's trial has ended.
+    pub(crate) trials_ended: BTreeMap<String, usize>,
     /// The fencing tokens of the consumer's instances, in the order of their starts.
     pub(crate) tokens: Vec<u64>,
 }
@@ -51,6 +58,8 @@ pub(crate) fn register(node: Builder) -> Builder {
         .register::<Visitor>()
         .register::<Issuer>()
         .register::<Customer>()
+        .register::<Subscriber>()
+        .register::<Wallet>()
         .register::<Link>()
         .replicated::<Board>(|worker| worker.handles::<Post>().handles::<Read>().backs_up())
 }

@@ -1,41 +1,39 @@
 //! `tumen restore --entity`: brings back one entity, and changes no other.
 
-use serde::{Deserialize, Serialize};
-use tumen::http::shapes::{BeginRestore, RestoreSupport, UnfinishedRestore};
+use serde::Deserialize;
+use tumen::http::shapes::{BeginRestore, RestoreStage, RestoreSupport, UnfinishedRestore};
 use tumen_core::entities::backup::ExportPart;
-use tumen_core::entities::effects;
-use tumen_core::entities::messages::{Letter, Tray};
+use tumen_core::entities::backup::one_entity::{Fate, Pending};
+use tumen_core::entities::messages::Letter;
 use tumen_core::entities::{WORKER_KIND, split_id};
 use tumen_core::partitions::session::keys::owners_of_entity;
 
 use super::waiting_work::read_part;
-use super::{RestoreArgs, check_unfinished, has_entities, post_piece};
+use super::{RESTART_WITHIN, RestoreArgs, check_unfinished, has_entities, post_piece, unfinished};
 use crate::commands::backup::archive::Archive;
-use crate::commands::backup::create::{KEYS, now_ms};
+use crate::commands::backup::create::KEYS;
 use crate::commands::client::{CliError, Client};
+use crate::commands::interrupt::on_interrupt;
 use crate::commands::output::{print_line, table};
 
 /// Length of the lines that a node is certain to write as one log entry, in bytes.
-const AT_ONCE_LEN: usize = 768 << 10;
+const AT_ONCE_LEN: usize = 4 << 20;
+/// Number of lines that one request writes of a larger entity. A line of items has about 256 KiB.
+const ITEMS_AT_ONCE: usize = 4;
+/// The same for its idempotency keys.
+const KEYS_AT_ONCE: usize = 256;
 
-/// What a backup has of one entity.
+const PAUSED: &str = "the application may be PAUSED, with a part of the entity written; continue with the same command, or end \
+    the pause with `tumen restore --abandon`";
+
+/// The lines that a backup has of one entity.
 #[derive(Default)]
 struct Found {
-    /// Its record and its items, in pieces.
-    pieces: Vec<Vec<u8>>,
-    /// Its idempotency keys, likewise.
-    keys: Vec<Vec<u8>>,
-    left_out: Vec<LeftOut>,
-    overdue_schedules: usize,
-}
-
-/// A message or an effect that is not sent again.
-#[derive(Serialize)]
-struct LeftOut {
-    what: &'static str,
-    name: String,
-    from: String,
-    to: String,
+    /// Its record, and then its items.
+    state: Vec<String>,
+    /// The messages from and to it, and its effects.
+    letters: Vec<String>,
+    keys: Vec<String>,
 }
 
 /// The part of a line in the file of keys that names the key's owner.
@@ -44,15 +42,25 @@ struct Owned {
     owner: Option<String>,
 }
 
+/// The response to `POST /backup/entity`.
+#[derive(Default, Deserialize)]
+struct Report {
+    overdue: Vec<String>,
+    pending: Vec<Pending>,
+    unanswered: Vec<String>,
+}
+
 pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreArgs) -> Result<(), CliError> {
     let found = Found::in_backup(archive, id)?;
-    let Some(first) = found.pieces.first() else {
+    let Some(record) = found.state.first() else {
         return Err(CliError::Backup(format!("the backup has no entity {id:?}. Nothing was changed")));
     };
-    let support = client.get::<RestoreSupport>("/backup")?.value;
-    // A node before 0.1.6 would ignore the parameter, and write the record.
-    if support.can_replace && !args.unreadable {
-        post_piece(client, &format!("/backup/kinds/{WORKER_KIND}?check=true"), first)
+    if !client.get::<RestoreSupport>("/backup")?.value.can_restore_entity {
+        let why = "--entity needs 0.1.13 on all nodes, and the present data format. Nothing was changed. Finish the upgrade first";
+        return Err(CliError::Backup(why.into()));
+    }
+    if !args.unreadable {
+        post_piece(client, &format!("/backup/kinds/{WORKER_KIND}?check=true"), record.as_bytes())
             .map_err(|why| CliError::Backup(format!("{why}. Nothing was changed")))?;
     }
 
@@ -62,58 +70,87 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
         source: Some(source),
         overwrite: false,
     };
-    // A handler must not run between two pieces, so a large entity needs the pause.
-    let pauses = check_unfinished(client, &begin)? || found.pieces.len() > 1;
-    if !args.dry_run {
-        let pause = if pauses { " It is large, so the whole application pauses meanwhile." } else { "" };
-        args.consent.ask(&format!("The restore replaces {id} by its state in the backup.{pause}"))?;
-        write(client, &found, support.has_cuts, pauses.then_some(&begin))?;
+    // A handler must not run between two log entries, so a large entity needs the pause.
+    let len: usize = found.state.iter().chain(&found.keys).map(String::len).sum();
+    let pauses = check_unfinished(client, &begin)? || len > AT_ONCE_LEN;
+
+    if args.dry_run {
+        let report = found.send(client, id, false, "check=true")?;
+        return print_report(archive, id, &report, args);
     }
-    report(archive, id, &found, args)
+
+    let drops = if args.drop_messages {
+        " It drops the messages and effects that the entity has produced since."
+    } else {
+        ""
+    };
+    let pause = if pauses { " The entity is large, so the whole application pauses meanwhile." } else { "" };
+    args.consent.ask(&format!("The restore replaces {id} by its state in the backup.{drops}{pause}"))?;
+
+    let options = format!("drop_messages={}&run_overdue={}", args.drop_messages, args.run_overdue);
+    let report = if pauses {
+        on_interrupt(|| format!("interrupted: {PAUSED}"));
+        found.send_in_pause(client, id, &begin, &options).map_err(|why| match unfinished(client) {
+            Ok(None) => why,
+            Ok(Some(_)) | Err(_) => CliError::Backup(format!("{why}; {PAUSED}")),
+        })?
+    } else {
+        on_interrupt(|| {
+            "interrupted: the entity is either restored completely, or unchanged; nothing is paused".into()
+        });
+        found.send(client, id, true, &options)?
+    };
+    print_report(archive, id, &report, args)
 }
 
-fn write(
-    client: &Client,
-    found: &Found,
-    has_keys: bool,
-    pause: Option<&BeginRestore>,
-) -> Result<(), CliError> {
-    let begun = pause.map(|begin| client.post::<UnfinishedRestore>("/restore", begin)).transpose()?;
-    let query = begun.as_ref().map(|begun| format!("restore={}", begun.value.id)).unwrap_or_default();
-
-    for piece in &found.pieces {
-        post_piece(client, &format!("/backup/kinds/{WORKER_KIND}?forget_keys={has_keys}&{query}"), piece)?;
-    }
-    for piece in found.keys.iter().filter(|_| has_keys) {
-        post_piece(client, &format!("/backup/{KEYS}?{query}"), piece)?;
-    }
-
-    if begun.is_some() {
-        let last = client.post_bytes::<UnfinishedRestore>(&format!("/restore/children?{query}"), b"")?;
-        client.delete(&format!("/restore?restore={}", last.value.id))?;
-    }
-    Ok(())
-}
-
-fn report(archive: &Archive, id: &str, found: &Found, args: &RestoreArgs) -> Result<(), CliError> {
-    let Found { left_out, overdue_schedules, .. } = found;
+fn print_report(archive: &Archive, id: &str, report: &Report, args: &RestoreArgs) -> Result<(), CliError> {
+    let Report { overdue, pending, unanswered } = report;
     if args.common.json {
+        let (left_out, waiting): (Vec<_>, Vec<_>) =
+            pending.iter().partition(|it| it.fate == Fate::NotSentAgain);
         return Ok(print_line(serde_json::json!({
-            "entity": id, "dry_run": args.dry_run, "left_out": left_out, "overdue_schedules": overdue_schedules,
+            "entity": id, "dry_run": args.dry_run, "left_out": left_out, "waiting": waiting, "unanswered": unanswered,
+            "overdue_schedules": overdue.len(), "overdue": overdue,
         }))?);
     }
 
     print_line(archive.manifest.description())?;
-    if !left_out.is_empty() {
-        print_line("these were waiting in the backup, and are not sent again:")?;
-        let row = |it: &LeftOut| [it.what.to_owned(), it.name.clone(), it.from.clone(), it.to.clone()];
-        print_line(table(["WHAT", "NAME", "FROM", "TO"], left_out.iter().map(row)))?;
+    if !pending.is_empty() {
+        let row = |it: &Pending| {
+            [&*it.what, &it.name, &it.from, &it.to, fate_text(it.fate, args)].map(str::to_owned)
+        };
+        print_line(table(["WHAT", "NAME", "FROM", "TO", "OUTCOME"], pending.iter().map(row)))?;
     }
-    if *overdue_schedules > 0 {
-        print_line(format_args!("overdue schedules, which fire again: {overdue_schedules}"))?;
+    if !unanswered.is_empty() {
+        print_line(format_args!(
+            "not searched for messages, because they did not respond: {}",
+            unanswered.join(", ")
+        ))?;
+    }
+    if !overdue.is_empty() {
+        let fate = if args.run_overdue {
+            "they run again"
+        } else {
+            "they are skipped unless you add --run-overdue, and a periodic one continues at its next time"
+        };
+        print_line(format_args!("overdue schedules: {}; {fate}", overdue.join(", ")))?;
     }
     let outcome = if args.dry_run { "can be restored; nothing was changed" } else { "is restored" };
     Ok(print_line(format_args!("{id} {outcome}"))?)
+}
+
+const fn fate_text(fate: Fate, args: &RestoreArgs) -> &'static str {
+    match fate {
+        Fate::NotSentAgain => "only in the backup, not sent again",
+        Fate::Kept => "waits, and stays",
+        Fate::RolledBack if args.dry_run && args.drop_messages => {
+            "its cause is rolled back; would be dropped"
+        }
+        Fate::RolledBack => "GOES OUT although its cause is rolled back; --drop-messages drops it",
+        Fate::InFlight => "GOES OUT although its cause is rolled back; already in flight",
+        Fate::Dropped => "dropped",
+        Fate::DroppedAfterAttempt => "dropped, but an attempt MAY HAVE RUN",
+    }
 }
 
 impl Found {
@@ -131,7 +168,7 @@ impl Found {
                 archive.each_line(file, |line| {
                     let Owned { owner } = serde_json::from_slice(line).map_err(std::io::Error::from)?;
                     if owner.is_some_and(|owner| owners.contains(&owner)) {
-                        push_line(&mut found.keys, line);
+                        found.keys.push(String::from_utf8_lossy(line).into());
                     }
                     Ok(())
                 })?;
@@ -141,43 +178,64 @@ impl Found {
     }
 
     fn add_if_own(&mut self, id: &str, line: &[u8]) -> Result<(), CliError> {
+        let is_own = |letter: Letter<'_>| letter.from == id || letter.to == id;
         match ExportPart::decode(&read_part(line)?) {
             Some(ExportPart::Letter { change, .. }) => {
-                for (tray, _, bytes) in ExportPart::letters_in(change) {
-                    let letter = Letter::decode(&bytes).filter(|letter| letter.from == id || letter.to == id);
-                    self.left_out.extend(letter.map(|letter| LeftOut::of(tray, &letter)));
+                if ExportPart::letters_in(change)
+                    .iter()
+                    .any(|(.., bytes)| Letter::decode(bytes).is_some_and(is_own))
+                {
+                    self.letters.push(String::from_utf8_lossy(line).into());
                 }
             }
-            Some(part) if part.id() == id => {
-                push_line(&mut self.pieces, line);
-                if let ExportPart::Record(record) = part {
-                    self.overdue_schedules =
-                        record.reminders().iter().filter(|it| it.due.0 <= now_ms()).count();
-                }
-            }
+            Some(part) if part.id() == id => self.state.push(String::from_utf8_lossy(line).into()),
             Some(_) | None => {}
         }
         Ok(())
     }
-}
 
-impl LeftOut {
-    fn of(tray: Tray, letter: &Letter<'_>) -> Self {
-        let is_effect = effects::is_effect(letter.to);
-        let what = match tray {
-            Tray::Dead => "dead letter",
-            _ if is_effect => "effect",
-            Tray::Delayed(_) => "delayed message",
-            Tray::Inbox | Tray::Outbox(_) => "message",
-        };
-        let to = if is_effect { "" } else { letter.to };
-        Self { what, name: letter.name.to_owned(), from: letter.from.to_owned(), to: to.to_owned() }
+    /// Sends the record and the letters, and if `is_whole` also the items and the keys.
+    fn send(&self, client: &Client, id: &str, is_whole: bool, query: &str) -> Result<Report, CliError> {
+        let state = if is_whole { &self.state[..] } else { &self.state[..1] };
+        let records = [state, &self.letters].concat().join(",");
+        let keys = if is_whole { format!("[{}]", self.keys.join(",")) } else { "null".to_owned() };
+        let body = format!(r#"{{"entity":{},"records":[{records}],"keys":{keys}}}"#, serde_json::json!(id));
+        let client = client.waiting_at_least(RESTART_WITHIN);
+        Ok(client.post_bytes(&format!("/backup/entity?{query}"), body.as_bytes())?.value)
     }
-}
 
-fn push_line(pieces: &mut Vec<Vec<u8>>, line: &[u8]) {
-    match pieces.last_mut().filter(|piece| piece.len() + line.len() <= AT_ONCE_LEN) {
-        Some(piece) => piece.extend_from_slice(line),
-        None => pieces.push(line.to_vec()),
+    /// Writes the entity in pieces while the application pauses.
+    fn send_in_pause(
+        &self,
+        client: &Client,
+        id: &str,
+        begin: &BeginRestore,
+        options: &str,
+    ) -> Result<Report, CliError> {
+        let begun = client.post::<UnfinishedRestore>("/restore", begin)?.value;
+        let query = format!("restore={}", begun.id);
+        if begun.stage == RestoreStage::Children {
+            // An earlier command has written everything, and calls have been handled since.
+            client.delete(&format!("/restore?{query}"))?;
+            return Ok(Report::default());
+        }
+
+        for piece in self.state.chunks(ITEMS_AT_ONCE) {
+            post_piece(
+                client,
+                &format!("/backup/kinds/{WORKER_KIND}?forget_keys=true&{query}"),
+                piece.concat().as_bytes(),
+            )?;
+        }
+        for piece in self.keys.chunks(KEYS_AT_ONCE) {
+            post_piece(client, &format!("/backup/{KEYS}?{query}"), piece.concat().as_bytes())?;
+        }
+
+        // This writes the record again, without its overdue schedules. The items stay, because the record has their mark.
+        let report = self.send(client, id, false, &format!("{options}&{query}"))?;
+        // A restore that ends in its first stage counts as abandoned.
+        let last = client.post_bytes::<UnfinishedRestore>(&format!("/restore/children?{query}"), b"")?;
+        client.delete(&format!("/restore?restore={}", last.value.id))?;
+        Ok(report)
     }
 }

@@ -50,15 +50,14 @@ fn known_to_all(mode: &str, partitions: u32) -> BTreeMap<String, String> {
     BTreeMap::from([("mode".to_owned(), mode.to_owned()), ("partitions".to_owned(), partitions.to_string())])
 }
 
-/// Refuses a cluster that promises less for its writes than that of the backup.
-pub(super) fn check_mode(differences: &[Difference]) -> Result<(), CliError> {
+/// Warns of a cluster that promises less for its writes than that of the backup.
+pub(super) fn warn_of_weaker_mode(differences: &[Difference]) {
     let rank = |mode: &str| MODES.iter().position(|known| *known == mode);
-    match differences.iter().find(|it| it.setting == "mode" && rank(&it.cluster) < rank(&it.backup)) {
-        None => Ok(()),
-        Some(Difference { backup, cluster, .. }) => Err(CliError::Backup(format!(
-            "the backup's cluster had the mode {backup}, and this one has {cluster}, which can lose more writes. Nothing was \
-             changed. Run `tumen cluster set mode {backup}`, or add --weaker-mode"
-        ))),
+    let weaker = differences.iter().find(|it| it.setting == "mode" && rank(&it.cluster) < rank(&it.backup));
+    if let Some(Difference { backup, cluster, .. }) = weaker {
+        eprintln!(
+            "warning: the mode {cluster} can lose more writes than {backup}; `tumen cluster set mode {backup}` changes it"
+        );
     }
 }
 

@@ -1,0 +1,280 @@
+//! `tumen restore --entity` changes exactly one entity, or nothing.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::Value;
+use tokio::time::sleep;
+use tumen::EffectContext;
+use tumen::prelude::*;
+use tumen::testing::TestCluster;
+use tumen_core::cluster::feature::Feature;
+
+use crate::SECOND;
+use crate::backup_client::{Backup, Operator};
+use crate::life_storm::disaster::wallets::{Wallet, restore_a_busy_wallet};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const ANN: &str = "account/ann";
+
+thread_local! {
+    /// While this is true, credits and payouts fail, and so keep waiting.
+    static IS_BANK_DOWN: Cell<bool> = const { Cell::new(false) };
+    static PAID_OUT: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
+}
+
+fn check_bank() -> Result<()> {
+    if IS_BANK_DOWN.get() { Err(Error::failed("the bank is down")) } else { Ok(()) }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Account {
+    credits: Vec<u64>,
+    results: u64,
+}
+
+#[tumen::entity("account")]
+impl Account {
+    fn credit(&mut self, amount: u64) -> Result<()> {
+        check_bank()?;
+        self.credits.push(amount);
+        Ok(())
+    }
+
+    async fn credit_slowly(&mut self, amount: u64, takes: Duration) {
+        sleep(takes).await;
+        self.credits.push(amount);
+    }
+
+    fn transfer(&mut self, cx: &mut EntityContext<Self>, amount: u64, delay: Duration) -> Result<()> {
+        cx.send_to_after::<Self>("bob", delay).credit(amount)
+    }
+
+    fn order_payments(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
+        cx.schedule_once("deposit", MINUTE).transfer(1, Duration::ZERO)?;
+        cx.schedule("rent", 2 * MINUTE).transfer(2, Duration::ZERO)
+    }
+
+    fn withdraw(&mut self, cx: &mut EntityContext<Self>, amount: u64) -> Result<()> {
+        cx.effect().pay_out(amount)
+    }
+
+    #[effect(then = paid)]
+    async fn pay_out(_: &EffectContext, amount: u64) -> Result<()> {
+        check_bank()?;
+        PAID_OUT.with_borrow_mut(|all| all.push(amount));
+        Ok(())
+    }
+
+    fn paid(&mut self, _result: Result<()>) {
+        self.results += 1;
+    }
+
+    fn results(&self) -> u64 {
+        self.results
+    }
+
+    fn credits(&self) -> Vec<u64> {
+        self.credits.clone()
+    }
+}
+
+async fn start() -> TestCluster {
+    IS_BANK_DOWN.set(false);
+    PAID_OUT.take();
+    TestCluster::new(3)
+        .seed(1)
+        .start(|node| node.partitions(4).register::<Account>().register::<Wallet>())
+        .await
+}
+
+async fn credits(cluster: &TestCluster, key: &str) -> Vec<u64> {
+    let mut credits = cluster.any_node().entity::<Account>(key).credits().await.unwrap();
+    credits.sort_unstable();
+    credits
+}
+
+async fn restore(cluster: &TestCluster, backup: &Backup, options: &str) -> Value {
+    Operator::of(cluster).restore_entity(backup, ANN, options).await.unwrap()
+}
+
+/// The sort and the fate of each message and effect in a report, sorted.
+fn fates(report: &Value) -> Vec<String> {
+    let fate = |it: &Value| format!("{}: {}", it["what"].as_str().unwrap(), it["fate"].as_str().unwrap());
+    let mut fates: Vec<String> = report["pending"].as_array().unwrap().iter().map(fate).collect();
+    fates.sort();
+    fates
+}
+
+async fn let_pass(cluster: &TestCluster, time: Duration) {
+    cluster.advance(time).await;
+    sleep(SECOND).await;
+}
+
+#[tokio::test]
+async fn each_deposit_to_a_busy_entity_counts_once() {
+    restore_a_busy_wallet(&start().await).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_restore_takes_its_turn_among_the_calls() {
+    // The second request is that of the previous version's command.
+    for is_previous in [false, true] {
+        let cluster = start().await;
+        let ann = cluster.any_node().entity::<Account>("ann");
+        let credit = async |amount: u64| {
+            ann.once_for(format!("{amount}")).unwrap().credit_slowly(amount, SECOND / 2).await.unwrap();
+        };
+        ann.credit(1).await.unwrap();
+        let backup = Operator::of(&cluster).back_up().await;
+
+        let restoring = async {
+            sleep(SECOND / 10).await;
+            if is_previous {
+                let request = "POST /backup/kinds/tumen.entities?forget_keys=true";
+                Operator::of(&cluster).request(request, &backup.kinds[0].1).await;
+            } else {
+                restore(&cluster, &backup, "").await;
+            }
+        };
+        let later = async {
+            sleep(SECOND / 5).await;
+            join_all([4, 5].map(credit)).await;
+        };
+        tokio::join!(biased; join_all([2, 3].map(credit)), restoring, later);
+        assert_eq!(credits(&cluster, "ann").await, [1, 4, 5]);
+
+        join_all([2, 3, 4, 5].map(credit)).await;
+        assert_eq!(credits(&cluster, "ann").await, [1, 2, 3, 4, 5]);
+    }
+}
+
+#[tokio::test]
+async fn a_restore_that_fails_leaves_state_and_keys() {
+    let cluster = start().await;
+    let credit = async |amount: u64| {
+        cluster.any_node().entity::<Account>("ann").once_for(format!("{amount}"))?.credit(amount).await
+    };
+    credit(1).await.unwrap();
+    let mut backup = Operator::of(&cluster).back_up().await;
+    credit(2).await.unwrap();
+
+    // Only the primary notices that the key's reply is truncated.
+    let mut key: Value = serde_json::from_str(&backup.keys).unwrap();
+    let value = key["value"].as_str().unwrap();
+    key["value"] = value[..value.char_indices().nth_back(2).unwrap().0].into();
+    backup.keys = key.to_string();
+    let why = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
+    assert!(why.contains("damaged"), "{why}");
+
+    credit(2).await.unwrap();
+    assert_eq!(credits(&cluster, "ann").await, [1, 2]);
+}
+
+#[tokio::test]
+async fn overdue_schedules_run_only_on_request() {
+    let cluster = start().await;
+    cluster.any_node().entity::<Account>("ann").order_payments().await.unwrap();
+    let backup = Operator::of(&cluster).back_up().await;
+    let_pass(&cluster, 3 * MINUTE).await;
+    assert_eq!(credits(&cluster, "bob").await, [1, 2]);
+
+    for options in ["check=true", ""] {
+        assert_eq!(
+            restore(&cluster, &backup, options).await["overdue"],
+            serde_json::json!(["deposit", "rent"])
+        );
+    }
+    let_pass(&cluster, MINUTE / 2).await;
+    assert_eq!(credits(&cluster, "bob").await, [1, 2]);
+
+    // The periodic one keeps its phase.
+    let_pass(&cluster, MINUTE).await;
+    assert_eq!(credits(&cluster, "bob").await, [1, 2, 2]);
+
+    restore(&cluster, &backup, "run_overdue=true").await;
+    sleep(SECOND).await;
+    assert_eq!(credits(&cluster, "bob").await, [1, 1, 2, 2, 2]);
+}
+
+/// Lets Ann produce each sort of work before a backup (10 to 12) and after it (20 to 22). All of it waits, except transfer 1.
+async fn back_up_between_payments(cluster: &TestCluster) -> Backup {
+    let ann = cluster.any_node().entity::<Account>("ann");
+    let pay = async |first: u64| {
+        ann.transfer(first, Duration::ZERO).await.unwrap();
+        ann.transfer(first + 1, 5 * MINUTE).await.unwrap();
+        ann.withdraw(first + 2).await.unwrap();
+        sleep(SECOND).await;
+    };
+
+    ann.transfer(1, 2 * SECOND).await.unwrap();
+    let early = Operator::of(cluster).back_up().await;
+    sleep(3 * SECOND).await;
+    assert_eq!(fates(&restore(cluster, &early, "check=true").await), ["delayed message: not_sent_again"]);
+
+    IS_BANK_DOWN.set(true);
+    pay(10).await;
+    let backup = Operator::of(cluster).back_up().await;
+    pay(20).await;
+    backup
+}
+
+const LISTED: [&str; 6] = [
+    "delayed message: kept",
+    "delayed message: rolled_back",
+    "effect: kept",
+    "effect: rolled_back",
+    "message: kept",
+    "message: rolled_back",
+];
+
+#[tokio::test]
+async fn waiting_work_is_listed_and_goes_out_unless_it_is_dropped() {
+    let cluster = start().await;
+    let backup = back_up_between_payments(&cluster).await;
+    for options in ["check=true&drop_messages=true", ""] {
+        assert_eq!(fates(&restore(&cluster, &backup, options).await), LISTED);
+    }
+
+    IS_BANK_DOWN.set(false);
+    let_pass(&cluster, 6 * MINUTE).await;
+    assert_eq!(credits(&cluster, "bob").await, [1, 10, 11, 20, 21]);
+    assert_eq!(PAID_OUT.take().len(), 2);
+}
+
+#[tokio::test]
+async fn only_the_work_from_after_the_backup_is_dropped() {
+    let cluster = start().await;
+    let backup = back_up_between_payments(&cluster).await;
+    let expected = [
+        "delayed message: dropped",
+        "delayed message: kept",
+        "effect: dropped_after_attempt",
+        "effect: kept",
+        "message: dropped",
+        "message: kept",
+    ];
+    assert_eq!(fates(&restore(&cluster, &backup, "drop_messages=true").await), expected);
+
+    IS_BANK_DOWN.set(false);
+    let_pass(&cluster, 6 * MINUTE).await;
+    assert_eq!(credits(&cluster, "bob").await, [1, 10, 11]);
+    assert_eq!(PAID_OUT.take(), [12]);
+    assert_eq!(cluster.any_node().entity::<Account>("ann").results().await.unwrap(), 1);
+
+    let backlog = Operator::of(&cluster).json("GET /cluster/messages", "").await;
+    assert_eq!(["waiting", "delayed", "dead"].map(|tray| backlog[tray].as_u64()), [Some(0); 3]);
+    assert_eq!(cluster.any_node().admin().check_messages().await.unwrap().gaps, []);
+}
+
+#[tokio::test]
+async fn the_restore_is_rejected_alongside_an_older_node() {
+    let older = |node: tumen::Builder| node.register::<Account>().hide_feature(Feature::SafeRestores);
+    let cluster = TestCluster::new(1).seed(1).start(older).await;
+    cluster.any_node().entity::<Account>("ann").credit(1).await.unwrap();
+    let backup = Operator::of(&cluster).back_up().await;
+
+    let why = Operator::of(&cluster).restore_entity(&backup, ANN, "").await.unwrap_err();
+    assert!(why.contains("older_nodes"), "{why}");
+}
