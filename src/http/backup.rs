@@ -23,11 +23,15 @@
 
 mod cuts;
 mod keys;
+// Only for the package `tumen-cli`; it may change in every version.
+#[doc(hidden)]
 pub mod lost_rows;
 pub(crate) mod one_entity;
 mod records;
 pub(crate) mod restore;
 mod restoring;
+// Only for the package `tumen-cli`; it may change in every version.
+#[doc(hidden)]
 pub mod salvage;
 mod selection;
 mod settings;
@@ -35,10 +39,6 @@ pub(crate) mod state;
 mod text;
 mod workers;
 
-// Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
-// Only for the package `tumen-cli`; it may change in every version.
-#[doc(hidden)]
 use std::convert::Infallible;
 use std::time::Duration;
 

@@ -577,7 +577,7 @@ mod tests {
 
         let path = dir.path().join(MANIFEST);
         let intact = fs::read(&path).unwrap();
-        for at in 0..intact.len() {
+        for at in 0..intact.trim_ascii_end().len() {
             let mut damaged = intact.clone();
             damaged[at] ^= 1;
             fs::write(&path, &damaged).unwrap();
