@@ -41,7 +41,9 @@ impl<E: Entity> EntityContext<E> {
         let outgoing = Outgoing::of(node, O::KIND, key, condition, &message)?;
         let target = node.partition_client().partition_of(key.as_bytes())?;
         let parameters = || encoding::fingerprint(&message).ok();
-        self.scope.send(target.index, &outgoing.posted(delay), &parameters).map_err(Error::from)
+        let sent = self.scope.send(target.index, &outgoing.posted(delay), &parameters);
+        drop(message);
+        Ok(sent?)
     }
 }
 
