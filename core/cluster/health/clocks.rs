@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     fn named(seconds: &[u64]) -> Vec<String> {
-        let clock = |(at, second)| (NodeName::new(format!("n{at}")).unwrap(), UnixMillis(1000 * second));
+        let clock = |(at, second)| (NodeName::new(&format!("n{at}")).unwrap(), UnixMillis(1000 * second));
         let clocks: Vec<_> = seconds.iter().copied().enumerate().map(clock).collect();
         skewed_clocks(&clocks).iter().map(|it| it.node().unwrap().to_string()).collect()
     }
