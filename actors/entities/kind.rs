@@ -146,6 +146,11 @@ pub trait EntityType: Send + Sync + 'static {
     /// Returns the concurrency limit of the method that this reminder calls, if it is a schedule.
     fn limit_of_reminder(&self, name: &str) -> Option<&'static str>;
 
+    /// Returns the application's name for a reminder. The stored name of a schedule also contains its message.
+    fn name_of_reminder<'a>(&self, stored: &'a str) -> &'a str {
+        stored
+    }
+
     /// Returns the reason if a stored state can't be read.
     fn check(&self, stored: &EntityRecord) -> Result<(), ReadStateError>;
 

@@ -387,6 +387,10 @@ impl<E: Entity> EntityType for TypedKind<E> {
         find_message(&self.messages.handlers, message)?.limit
     }
 
+    fn name_of_reminder<'a>(&self, stored: &'a str) -> &'a str {
+        schedules::name_of(stored)
+    }
+
     fn check(&self, stored: &EntityRecord) -> Result<(), ReadStateError> {
         state::check::<E>(stored)
     }

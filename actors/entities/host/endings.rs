@@ -114,7 +114,10 @@ impl EntityHost {
             }
             Some(Cause::Reminder) => {
                 let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
-                record(Work::Schedule, reminders.first().map(|it| it.name.as_str()));
+                record(
+                    Work::Schedule,
+                    reminders.first().map(|it| activation.kind.code.name_of_reminder(&it.name)),
+                );
             }
             Some(Cause::Timer) => {
                 record(Work::Timer, activation.timers.timers().as_ref().and_then(|it| it.name_of_next()));
