@@ -213,7 +213,7 @@ impl Watched {
             Ok(reply) => self.record_work(run, &WorkOutcome::of(reply)),
             // The next instance continues this streak.
             Err(why) if why.is_fault() => {
-                self.overseer().work().record(run, &WorkOutcome::Failed(why.to_string()))
+                self.overseer().work().record(run, &WorkOutcome::Failed(why.to_string()));
             }
             Err(_) => {}
         }

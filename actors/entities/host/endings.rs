@@ -110,7 +110,7 @@ impl EntityHost {
         // Until the handler is logged, the stored record and the checkpoint still have what has fired.
         match &activation.running {
             Some(Cause::Letter(letter)) => {
-                record(Work::Message, Letter::decode(&letter.bytes).map(|it| it.name))
+                record(Work::Message, Letter::decode(&letter.bytes).map(|it| it.name));
             }
             Some(Cause::Reminder) => {
                 let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
