@@ -66,8 +66,8 @@ pub use crate::error::config::{ConfigErrors, Problem};
 
 settings_table! {
     "Identity and directories" {
-        /// Name of this node, unique among the running nodes of the cluster. It must stay the same across restarts. If missing,
-        /// with `bootstrap_expect` or `arbiter` and without `data_dir`: the name of the host.
+        /// Name of this node, which must be unique among the cluster's running nodes. It must stay the same across
+        /// restarts. It defaults to the host name if you set `bootstrap_expect` or `arbiter` and don't set `data_dir`.
         needed name: NodeName [also "NODE_ID"];
         /// Name of the cluster. The node rejects nodes of other clusters.
         plain cluster: ClusterName = "tumen";
@@ -77,183 +77,194 @@ settings_table! {
         /// The node's share of the partitions, relative to the weights of the other nodes. 0 makes the node a witness, which
         /// votes and stores no partitions.
         plain weight: u32 = "100" [in "0" to "1000000"];
-        /// Directory for data that must survive a restart: the committed snapshots, and the log of each replica. Without it
-        /// the data survives while enough nodes keep running, but not a stop of all nodes. Two nodes must not share a
-        /// directory.
+        /// Directory for data that must survive a restart: the committed snapshots (partition assignments) and the log
+        /// of each replica. Without this directory, data survives as long as enough nodes keep running, but is lost if
+        /// all nodes stop. Two nodes must not share a directory.
         maybe data_dir: PathBuf;
-        /// Directory for a small file that lists the other members of the cluster. A restarted node finds them through it,
-        /// even without `data_dir`. Nodes may share the directory. If missing: `$XDG_STATE_HOME/tumen`, else
-        /// `~/.local/state/tumen`. The node writes no file if the system chose the port of `listen`.
+        /// Directory for a small file that lists the other members of the cluster. A restarted node uses this file to
+        /// find them, even without `data_dir`. Nodes may share the directory. The default is `$XDG_STATE_HOME/tumen`,
+        /// or else `~/.local/state/tumen`. The node writes no file if the operating system chose the port of `listen`.
         maybe state_dir: PathBuf;
     }
     "Addresses" {
         /// Address of the cluster port, to which other nodes connect. `:PORT` means every address of this machine,
-        /// `0.0.0.0` those of IPv4, and `[::]` prefers IPv6. Without a cookie the node then listens on 127.0.0.1, and it refuses to start with any other address
-        /// that is not local. Port 0 takes a free port. If missing: the host of `http` and its port + 10000, so that a
-        /// restarted node has the same address. A node that is named after its host listens on every address, at the port
-        /// of its first seed, or with only an `arbiter` at 7100.
+        /// `0.0.0.0` means every IPv4 address, and `[::]` prefers IPv6. Without a cookie, the node listens on 127.0.0.1
+        /// instead of on every address, and fails to start with any other non-local address. Port 0 selects a free
+        /// port. The default is the host of `http`, with that port + 10000, so that a restarted node keeps its address.
+        /// A node that takes its name from the host listens on every address by default. It uses the port of its first
+        /// seed, or 7100 if it only has an `arbiter`.
         needed listen: Listen;
-        /// Address that this node gives to other nodes for its cluster port. If missing: the address of `listen`. If that
-        /// means every address: the one from which this machine reaches the first seed.
+        /// Address that this node gives to other nodes for its cluster port. The default is the address of `listen`. If
+        /// the node listens on every address, it advertises the address from which this machine reaches the first seed.
         maybe advertise: Address;
         /// Address of the HTTP interface, or `off`. The rules of `listen` apply, with `http_token` in place of the cookie.
         /// The command `tumen node` uses 127.0.0.1:8080 by default.
         plain http: Http = "off" [also "HTTP_ADDR"];
-        /// Maximum time that an HTTP connection may be idle between two requests. It must be longer than the idle timeout of
-        /// the load balancer in front, or both may close the connection while a request is on its way, which is then lost.
-        /// The timeout is 60 s for most load balancers, and 600 s for Google's.
+        /// Maximum time that an HTTP connection may be idle between two requests. It must be longer than the idle
+        /// timeout of your load balancer. Otherwise the connection may be closed while a request is in flight, and that
+        /// request is lost. The idle timeout is 60 s for most load balancers, and 600 s for Google's.
         plain http_idle: Duration = "75s" [in "1s" to "24h"];
-        /// Maximum number of concurrent HTTP connections. WebSockets count, and may use seven eighths of them. At most half of
-        /// the process's limit of open files is used.
+        /// Maximum number of concurrent HTTP connections. WebSockets count as connections, and may use up to seven
+        /// eighths of the maximum. HTTP connections never use more than half of the process's open file limit.
         plain http_connections: u32 = "1024" [in "16" to "1000000"];
-        /// Address that other nodes and people receive for the HTTP interface. If missing: determined in the same way as
-        /// `advertise`.
+        /// Address of the HTTP interface that this node reports to other nodes and to users. The default is determined
+        /// in the same way as for `advertise`.
         maybe advertise_http: Address;
     }
     "Joining a cluster" {
-        /// Nodes to join, given by their cluster ports (`HOST:PORT`) or HTTP interfaces (`http://HOST:PORT`). A node with
-        /// seeds never founds a cluster just because the seeds do not answer. Every address of a host name is a seed.
+        /// Seed nodes to join, given by their cluster ports (`HOST:PORT`) or HTTP interfaces (`http://HOST:PORT`). A
+        /// node with seeds never bootstraps a new cluster just because the seeds do not respond. If a host name
+        /// resolves to several addresses, each address is a seed.
         plain join: Vec<Seed> = "";
         /// HTTP interfaces of nodes to join. The list may contain the node's own interface.
         plain known_nodes: Vec<HttpSeed> = "" [also "KNOWN_NODES"];
-        /// Number of nodes that create the cluster together at its first start. Each of them needs the others among its
-        /// seeds, and they wait while any seed is silent. Unless you set `replication`, this many nodes count as healthy. If
-        /// missing: a node without seeds founds a cluster alone.
+        /// Number of nodes that bootstrap the cluster together when it first starts. Each of these nodes needs the
+        /// others among its seeds, and they wait as long as any seed does not respond. Unless you set `replication`, a
+        /// cluster with this many nodes counts as healthy. Without this setting, a node that has no seeds bootstraps a
+        /// cluster alone.
         maybe bootstrap_expect: u32 [in "1" to "1000"];
         /// Number of nodes that must be present before the partitions are first assigned.
         plain min_nodes: u32 = "1" [in "1" to "1000"];
-        /// Data format with which a new cluster begins. With 2, nodes of tumen 0.1.1 can join it until
-        /// `tumen cluster upgrade`. It has no effect on a cluster that exists.
+        /// Data format that a new cluster starts with. With format 2, nodes that run tumen 0.1.1 can join until you run
+        /// `tumen cluster upgrade`. This setting has no effect on an existing cluster.
         plain initial_format: u32 = "3" [in "2" to "3"];
     }
     "Settings of the whole cluster" {
-        /// Number of partitions, fixed when the cluster is founded. With fewer than four per node, the load may be unbalanced.
+        /// Number of partitions, which cannot change after the cluster is bootstrapped. With fewer than four partitions
+        /// per node, the load may be unbalanced.
         plain partitions: u32 = "64" [in "1" to "65536"];
-        /// Wanted number of replicas of each partition, including the primary. A cluster with fewer nodes has fewer
+        /// Desired number of replicas of each partition, including the primary. A cluster with fewer nodes has fewer
         /// replicas.
         plain replication: u32 = "3" [in "1" to "16"];
         /// Strategy that places the replicas: balanced, rotation, consistent-hash, rendezvous, or the name of a strategy in
         /// your own code.
         plain strategy: String = "balanced";
-        /// Guarantee behind the acknowledgement of a write: `async` means that the primary has it, `sync` that a majority of
-        /// the replicas has it, and `strong` that a majority has it in the log, on disk if there is one.
+        /// What is guaranteed when a write is acknowledged. With `async`, the primary has the write. With `sync`, a
+        /// majority of the replicas has it. With `strong`, a majority has it in the log, which is on disk if the node
+        /// has a data directory.
         plain mode: Mode = "async";
-        /// Behaviour while nodes cannot reach each other: `majority` pauses a side that has no majority of the voters,
-        /// `available` lets every side continue. With `majority` there is only one instance of everything. With `available`
-        /// duplicates are merged afterwards. It suits names, children, singletons, and workers that have no state or whose
-        /// state can be merged. It requires mode `async` and no `data_dir`.
+        /// Behaviour during a network partition: `majority` pauses any side without a majority of the voters, and
+        /// `available` lets every side continue. With `majority`, there is only ever one instance of each actor. With
+        /// `available`, duplicates are merged when the network heals. `available` suits names, children, singletons,
+        /// and workers whose state can be merged or that have no state. It requires mode `async` and no `data_dir`.
         plain consistency: SplitPolicy = "majority";
-        /// Rule for a name that two sides of a cluster assigned to different holders: `oldest` keeps the one that has held
-        /// it for longer, `newest` the one that claimed it later. It applies if `consistency` is `available`. Your code can
-        /// decide each case instead.
+        /// Which actor keeps a name that was registered on both sides of a network partition. `oldest` keeps the actor
+        /// that has had the name for longer, and `newest` keeps the actor that registered it later. This setting
+        /// applies if `consistency` is `available`. Your code can also decide each conflict itself.
         plain conflicts: ConflictPolicy = "oldest";
-        /// Mapping of keys to partitions, fixed when the cluster is founded: `hash`, or `range:LOW..HIGH` for whole numbers,
-        /// including HIGH.
+        /// How keys map to partitions: `hash`, or `range:LOW..HIGH` for integer keys, including HIGH. It cannot change
+        /// after the cluster is bootstrapped.
         plain partitioner: Partitioner = "hash";
     }
     "Creating and moving replicas" {
         /// When the partitions are created: `auto` means as soon as `min_nodes` nodes are present, `manual` means on
         /// `POST /partitions`.
         plain create: CreatePolicy = "auto";
-        /// When a node that joins receives its share of the partitions: `auto` means by itself, `manual` means on
-        /// `tumen rebalance`. Lost replicas are replaced in either case.
+        /// When a new node receives its share of the partitions: `auto` means automatically, and `manual` means when
+        /// you run `tumen rebalance`. Lost replicas are replaced in either case.
         plain rebalance: RebalancePolicy = "auto";
-        /// Time that the leader waits after a join for further ones, so that a single snapshot covers them. At most
-        /// `join_window_busy`.
+        /// Time that the leader waits for more nodes after one has joined, so that it can assign partitions to all of
+        /// them in a single snapshot. Must not exceed `join_window_busy`.
         plain join_window: Duration = "100ms" [in "0s" to "60s"];
         /// Time that the leader waits after a join if another node joined shortly before. At most `join_window_max`.
         plain join_window_busy: Duration = "600ms" [in "0s" to "60s"];
-        /// Maximum time by which repeated joins can delay the next snapshot.
+        /// Maximum time by which a series of joins can delay the next partition assignment (snapshot).
         plain join_window_max: Duration = "3s" [in "0s" to "600s"];
-        /// Time that the leader waits for a lost node before it has the node's replicas created again on other nodes.
-        /// Partitions whose primary was on the node get a new one immediately.
+        /// Time that the leader waits for a lost node to return before it rebuilds the node's replicas on other nodes.
+        /// Partitions whose primary was on that node get a new primary immediately.
         plain rebuild_after: Duration = "30s" [in "0s" to "24h"];
-        /// Time for which a node that has failed twice in a row gets no primaries after its return. It doubles with each
-        /// further failure, up to 32 times this. The node's replicas count meanwhile. 0s turns the pause off.
+        /// Time for which a node that has failed twice in a row gets no primaries after it returns. The pause doubles
+        /// with each further failure, up to 32 times this value. The node's replicas still count during the pause. 0s
+        /// turns the pause off.
         plain failback_pause: Duration = "10s" [in "0s" to "1h"];
         /// Time for which a gracefully stopped node stays a member and keeps its replicas, so that a rolling restart
-        /// moves no data. It applies only with `data_dir`; with 0s the node leaves immediately. The default is twice the 30
-        /// s that orchestrators give a process to stop, so that a stop and a start both fit. It is usually longer than
-        /// `rebuild_after`, because the node has announced that it will return.
+        /// moves no data. It applies only with `data_dir`. With 0s the node leaves immediately. The default is twice
+        /// the 30 s that orchestrators give a process to stop, which allows for both a stop and a start. The value is
+        /// usually longer than `rebuild_after`, because the node has announced that it will return.
         plain rejoin_grace: Duration = "60s" [in "0s" to "24h"];
     }
     "Limits of disk and memory" {
-        /// Maximum size of the data directory, such as `20GB`. If missing: as much as its disk has free. Near the limit the
-        /// node's partitions refuse writes that need room.
+        /// Maximum size of the data directory, such as `20GB`. By default, the node may use all free space on the disk.
+        /// Near the limit, the node's partitions reject writes that need more space.
         maybe disk_limit: Size [in "16MB" to "1000000GB"];
-        /// Maximum memory of the process, such as `2GB`. It lowers the limit that the container, the process or the machine
-        /// has. Near the limit the node's partitions refuse writes that need room.
+        /// Maximum memory of the process, such as `2GB`. Use it to set a lower limit than that of the container, the
+        /// process or the machine. Near the limit, the node's partitions reject writes that need more memory.
         maybe memory_limit: Size [in "16MB" to "1000000GB"];
-        /// Memory for caches, write buffers, logs and active entities, such as `1GB`. If missing: a quarter of the limit of
-        /// the container or the process, or of `memory_limit`; without any of them 256 MiB.
+        /// Memory for caches, write buffers, logs and active entities, such as `1GB`. The default is a quarter of the
+        /// memory limit of the container or the process, or of `memory_limit`. If there is no such limit, the default
+        /// is 256 MiB.
         maybe memory_budget: Size [in "1MB" to "1000000GB"];
     }
     "State transfers" {
-        /// Maximum number of state snapshots that this node sends concurrently, and that it receives concurrently. Further
-        /// senders wait. A replicated worker's state is in memory during its transfer. The node never sends more than its share of
-        /// `handover_total`.
+        /// Maximum number of state snapshots that this node sends concurrently, and also the maximum that it receives
+        /// concurrently. Further senders wait. A replicated worker's state is in memory while it is transferred. The
+        /// node never sends more than its share of `handover_total`.
         plain handover_max: u32 = "2" [in "1" to "64"];
-        /// Maximum number of state snapshots that are transferred concurrently in the whole cluster. Each node limits only
-        /// itself: it sends its share, which is this number divided by the number of members, and at least one. At least
-        /// `handover_max`.
+        /// Maximum number of state snapshots that are transferred concurrently in the whole cluster. Each node enforces
+        /// only its own share, which is this number divided by the number of members, and at least one. Must be at
+        /// least `handover_max`.
         plain handover_total: u32 = "16" [in "1" to "4096"];
-        /// Maximum rate at which this node sends state snapshots, in bytes per second for all of them together, such as
-        /// `10MB`. If missing: unlimited. A transfer that a new primary needs before it can serve is exempt from all three limits.
+        /// Maximum total rate at which this node sends state snapshots, in bytes per second, such as `10MB`. By default
+        /// the rate is unlimited. If a new primary needs a transfer before it can serve, that transfer is exempt from
+        /// all three handover limits.
         maybe handover_bytes_per_second: u64 [in "1024" to "1000000000000"];
     }
     "Timeouts and intervals" {
-        /// Time that a node may serve after the leader last confirmed its quorum. The partitions of a frozen node stay
-        /// unserved for about this long. At least twice `election_timeout_max`. If missing or `auto`: the node takes its
-        /// cluster's lease. That of a new cluster is then automatic: 600 ms, and longer while the network needs it.
-        /// `tumen cluster set lease` changes the lease of a running cluster, and `tumen status` shows it.
+        /// Time for which a node may serve requests after the leader last confirmed its quorum. If a node freezes, its
+        /// partitions are unavailable for about this long. Must be at least twice `election_timeout_max`. If the
+        /// setting is missing or `auto`, the node uses its cluster's lease. A new cluster then has an automatic lease,
+        /// which is 600 ms and grows while a slow network requires it. `tumen cluster set lease` changes the lease of a
+        /// running cluster, and `tumen status` shows the lease.
         derived lease: Duration [in "20ms" to "60s"];
-        /// The leader sends a heartbeat every 1.5 times this. At most half of `election_timeout_min`, and a sixth of
-        /// `election_timeout_max`.
+        /// Base interval for heartbeats: the leader sends a heartbeat every 1.5 times this value. Must not exceed half
+        /// of `election_timeout_min` or a sixth of `election_timeout_max`.
         plain heartbeat: Duration = "50ms" [in "1ms" to "10s"];
-        /// Shortest time without a heartbeat after which a voter starts an election. At least twice `heartbeat`, or a single
-        /// lost message starts one.
+        /// Shortest time without a heartbeat after which a voter starts an election. Must be at least twice
+        /// `heartbeat`, so that a single lost message doesn't trigger an election.
         plain election_timeout_min: Duration = "150ms" [in "2ms" to "30s"];
         /// Longest time without a heartbeat after which a voter starts an election. Must exceed `election_timeout_min`,
-        /// because the difference keeps two voters from standing at the same time. At least six times `heartbeat`, and
-        /// at most half of `lease`. A voter with a slow disk waits longer.
+        /// because the difference keeps two voters from becoming candidates at the same time. Must be at least six
+        /// times `heartbeat`, and at most half of `lease`. A voter with a slow disk waits longer.
         plain election_timeout_max: Duration = "300ms" [in "3ms" to "30s"];
         /// Interval at which a node probes other nodes. At least twice `probe_rtt`, which leaves time for an indirect probe.
         plain probe_interval: Duration = "250ms" [in "2ms" to "60s"];
         /// Time that a probe waits for its reply before other nodes are asked to probe, too.
         plain probe_rtt: Duration = "100ms" [in "1ms" to "30s"];
-        /// Time that a suspected node has to refute the suspicion. At least `probe_interval` and three times
-        /// `gossip_interval`, or its answer arrives too late.
+        /// Time that a node which is suspected of having failed has to prove that it is alive. Must be at least
+        /// `probe_interval` and at least three times `gossip_interval`. Otherwise the node's response arrives too late.
         plain suspicion: Duration = "500ms" [in "3ms" to "600s"];
         /// Interval at which membership changes are gossiped while there are any.
         plain gossip_interval: Duration = "100ms" [in "1ms" to "60s"];
-        /// Networks in which a refused connection proves that a lost node's process has ended: `loopback` (on one machine,
-        /// if the node itself listens at the address that it advertises), `always` or `never`. With a proof, other nodes
-        /// take over without waiting for the lease. On other networks a firewall or a broken tunnel may refuse connections
-        /// to a running node.
+        /// Networks in which a refused connection proves that a lost node's process has exited: `loopback`, `always` or
+        /// `never`. `loopback` applies to nodes on the same machine that themselves listen at the address that they
+        /// advertise. With this proof, other nodes take over without waiting for the lease to expire. On other
+        /// networks, a firewall or a broken tunnel may refuse connections to a node that is still running.
         plain crash_proof: CrashDetection = "loopback";
         /// Deadline of a call, including its retries, if the caller sets none.
         plain call_deadline: Duration = "5s" [in "1ms" to "1h"];
-        /// Minimum time for which a partition remembers an idempotency key and its reply. The value of the partition's primary
-        /// counts, so give all nodes the same. Time in which the partition is not served doesn't count.
+        /// Minimum time for which a partition remembers an idempotency key and its reply. Each partition uses the value
+        /// of its primary, so set the same value on all nodes. Time during which the partition is unavailable doesn't
+        /// count.
         plain idempotency_retention: Duration = "1h" [in "1s" to "8760h"];
-        /// Time that a caller waits for a child to start. It includes the answer of the name's directory, which has to
-        /// arrive within `call_deadline`. A child may take 20 s to start. With a shorter deadline, the caller of a slow
-        /// start receives the error that the start is still in progress.
+        /// Time that a caller waits for a child (a supervised actor) to start. This includes the response from the name
+        /// registry, which must arrive within `call_deadline`. A child may take 20 s to start. If this deadline is
+        /// shorter and the start is slow, the caller gets an error that says the start is still in progress.
         plain start_deadline: Duration = "25s" [in "1ms" to "1h"];
-        /// Maximum time that a stop may take to hand everything over. Must exceed `lease`, because a partition that is not
-        /// handed over is free only after the lease has expired.
+        /// Maximum time that a stopping node may take to hand over all its work. Must exceed `lease`, because other
+        /// nodes can take over a partition that was not handed over only after the lease has expired.
         plain stop_deadline: Duration = "10s" [in "21ms" to "1h"];
-        /// Time that a stopping node keeps serving while `GET /ready` answers 503, so that load balancers stop sending
-        /// requests to it before it rejects any. Choose the time that they need to notice, often three times the interval of
-        /// their checks. It precedes `stop_deadline`.
+        /// Time for which a stopping node keeps serving while `GET /ready` returns 503. This lets load balancers stop
+        /// sending requests to the node before it rejects any. Choose the time that your load balancer needs to notice,
+        /// which is often three times its health check interval. `stop_deadline` starts after this delay.
         plain stop_delay: Duration = "0s" [in "0s" to "1h"];
     }
     "Secrets" {
         /// Secret that all nodes of a cluster share. Without it the node connects only to nodes on its own machine.
         maybe cookie: Secret;
-        /// File with the cookie, as an alternative to `cookie`. To replace the cookie, write several into the file, one per
-        /// line: the node presents the first and accepts all. SIGHUP or `tumen reload` reads the file again. In all files
-        /// with secrets, a line that begins with `#` is a comment; put quotes around a secret that begins with it.
+        /// File that contains the cookie, as an alternative to `cookie`. To rotate the cookie, write several cookies
+        /// into the file, one per line. The node presents the first cookie and accepts all of them. SIGHUP or
+        /// `tumen reload` reloads the file. In every secret file, a line that starts with `#` is a comment, so put
+        /// quotes around a secret that starts with this character.
         maybe cookie_file: PathBuf;
         /// Token that HTTP requests must present (`Authorization: Bearer …`), except for `GET /health` and `GET /ready`.
         /// Without it the node serves HTTP only to its own machine.
@@ -261,8 +272,8 @@ settings_table! {
         /// File with the token, as an alternative to `http_token`. It may contain several tokens, one per line; the node
         /// accepts each of them. SIGHUP or `tumen reload` reads the file again.
         maybe http_token_file: PathBuf;
-        /// File with tokens of the role `client`, one per line. They permit the messages, queries and events of entities, and
-        /// no access to states, keys or the cluster.
+        /// File with tokens for the role `client`, one per line. These tokens allow sending messages and queries to
+        /// entities, and watching their events. They give no access to states, keys or the cluster.
         maybe http_client_token_file: PathBuf;
         /// File with tokens of the role `read`, one per line. They permit every GET request, and queries. It requires
         /// `http_token` or `http_token_file`, whose tokens have the role `operate` and permit everything.
@@ -272,26 +283,27 @@ settings_table! {
         maybe http_write_token_file: PathBuf;
     }
     "Encryption" {
-        /// PEM file with the authorities that sign the certificates of nodes. `tumen certs init` creates one. TLS needs this
-        /// file and the next two. The node reads them again when they change.
+        /// PEM file with the certificate authorities (CAs) that sign the nodes' certificates. `tumen certs init`
+        /// creates a CA. TLS needs this file, `tls_cert_file` and `tls_key_file`. The node reloads these files when
+        /// they change.
         maybe tls_ca_file: PathBuf;
         /// PEM file with this node's certificate, for both ports. It must contain the URI `urn:tumen:node:NAME`, as those
         /// of `tumen certs issue` do.
         maybe tls_cert_file: PathBuf;
         /// PEM file with the private key of this node's certificate.
         maybe tls_key_file: PathBuf;
-        /// Connections that use TLS if the node has a certificate. `require`: all. `prefer`: those that the node opens.
-        /// `accept`: those that others open with it. A running cluster changes to `accept`, `prefer` and `require` in three
-        /// rolling restarts.
+        /// Which connections use TLS if the node has a certificate. With `require`, all connections do. With `prefer`,
+        /// the connections that this node opens do. With `accept`, only connections that other nodes open with TLS do.
+        /// To enable TLS in a running cluster, do three rolling restarts: with `accept`, then `prefer`, then `require`.
         plain tls_mode: TlsMode = "require";
         /// `optional` also serves plain HTTP if `tls_mode` is `require`, for a proxy that terminates TLS. `GET /health` and
         /// `GET /ready` never need TLS.
         plain http_tls: HttpTls = "required";
-        /// Interval at which the node looks for changes of the three TLS files. It loads them when two checks find the same
-        /// valid contents. With `0s` only SIGHUP and `tumen reload` load them.
+        /// Interval at which the node checks the three TLS files for changes. The node loads the files once two checks
+        /// find the same valid contents. With `0s`, only SIGHUP and `tumen reload` load them.
         plain tls_reload_interval: Duration = "2s" [in "0s" to "24h"];
-        /// Time before the expiry of the node's certificate or its authority from which health is `degraded`. The default is
-        /// 14 days. Lower it for short-lived certificates that are renewed automatically.
+        /// How long before the node's certificate or its CA expires the health check starts to report `degraded`. The
+        /// default is 14 days. Lower it for short-lived certificates that are renewed automatically.
         plain tls_expiry_warning: Duration = "336h" [in "0s" to "8760h"];
     }
     "Health checks and logs" {
@@ -306,51 +318,57 @@ settings_table! {
         plain log_filter: String = "info,openraft=off,ractor=error,ractor_cluster=error,tumen::audit=info" [also "RUST_LOG"];
     };
     "Silent nodes" {
-        /// Length of a pause or a network failure through which a node keeps its names and children, and the workers of an
-        /// application without replicated state. Calls to them wait meanwhile, so keep it below `call_deadline`. Replicated
-        /// partitions, and nodes whose connections have closed, are replaced after the lease. So is everything with 0s.
+        /// How long a node may be frozen or disconnected and still keep its names and children. In an application
+        /// without replicated state, the node also keeps its workers. Calls to these actors wait in the meantime, so
+        /// keep this value below `call_deadline`. Replicated partitions, and nodes whose connections have closed, fail
+        /// over as soon as the lease expires. With 0s, everything does.
         plain silence_grace: Duration = "3s" [in "0s" to "10m"];
     }
     "Children" {
-        /// Keeps the children balanced. Those of a node that leaves go to the emptiest nodes. A node that joins gets its share,
-        /// shards included, once it has stayed for this time, so choose more than the pause between two steps of a deploy. Give
-        /// all nodes the same value. Without it, a node that joins gets running children only from `tumen rebalance`.
+        /// Keeps children balanced across the nodes automatically. When a node leaves, its children move to the
+        /// emptiest nodes. A new node gets its share of children and shards once it has been a member for this time, so
+        /// choose a time longer than the pause between two steps of a rolling deploy. Set the same value on all nodes.
+        /// Without this setting, running children move to a new node only when you run `tumen rebalance`.
         maybe rebalance_children_after: Duration [in "0s" to "24h"];
-        /// Names the release of your application, with any text that changes with each deploy. `/ready?actors=tried` moves a
-        /// child only to try a new release. It notices another executable by itself, but a change of the environment only
-        /// through this setting.
+        /// Identifies the version of your application, with any text that changes with each deploy.
+        /// `/ready?actors=tried` moves a child to the node only to test a new version. tumen detects a changed
+        /// executable automatically, but needs this setting to detect a deploy that changes only the environment.
         maybe release: String;
     }
     "Load" {
-        /// Lets children, shards and the primaries of partitions follow their load. Once a node has been short of room for 15 s,
-        /// the cluster moves actors from the busiest nodes to others. Give all nodes the same value.
+        /// Rebalances children, shards and the primaries of partitions according to their load. Once a node has been
+        /// short of capacity for 15 s, the cluster moves actors from the busiest nodes to other nodes. Set the same
+        /// value on all nodes.
         plain rebalance_by_load: bool = "false";
     }
     "Role" {
-        /// Joins the cluster only to call it, as a web server does. A caller has no data, no vote and no children, and no
-        /// partition moves when it comes or goes. It calls workers, entities and children without registering them. It
-        /// needs `join` or `known_nodes`, and tumen 0.1.6 or later on all nodes.
+        /// Joins the cluster only to make calls, for example from a web server. A caller node stores no data, doesn't
+        /// vote and runs no children, and no partition moves when it joins or leaves. It can call workers, entities and
+        /// children without registering them. It needs `join` or `known_nodes`, and tumen 0.1.6 or later on all nodes.
         plain caller: bool = "false";
         /// Words that describe the node, such as `gpu`. A child can require or prefer them. A node has up to 16 labels, each of
         /// up to 32 letters, digits and `._-@:`.
         plain labels: Labels = "";
     }
     "Arbiter" {
-        /// Store outside the cluster with which any one node continues after the loss of a majority. Write
-        /// `kubernetes://LEASE` or `postgres://USER@HOST/DATABASE`; each needs tumen's feature of that name. Nodes also find
-        /// each other through it. The cluster pauses while it is down. Other users can see flags, so give a password in the
-        /// variable, or with `?password_file=FILE`.
+        /// External tie-breaker that lets any single node continue after a majority is lost. Write `kubernetes://LEASE`
+        /// or `postgres://USER@HOST/DATABASE`. Each needs tumen's Cargo feature of the same name. Nodes also discover
+        /// each other through the arbiter. The cluster pauses while the arbiter is down. Other users of the machine can
+        /// see flags, so pass a password in the environment variable, or with `?password_file=FILE`.
         maybe arbiter: ArbiterUrl;
-        /// Time for which the cluster serves after the last renewal of the arbiter's record. A takeover waits a little longer.
+        /// Time for which the cluster keeps serving after it last renewed its record in the arbiter. A takeover waits
+        /// slightly longer.
         plain arbiter_window: Duration = "10s" [in "2s" to "1h"];
-        /// Lets a takeover give up writes to entities and replicated state. Otherwise a cluster that can have such data waits
-        /// for `tumen cluster recover`. The key-value store of `tumen node` is such data.
+        /// Allows a takeover through the arbiter to lose writes to entities and replicated state. Without this setting,
+        /// a cluster that can have such data waits for `tumen cluster recover`. This includes the key-value store of
+        /// `tumen node`.
         plain arbiter_may_lose_data: bool = "false";
-        /// Keeps a copy of the children, saved state, schedules, metadata and configuration in the arbiter. Once all members
-        /// have `false`, they erase the copy, and without a data directory all of these end with the last node.
+        /// Keeps a copy of the children, saved state, schedules, metadata and configuration in the arbiter. Once this
+        /// setting is `false` on all members, they erase the copy. Without a data directory, all of this data is then
+        /// lost when the last node stops.
         plain arbiter_copy: bool = "true";
-        /// A new cluster runs nothing until `tumen restore` has written a backup into it. Give it to all its nodes. An existing
-        /// cluster ignores it.
+        /// Makes a new cluster run nothing until `tumen restore` has restored a backup into it. Set it on all nodes of
+        /// the new cluster. An existing cluster ignores this setting.
         plain await_restore: bool = "false";
     }
 }

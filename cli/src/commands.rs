@@ -57,18 +57,20 @@ struct Cli {
 enum Command {
     /// Run a node with the built-in key-value worker and children of the kind `echo`.
     Node(node::NodeArgs),
-    /// Start a bank on a cluster of child processes on this machine, show how it recovers from a kill, and serve its dashboard.
+    /// Run a demo bank on a local cluster of processes, show how the cluster recovers from a killed node, and serve its
+    /// dashboard.
     Demo(demo::DemoArgs),
     /// Run a benchmark and compare the result with a reference.
     Bench(bench::BenchArgs),
     /// Run one of the processes that `bench calls` and `bench write` start.
     #[command(hide = true)]
     BenchChild(bench::ChildArgs),
-    /// Ask whether a node can take requests, as GET /ready does. Exit status 0: it can, 1: it can't, or doesn't answer.
+    /// Check whether a node can accept requests, as GET /ready does. Exits with 0 if it can, and with 1 if it can't or
+    /// doesn't respond.
     Ready(health::ready::ReadyArgs),
     #[command(flatten)]
     Operator(Box<operator::OperatorCommand>),
-    /// Check the data directory of a stopped node, or save what is readable in it.
+    /// Check the data directory of a stopped node, or salvage its readable data.
     #[command(subcommand)]
     Data(recovery::data::DataCommand),
     /// Create certificates for TLS.

@@ -30,7 +30,7 @@ const LINE_LEN_MAX: u64 = 1 << 20;
 /// Options for the node to contact and for the output.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct CommonArgs {
-    /// HTTP address of any node of the cluster, with the path of its routes if they are part of another server.
+    /// HTTP address of any node in the cluster. If tumen's routes are nested in another server, include their path.
     #[arg(long, value_name = "URL", env = "TUMEN_HTTP", default_value = "http://127.0.0.1:8080", value_parser = base_url)]
     http: String,
     /// Print the result as JSON.
@@ -39,10 +39,11 @@ pub(crate) struct CommonArgs {
     /// Maximum time to wait for the response.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = <Duration as Value>::parse_input)]
     timeout: Duration,
-    /// File with the HTTP token, if the node requires one. TUMEN_HTTP_TOKEN can hold the token itself instead.
+    /// File that contains the HTTP token, if the node requires one. Alternatively, put the token itself in
+    /// TUMEN_HTTP_TOKEN.
     #[arg(long, value_name = "PATH", env = "TUMEN_HTTP_TOKEN_FILE", value_parser = super::paths::parser())]
     http_token_file: Option<PathBuf>,
-    /// PEM file with the authority that signed the node's certificate, for an https address.
+    /// PEM file with the certificate authority (CA) that signed the node's certificate, for an https address.
     #[arg(long, value_name = "PATH", env = "TUMEN_TLS_CA_FILE", value_parser = super::paths::parser())]
     tls_ca_file: Option<PathBuf>,
 }

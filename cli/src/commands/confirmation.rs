@@ -9,7 +9,7 @@ use super::client::CliError;
 // The flag of a command that asks at a terminal, and runs unasked in a script. clap would show a doc comment as its help.
 #[derive(Debug, Args)]
 pub(super) struct Consent {
-    /// Do not ask for confirmation. The command asks only at a terminal.
+    /// Do not ask for confirmation. The command only asks when it runs in a terminal.
     #[arg(long)]
     yes: bool,
 }

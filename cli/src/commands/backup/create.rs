@@ -40,16 +40,17 @@ pub(crate) struct BackupArgs {
     /// Directory to write to. It must be empty or not exist.
     #[arg(value_parser = crate::commands::paths::parser())]
     dir: PathBuf,
-    /// Exclude a kind of worker, or config, meta, children, keys or names. Repeatable.
+    /// Exclude a kind (type) of worker, or one of config, meta, children, keys and names. May be repeated.
     #[arg(long, value_name = "KIND")]
     without: Vec<String>,
-    /// Check the files of the backup in this directory, and write none. This needs no cluster.
+    /// Verify the existing backup in this directory instead of writing a new one. This needs no cluster.
     #[arg(long, conflicts_with_all = ["without", "record_later", "record"])]
     check: bool,
-    /// Don't count this as the cluster's last backup yet, because it has to be uploaded first.
+    /// Don't record this as the cluster's last backup yet. Use this flag if you must upload the backup first.
     #[arg(long, conflicts_with = "record")]
     record_later: bool,
-    /// Count the backup in this directory as the cluster's last one, and write none. Status and metrics then show its age.
+    /// Record the existing backup in this directory as the cluster's last backup, instead of writing a new one. The
+    /// status and the metrics then show its age.
     #[arg(long, conflicts_with = "without")]
     record: bool,
     #[command(flatten)]

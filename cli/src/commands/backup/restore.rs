@@ -54,55 +54,58 @@ pub(crate) struct RestoreArgs {
     /// Directory written by `tumen backup`.
     #[arg(required_unless_present_any = ["abandon", "accept"], value_parser = crate::commands::paths::parser())]
     dir: Option<PathBuf>,
-    /// End an unfinished restore. The application continues with the records that were written so far, and health names the
-    /// others.
+    /// Abandon an unfinished restore. The application resumes with the records that were written so far, and the health
+    /// check reports what is missing.
     #[arg(long, conflicts_with_all = ["dir", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
     abandon: bool,
-    /// Accept what an abandoned restore has not written, so that health no longer reports it.
+    /// Accept the data that is missing after an abandoned restore, so that the health check no longer reports it.
     #[arg(long, conflicts_with_all = ["dir", "abandon", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
     accept: bool,
-    /// Bring back only this entity, with its collections, schedules and idempotency keys, while the application runs. The
-    /// command lists its overdue schedules, and its messages and effects in the backup and in the cluster.
+    /// Restore only this entity, with its collections, schedules and idempotency keys, while the application keeps
+    /// running. The command lists the entity's overdue schedules, and its messages and effects both in the backup and
+    /// in the cluster.
     #[arg(long, value_name = "KIND/KEY", group = "over_data", conflicts_with_all = ["overwrite", "without", "replace", "partition", "hold_effects"])]
     entity: Option<String>,
-    /// With --entity: run the schedules whose time has passed since the backup. They may have run already.
+    /// With --entity: run the schedules that have become due since the backup. They may have run already.
     #[arg(long, requires = "entity")]
     run_overdue: bool,
-    /// Overwrite existing values under the same keys, and replace different children with the same names. All other data of
-    /// the cluster stays.
+    /// Overwrite existing values that have the same keys, and replace children that have the same names but differ from
+    /// the backup. All other data in the cluster is kept.
     #[arg(long, group = "over_data")]
     overwrite: bool,
-    /// Roll back to the backup: DELETE the cluster's data, messages, idempotency keys, configuration, metadata and children, and write those of
-    /// the backup. Nothing is deleted before the cluster has read every record. Kinds that --without excludes, here or in the
-    /// backup, stay.
+    /// Roll back to the backup: DELETE the cluster's data, messages, idempotency keys, configuration, metadata and
+    /// children, and write those of the backup instead. Nothing is deleted until the cluster has read every record.
+    /// Kinds that were excluded with --without, either here or when the backup was taken, are kept.
     #[arg(long, conflicts_with_all = ["overwrite", "incomplete"])]
     replace: bool,
-    /// Restore only these partitions of this cluster, for example after `tumen partition accept-loss`. A directory such as
-    /// `names-3` gets its metadata and children. Repeatable, or a list with commas.
+    /// Restore only these partitions of this cluster, for example after `tumen partition accept-loss`. For a name
+    /// directory (a shard of the registry) such as `names-3`, this restores its metadata and children. May be repeated,
+    /// or a comma-separated list.
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     partition: Vec<String>,
-    /// Accept a backup that lacks some data because it was unreadable.
+    /// Accept a backup that is missing some data because that data was unreadable.
     #[arg(long)]
     incomplete: bool,
-    /// Accept states of entities that the cluster's program cannot read. Calls to these entities fail until a deploy.
+    /// Accept entity states that the deployed application cannot read. Calls to these entities fail until you deploy a
+    /// version that can read them.
     #[arg(long)]
     unreadable: bool,
-    /// Don't warn that this cluster's mode can lose more writes than that of the backup's cluster.
+    /// Don't warn if this cluster's mode can lose more writes than the mode of the cluster that was backed up.
     #[arg(long)]
     weaker_mode: bool,
-    /// With --overwrite: drop the messages that wait in the cluster, and its dead letters. Those of the backup take their place.
-    /// With --entity: drop the waiting messages and effects that the entity has produced since the backup.
+    /// With --overwrite: replace the cluster's pending messages and dead letters with those of the backup. With
+    /// --entity: drop the pending messages and effects that the entity has produced since the backup.
     #[arg(long, requires = "over_data")]
     drop_messages: bool,
-    /// Hold all effects, projections, schedules, timers and tasks until `tumen effects release`. Use it for a drill: otherwise
-    /// the backup's charges and mails are sent at once.
+    /// Pause all effects, projections, schedules, timers and tasks until you run `tumen effects release`. Use this flag
+    /// for a restore drill. Otherwise pending effects in the backup, such as charges and emails, run immediately.
     #[arg(long)]
     hold_effects: bool,
-    /// Verify the checksums, let the cluster's program read each state, compare the settings, and count the unfinished effects
-    /// and overdue schedules. Nothing is written.
+    /// Check the backup without writing anything: verify the checksums, let the deployed application read each state,
+    /// compare the settings, and count the unfinished effects and overdue schedules.
     #[arg(long)]
     dry_run: bool,
-    /// Exclude a kind of worker, or config, meta, children or keys. Repeatable.
+    /// Exclude a kind (type) of worker, or one of config, meta, children and keys. May be repeated.
     #[arg(long, value_name = "KIND")]
     without: Vec<String>,
     #[command(flatten)]

@@ -36,8 +36,8 @@ struct WithGaps<T> {
 pub(crate) enum StateCommand {
     /// Write the cluster's nodes, partitions and kv data as JSON.
     ///
-    /// If keys or partitions cannot be read, the command saves the rest, lists what is missing, and exits with code 1. Such an
-    /// export replaces no file: it goes to PATH.incomplete if PATH exists.
+    /// If some keys or partitions cannot be read, the command saves the rest, lists what is missing, and exits with
+    /// code 1. An incomplete export never replaces a file: if PATH exists, the export is written to PATH.incomplete.
     Export {
         /// File to write, replaced only once the export is complete. Default: stdout.
         #[arg(long, value_name = "PATH", value_parser = crate::commands::paths::parser())]
@@ -59,7 +59,7 @@ pub(crate) enum StateCommand {
         /// Only check whether any of the keys exists.
         #[arg(long, conflicts_with = "overwrite")]
         dry_run: bool,
-        /// Accept an export that lacks data.
+        /// Accept an export that is missing some data.
         #[arg(long)]
         incomplete: bool,
         #[command(flatten)]

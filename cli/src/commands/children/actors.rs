@@ -21,10 +21,11 @@ pub(crate) struct ActorsArgs {
 
 #[derive(Debug, Subcommand)]
 enum ActorsCommand {
-    /// Restart an actor on whichever node it runs, or start one that is given up.
+    /// Restart an actor on whichever node it runs, or start an actor that has permanently failed.
     ///
-    /// Its running handler is dropped, and that call fails. The actor loses what it keeps only in memory. A handler that blocks
-    /// its thread cannot be dropped: restart its node. The command does not wait for the next instance.
+    /// If a handler is running, it is aborted and its call fails. The actor loses any state that is only in memory. A
+    /// handler that blocks its thread cannot be aborted, so restart its node instead. The command does not wait for the
+    /// new instance to start.
     #[command(subcommand)]
     Restart(Restarted),
 }
@@ -40,7 +41,7 @@ enum Restarted {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// A child or singleton. A hosted actor is killed, for its own supervisor to restart.
+    /// A child or singleton. A hosted actor is killed, so that its own supervisor can restart it.
     #[command(visible_aliases = ["singleton", "hosted"])]
     Child {
         /// Name of the actor.
@@ -48,7 +49,7 @@ enum Restarted {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// An entity. It keeps its stored state.
+    /// An entity. Its persisted state is kept.
     Entity {
         /// Kind of the entity.
         kind: String,
@@ -57,7 +58,8 @@ enum Restarted {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// All actors of a kind that are given up, suspended or waiting for their next start. Running ones continue.
+    /// All actors of a kind (actor type) that have permanently failed, are suspended or are waiting to restart. Running
+    /// actors are not affected.
     Kind {
         /// Kind of worker, child or entity.
         kind: String,

@@ -60,7 +60,7 @@ pub(crate) enum NamesCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Read or change metadata: cluster-wide values under keys, which are separate from names.
+    /// Read or change metadata: cluster-wide key-value pairs, which are separate from registered names.
     Meta {
         #[command(subcommand)]
         command: MetaCommand,
@@ -109,32 +109,37 @@ pub(crate) struct ChildrenArgs {
 /// Subcommands of `tumen children` and `tumen singletons`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ChildrenCommand {
-    /// List the children.
+    /// List the children, which are the supervised actors that the cluster places and restarts.
     List(ListArgs),
-    /// Start a child and wait until it runs. A repeated start changes nothing. If the child starts slowly, increase
-    /// --timeout.
+    /// Start a child and wait until it is running. It is safe to run this command again. If the child starts slowly,
+    /// increase --timeout.
     Start(Box<StartArgs>),
-    /// Stop a child permanently and wait until it has ended. For a child that was given up, remove its report from health.
+    /// Stop a child permanently and wait until it has exited. For a child that has permanently failed, remove it from
+    /// the health report.
     ///
-    /// This deletes the saved state and the schedules of the child and of all children below it, including children that have ended.
+    /// This deletes the saved state and the schedules of the child and of all its descendants, including descendants
+    /// that have already exited.
     Stop {
         #[command(flatten)]
         one: NameArgs,
         #[command(flatten)]
         consent: Consent,
     },
-    /// List the saved states and schedules that are kept for ended children, and those that an escalation has dropped.
+    /// List the saved states and schedules that are retained for children that have exited, and those that were dropped
+    /// when a failure escalated.
     ///
-    /// The next child with such a name continues with a kept state. `stop` deletes one, and `delete-states` many.
+    /// A new child with the same name resumes from the retained state. Use `stop` to delete one state, or
+    /// `delete-states` to delete many.
     States(ListArgs),
-    /// Delete the kept states of one kind of child, with those of the children that they owned.
+    /// Delete the retained states of one kind of child, and the states of their descendants.
     ///
-    /// The states of running children and of shards stay. If the command times out, repeat it.
+    /// The states of running children and of shards are kept. If the command times out, run it again.
     DeleteStates {
-        /// Kind of the ended children.
+        /// Kind of the children that have exited.
         #[arg(long)]
         kind: String,
-        /// Only children that ended at least this long ago, such as 7d. With 0, also those whose time is unknown.
+        /// Only children that exited at least this long ago, such as 7d. A value of 0 also includes children whose exit
+        /// time is unknown.
         #[arg(long, value_name = "TIME", value_parser = <Duration as Value>::parse_input)]
         older_than: Duration,
         #[command(flatten)]
@@ -142,17 +147,18 @@ pub(crate) enum ChildrenCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// End the report of dropped states in health. This deletes no state.
+    /// Clear the health warning about dropped states. This does not delete any state.
     Dismiss(CommonArgs),
     /// Move a child to another node.
     Move {
         #[command(flatten)]
         one: NameArgs,
-        /// The next node. No rebalance moves the child until that node stops.
+        /// The target node. Rebalancing does not move the child again until that node stops.
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
     },
-    /// Send text to a child of the kind echo and print its reply. The text `crash` makes it panic, and `stop` makes it end.
+    /// Send text to a child of the kind echo and print its reply. The text `crash` makes the child panic, and `stop`
+    /// makes it exit.
     Echo {
         /// Name of the child.
         name: String,
@@ -177,7 +183,7 @@ pub(crate) struct NameArgs {
 pub(crate) struct StartArgs {
     /// Name of the child, 1 to 1,024 bytes.
     name: String,
-    /// Kind of the child. The contacted node's program must register it.
+    /// Kind (actor type) of the child. It must be registered on the node that this command contacts.
     #[arg(long, default_value = "echo")]
     kind: String,
     /// Start arguments as text.
@@ -190,18 +196,18 @@ pub(crate) struct StartArgs {
     /// permanent.
     #[arg(long, value_parser = restart)]
     restart: Option<Restart>,
-    /// Maximum number of restarts within the window. After one more failure the child is given up. Default: no limit,
-    /// or 5 with --window.
+    /// Maximum number of restarts within the window. If the child fails once more, it is not restarted again. Default:
+    /// no limit, or 5 with --window.
     #[arg(long, value_name = "N")]
     restarts_max: Option<u32>,
     /// Time window for --restarts-max, such as 30s. Default: 30s.
     #[arg(long, value_name = "TIME", value_parser = <Duration as Value>::parse_input)]
     window: Option<Duration>,
-    /// Placement strategy: uniform (by name), uniform_active, uniform_quorum, least_loaded or random. Any other word selects
-    /// a custom strategy of the nodes' program. Default: uniform.
+    /// Placement strategy: uniform (by name), uniform_active, uniform_quorum, least_loaded or random. Any other word
+    /// selects a custom strategy that your application defines. Default: uniform.
     #[arg(long, value_parser = named::<PlacementStrategy>)]
     placing: Option<PlacementStrategy>,
-    /// Run the child only on nodes with this label. It waits while there is none. May be repeated.
+    /// Run the child only on nodes with this label. If there is no such node, the child waits for one. May be repeated.
     #[arg(long, value_name = "LABEL", value_delimiter = ',')]
     requires: Vec<String>,
     /// Prefer nodes with this label. May be repeated.

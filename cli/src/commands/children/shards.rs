@@ -28,30 +28,32 @@ pub(crate) struct ShardsArgs {
 
 #[derive(Debug, Subcommand)]
 enum ShardsCommand {
-    /// List the sets, as the command does without a subcommand.
+    /// List the shard sets. This is the default if you give no subcommand.
     List(CommonArgs),
     /// List the shards of one set with their nodes.
     Show(SetArgs),
-    /// Change the number of shards of a set, and wait until all run with the new count, for 40 s or a longer --timeout.
+    /// Change the number of shards in a set. Waits until all shards run with the new count, for up to 40 s or a longer
+    /// --timeout.
     ///
-    /// All shards restart, and calls wait meanwhile. Saved state stays with its index, and that of removed shards is kept. The
-    /// count holds through restarts and deploys, until all nodes declare another count than before.
+    /// All shards restart, and calls wait in the meantime. Each shard keeps the saved state of its index, and the state
+    /// of removed shards is retained. The new count survives restarts and deploys, until all nodes declare a different
+    /// count than they did before.
     Resize {
         #[command(flatten)]
         set: SetArgs,
         /// Number of shards, up to 1,024. 0 pauses the set.
         count: u32,
     },
-    /// End all shards of a set and the children that they own. The set keeps its count, saved state and schedules.
+    /// Stop all shards of a set, and their children. The set keeps its count, saved state and schedules.
     Pause(SetArgs),
-    /// Start a paused set with the count that it had, and wait until all its shards run.
+    /// Resume a paused set with its previous count, and wait until all its shards are running.
     Resume(SetArgs),
     /// Permanently delete the saved state and schedules of the shards that a resize has removed, and of their children. In a
     /// paused set, this applies to all shards.
     Purge(DeleteArgs),
-    /// Stop all shards of a set and permanently delete it with their saved state.
+    /// Stop all shards of a set, and permanently delete the set and its saved state.
     ///
-    /// The cluster refuses while a node declares the set, so first deploy a version without it.
+    /// The command fails while any node still declares the set, so first deploy a version without the set.
     Remove(DeleteArgs),
 }
 

@@ -18,10 +18,10 @@ pub(crate) struct TreeArgs {
     /// Only actors of this kind.
     #[arg(long)]
     kind: Option<String>,
-    /// Only actors whose name contains this text, and the children whose owner has this name.
+    /// Only actors whose name contains this text, and children whose parent has this name.
     #[arg(long, value_name = "TEXT")]
     name: Option<String>,
-    /// Number of actors of each kind that a node lists. It lists at most 5,000 in all.
+    /// Number of actors that each node lists per kind. A node lists at most 5,000 actors in total.
     #[arg(long, default_value_t = 5)]
     limit: usize,
     #[command(flatten)]

@@ -21,7 +21,8 @@ pub(crate) struct LimitsArgs {
 
 #[derive(Debug, Subcommand)]
 enum LimitsCommand {
-    /// Change the number of permits of a limit on each node. The size holds through restarts and deploys, until `reset`.
+    /// Change the number of permits that a concurrency limit has on each node. The new size survives restarts and
+    /// deploys, until you run `reset`.
     Resize {
         /// Name of the limit.
         name: String,
@@ -34,19 +35,21 @@ enum LimitsCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Give a limit the size that the program declares, or delete the size of one that it no longer has.
+    /// Reset a limit to the size that the application declares. If the application no longer declares the limit, delete
+    /// the stored size.
     Reset {
         /// Name of the limit.
         name: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Turn load shedding on or off. Without it a call waits until its deadline, and only a full queue refuses it.
+    /// Turn load shedding on or off. Without load shedding, a call waits until its deadline and is rejected only if the
+    /// queue is full.
     Shedding {
-        /// Whether calls that would be late are refused.
+        /// Whether tumen rejects calls that would miss their deadline.
         #[arg(value_parser = ["on", "off"])]
         state: String,
-        /// Only for this kind of actor. A kind sheds only if the cluster's switch is on too.
+        /// Only for this kind of actor. A kind sheds load only if load shedding is also on for the cluster.
         #[arg(long)]
         kind: Option<String>,
         #[command(flatten)]

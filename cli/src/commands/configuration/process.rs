@@ -9,9 +9,9 @@ use crate::commands::output::show;
 /// Options of `tumen log-level`.
 #[derive(Debug, Args)]
 pub(crate) struct LogLevelArgs {
-    /// Level (error, warn, info, debug, trace, off) of all modules without a level of their own, or MODULE=LEVEL for one
-    /// module, such as tumen_actors::transport=debug. Several are separated by commas. Without this argument the current
-    /// levels are printed.
+    /// A default level for all modules (error, warn, info, debug, trace, off), or MODULE=LEVEL for one module, such as
+    /// tumen_actors::transport=debug. Separate several entries with commas. If you omit this argument, the command
+    /// prints the current levels.
     #[arg(value_name = "LEVEL|MODULE=LEVEL")]
     filter: Option<String>,
     /// Restore the levels that the node was started with.

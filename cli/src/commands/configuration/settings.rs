@@ -10,7 +10,7 @@ use crate::commands::output::{show, table};
 /// Subcommands for the cluster's settings.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SettingsCommand {
-    /// Show the settings in force, and the different values that the contacted node was started with.
+    /// Show the effective cluster settings, and any different values that the contacted node was started with.
     Settings {
         #[command(flatten)]
         common: CommonArgs,
@@ -20,21 +20,24 @@ pub(crate) enum SettingsCommand {
     /// mode: `async`, `sync` or `strong`. After this command returns, every acknowledged write has the guarantee of the new
     /// mode. Each partition pauses briefly, and its clients wait.
     ///
-    /// replication: number of replicas per partition, 1 to 16. Replicas are created or removed after this command returns.
-    /// `tumen health` shows when all exist.
+    /// replication: number of replicas per partition, 1 to 16. Replicas are created or removed in the background after
+    /// this command returns. `tumen health` shows when all replicas exist.
     ///
-    /// min-replicas: if nodes fail or stop, a partition stalls instead of acknowledging writes on fewer replicas. 1 to a
-    /// majority of the replicas, or `default`: 2 in `strong` with three or more replicas, otherwise 1. Nodes have no flag for it.
+    /// min-replicas: the smallest number of replicas that must have a write. If nodes fail or stop, a partition stalls
+    /// instead of acknowledging writes on fewer replicas. The value ranges from 1 to a majority of the replicas.
+    /// `default` means 2 in `strong` mode with three or more replicas, and 1 otherwise. Nodes have no flag for this
+    /// setting.
     ///
     /// strategy: placement strategy for the replicas.
     ///
-    /// lease: a time such as `2s`, or `auto`. Other nodes wait about this long before they replace a silent node. With `auto`
-    /// it is 600 ms, and longer while the network needs it. A time is at least twice --election-timeout-max, and below
-    /// --stop-deadline. Requests continue during the change. `tumen status` shows the lease in force.
+    /// lease: a duration such as `2s`, or `auto`. Other nodes wait about this long before they take over from an
+    /// unresponsive node. With `auto` the lease is 600 ms, and grows while a slow network requires it. A fixed duration
+    /// must be at least twice --election-timeout-max, and less than --stop-deadline. Requests continue during the
+    /// change. `tumen status` shows the current lease.
     ///
-    /// The new value survives restarts and overrides the flags of the nodes. Change the flags too: a node that was started
-    /// with a stronger mode than the one in force does not become ready. The number of partitions and the partitioner cannot
-    /// be changed.
+    /// The new value survives restarts and overrides the flags of the nodes. Update the flags too, because a node that
+    /// is started with a stronger mode than the cluster's current mode does not become ready. The number of partitions
+    /// and the partitioner cannot be changed.
     Set {
         /// Setting to change: mode, replication, min-replicas, strategy or lease.
         setting: String,

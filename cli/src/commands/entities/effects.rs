@@ -16,19 +16,20 @@ pub(crate) const HELD: &str = "effects are held until `tumen effects release`";
 /// Subcommands of `tumen effects`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum EffectsCommand {
-    /// List the effects that wait or run. `tumen messages retry ID` retries one now, and `skip ID` makes it a dead letter.
+    /// List pending and running effects (side effects that tumen retries). `tumen messages retry ID` retries an effect
+    /// now, and `skip ID` turns it into a dead letter.
     List(SearchArgs),
-    /// Put all effects on hold. Running attempts finish, and no new one begins, even after a restart or a restore.
+    /// Pause all effects. Running attempts finish, but no new attempt starts, even after a restart or a restore.
     Hold {
-        /// Hold all work that acts by itself: no schedule, timer or task begins either.
+        /// Also pause all other background work: no schedule, timer or task starts either.
         #[arg(long)]
         all: bool,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Let all that is held run.
+    /// Resume all paused work.
     Release {
-        /// Let only the projections run.
+        /// Resume only the projections.
         #[arg(long)]
         projections: bool,
         #[command(flatten)]

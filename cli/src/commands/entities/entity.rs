@@ -23,7 +23,8 @@ const PAGE_LEN: u64 = 10_000;
 pub(crate) enum EntityCommand {
     /// List the keys of a kind in order, or count the entities of all kinds.
     List(ListArgs),
-    /// Look entities up in an index, and print their keys and values in the order of the values. --query adds a reply of each.
+    /// Look up entities in an index, and print their keys and indexed values, sorted by value. --query also prints each
+    /// entity's reply to a query.
     Find(FindArgs),
     /// Print the state of an entity as JSON, with its collections.
     Get(EntityArgs),
@@ -31,7 +32,8 @@ pub(crate) enum EntityCommand {
     Call(CallArgs),
     /// Print the events of an entity until Ctrl-C, each with its id.
     ///
-    /// If the connection fails, the command tries again for a minute, and continues after the last event that it has printed.
+    /// If the connection fails, the command tries to reconnect for a minute, and resumes after the last event that it
+    /// printed.
     Watch(WatchArgs),
     /// List the entities of a kind that the contacted node can't read or export, each with the reason.
     Unreadable {
@@ -40,17 +42,18 @@ pub(crate) enum EntityCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Show an entity as it is stored, as JSON: all fields of its state, its STATE_VERSION, node, size, reminders and first 100
+    /// Show a stored entity as JSON: all fields of its state, its STATE_VERSION, node, size, reminders and first 100
     /// unfinished effects.
     Show(EntityArgs),
-    /// Delete an entity with its reminders. If the contacted node can read the entity, this needs --force. No handler or hook runs.
+    /// Delete an entity and its reminders, without running any handler or hook. If the contacted node can read the
+    /// entity, you must add --force.
     ///
     /// This can't be undone. Save the output of `tumen entity show` first. Another version of the application may be able to
     /// read the entity.
     Delete {
         #[command(flatten)]
         entity: EntityArgs,
-        /// Delete it even if it can be read.
+        /// Delete the entity even if it is readable.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -100,13 +103,14 @@ pub(crate) struct CallArgs {
     /// Read the message from this file.
     #[arg(long, value_name = "PATH", conflicts_with = "body", value_parser = crate::commands::paths::parser())]
     file: Option<PathBuf>,
-    /// A text of your choice. If you repeat the command with the same one, the message takes effect once.
+    /// A request id of your choice. If you retry the command with the same id, the message takes effect only once.
     #[arg(long, value_name = "TEXT", value_parser = header_value)]
     idempotency_key: Option<String>,
     /// Never create the entity. If it doesn't exist, a call fails and a sent message is dropped.
     #[arg(long)]
     if_exists: bool,
-    /// Store the message and don't wait for its handler. The entity handles it once, and the reply is discarded.
+    /// Send a durable message, and don't wait for its handler. The entity handles the message once, and the reply is
+    /// discarded.
     #[arg(long)]
     send: bool,
     /// With --send: deliver the message after this time, such as 10m.

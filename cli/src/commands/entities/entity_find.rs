@@ -22,23 +22,24 @@ pub(crate) struct FindArgs {
     kind: String,
     /// Name of the index, such as due. `tumen status` lists them.
     index: String,
-    /// The value, or the first parts of a tuple, such as ann, Open, -1.5 or 2030-01-31T09:30:00Z. --prefix, --from and --to
-    /// apply to the next part.
+    /// The value to look up, or the leading parts of a tuple, such as ann, Open, -1.5 or 2030-01-31T09:30:00Z.
+    /// --prefix, --from and --to apply to the next part of the tuple.
     #[arg(value_name = "VALUE")]
     values: Vec<String>,
-    /// Only entities in which this optional part is none. Parts count from 0, and the values fill the others.
+    /// Only entities in which the optional part at this position is none. Positions start at 0, and the given values
+    /// fill the other parts.
     #[arg(long, value_name = "PART")]
     none: Vec<usize>,
-    /// Only texts that begin with this one.
+    /// Only text values that start with this prefix.
     #[arg(long, value_name = "TEXT", conflicts_with_all = ["from", "to"])]
     prefix: Option<String>,
-    /// Only this value and greater ones.
+    /// Only values greater than or equal to this value.
     #[arg(long, value_name = "VALUE")]
     from: Option<String>,
-    /// Only values below this one.
+    /// Only values less than this value.
     #[arg(long, value_name = "VALUE")]
     to: Option<String>,
-    /// Begin with the greatest value.
+    /// Sort in descending order.
     #[arg(long)]
     descending: bool,
     /// Continue an earlier lookup.
@@ -47,7 +48,7 @@ pub(crate) struct FindArgs {
     /// Maximum number of results.
     #[arg(long, default_value = "1000")]
     limit: NonZeroUsize,
-    /// Also run this query of each entity, and print its reply. It needs #[http].
+    /// Also run this query on each entity, and print its reply. The query must be marked #[http].
     #[arg(long, value_name = "NAME")]
     query: Option<String>,
     /// The arguments of that query as JSON, such as '{"lines": 2}'.

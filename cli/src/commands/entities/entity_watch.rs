@@ -14,10 +14,11 @@ use crate::commands::output::{print_error, print_line};
 pub(crate) struct WatchArgs {
     #[command(flatten)]
     pub(crate) entity: EntityArgs,
-    /// Begin after the event with this id, or with the oldest one for 0. Default: with the next event.
+    /// Start after the event with this id. Use 0 to start with the oldest event. Default: start with the next new
+    /// event.
     #[arg(long, value_name = "ID")]
     after: Option<EventId>,
-    /// End after this number of events.
+    /// Exit after this number of events.
     #[arg(long, value_name = "N")]
     count: Option<u64>,
 }

@@ -16,8 +16,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Options of `tumen purge`.
 #[derive(Debug, Args)]
 pub(crate) struct PurgeArgs {
-    /// Also erase the replies that are stored with the idempotency keys of living entities and of workers. A repeated request
-    /// then gets an error, and does not run again.
+    /// Also erase the replies that are stored with the idempotency keys of existing entities and of workers. A retried
+    /// request then gets an error, and does not run again.
     #[arg(long)]
     all_replies: bool,
     #[command(flatten)]

@@ -15,7 +15,7 @@ pub(crate) struct OkToStopArgs {
     /// Names of the nodes.
     #[arg(value_name = "NODE", required_unless_present = "zone")]
     nodes: Vec<String>,
-    /// Ask about all nodes of this zone instead. Nodes without a zone count too, because they may be in it.
+    /// Check all nodes in this zone instead. Nodes without a zone are included, because they may be in this zone.
     #[arg(long, conflicts_with = "nodes")]
     zone: Option<String>,
     #[command(flatten)]

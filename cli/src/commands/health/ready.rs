@@ -17,16 +17,19 @@ const PRINT_EVERY: Duration = Duration::from_secs(5);
 /// Options of `tumen ready`.
 #[derive(Debug, Args)]
 pub(crate) struct ReadyArgs {
-    /// Also require that the node's replicas are complete, as a deploy must before it stops the next node.
+    /// Also require that the node's replicas are complete. A rolling deploy must wait for this before it stops the next
+    /// node.
     #[arg(long, value_parser = ["all"])]
     replicas: Option<String>,
-    /// Also require that the actors of the node's release start. The check may move children to the node.
+    /// Also require that actors can start on the node's version of the application. The check may move children to the
+    /// node.
     #[arg(long, value_parser = ["tried"])]
     actors: Option<String>,
     /// Accept a node that is paused only because the arbiter is unreachable.
     #[arg(long, value_parser = ["may-fail"])]
     arbiter: Option<String>,
-    /// Ask again for this long while the node isn't ready or doesn't answer. The last request may add its --timeout.
+    /// Keep retrying for this long while the node isn't ready or doesn't respond. The last request may take an
+    /// additional --timeout.
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = <Duration as Value>::parse_input)]
     wait: Duration,
     #[command(flatten)]

@@ -34,7 +34,7 @@ pub(crate) struct FoundArgs {
 /// Options of `tumen cluster former-copies`.
 #[derive(Debug, Args)]
 pub(crate) struct FormerCopiesArgs {
-    /// Permanently delete the copy in this place.
+    /// Permanently delete the copy that is stored at this place.
     #[arg(long, value_name = "PLACE")]
     delete: Option<usize>,
     #[command(flatten)]

@@ -11,43 +11,47 @@ use crate::commands::recovery::recover;
 /// Subcommands of `tumen cluster`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Continue from the contacted node alone after the permanent loss of a majority of the voters.
+    /// Recover the cluster from the contacted node alone, after a majority of the voters has been permanently lost.
     ///
-    /// The command shows what the node has and what would be lost, and asks whether the missing members are stopped. The
-    /// cluster then continues with this node as its only member, under a new generation. It keeps its name, its
-    /// configuration and this node's data. Other nodes join it with their usual command lines. A node that still has data of
-    /// the former generation first moves it to `set-aside` in its data directory.
+    /// The command shows which data the node has and which data would be lost, and asks you to confirm that the missing
+    /// members are stopped. The cluster then continues with this node as its only member, under a new generation. The
+    /// cluster keeps its name, its configuration and this node's data. Other nodes can join with their usual command
+    /// lines. A node that still has data from the previous generation first quarantines that data under `set-aside` in
+    /// its data directory.
     ///
-    /// The command is refused while a majority works. If a missing node can return with its data, start it first: then no
-    /// recovery is needed. If a missing member still runs, both generations acknowledge writes until they meet. The writes
-    /// of the former generation are then discarded.
+    /// The command fails while a majority of the voters is working. If a missing node can return with its data, start
+    /// that node first, and you won't need to recover. If a missing member is still running, both generations
+    /// acknowledge writes until they reconnect. The writes of the previous generation are then discarded.
     Recover(recover::RecoverArgs),
     /// The settings that all nodes share.
     #[command(flatten)]
     Settings(settings::SettingsCommand),
-    /// Switch the cluster to the newest data format, after tumen was upgraded on all nodes. This is final.
+    /// Switch the cluster to the newest data format, after you have upgraded tumen on all nodes. This cannot be undone.
     ///
-    /// Until the switch a cluster keeps the format of tumen 0.1.1 and can go back to that version. Afterwards it refuses
-    /// older nodes, and they can't open its data directories. Requests continue meanwhile. `tumen status` shows the format.
+    /// Until you switch, the cluster keeps the format of tumen 0.1.1, and you can roll back to that version. Afterwards
+    /// the cluster rejects older nodes, and older versions can't open its data directories. Requests continue during
+    /// the switch. `tumen status` shows the current format.
     ///
-    /// The command is refused while a member runs an older version, even if that member is stopped. It is safe to repeat.
+    /// The command fails while any member has an older version, even if that member is stopped. It is safe to run the
+    /// command again.
     Upgrade(CommonArgs),
-    /// Make a node that waits for members of its former cluster found a new, empty cluster without them.
+    /// Bootstrap a new, empty cluster on a node that is waiting for the members of its previous cluster.
     ///
-    /// Use this only if those members are gone for good; `tumen status` lists them. The node refuses if it waits for no
-    /// members. With an arbiter the cluster begins with its copy of the children, if that is readable and has this cookie.
-    /// Otherwise it sets that copy aside: see `tumen cluster former-copies`.
+    /// Use this command only if those members are permanently gone. `tumen status` lists them. The command fails if the
+    /// node isn't waiting for any members. With an arbiter (an external tie-breaker), the new cluster starts from the
+    /// arbiter's copy of the children, provided that the copy is readable and has the same cookie. Otherwise the
+    /// cluster quarantines the copy: see `tumen cluster former-copies`.
     Found(bootstrap::FoundArgs),
-    /// List the copies of former clusters' children that the arbiter keeps, or delete one.
+    /// List the copies of previous clusters' children that the arbiter keeps, or delete one copy.
     ///
-    /// A cluster that begins without the arbiter's copy sets it aside, in the Lease LEASE-copy-PLACE or the row
-    /// CLUSTER/copy/PLACE. To go back to it, stop all nodes, put its text into the head of the copy, and start them again. The
-    /// manual's page on arbiters has the commands.
+    /// When a cluster starts without using the arbiter's copy, it quarantines that copy in the Lease LEASE-copy-PLACE
+    /// or the row CLUSTER/copy/PLACE. To return to a quarantined copy, stop all nodes, write the quarantined text into
+    /// the head of the current copy, and start the nodes again. The manual's page on arbiters has the commands.
     FormerCopies(bootstrap::FormerCopiesArgs),
-    /// Make a node leave its cluster and join the other cluster of the same name that it has detected.
+    /// Make a node leave its cluster and join another cluster with the same name that the node has detected.
     ///
-    /// The node's data in its present cluster is not transferred. `tumen doctor` shows the other cluster. The node refuses
-    /// if it knows of no other cluster.
+    /// The data that the node has in its current cluster is not transferred. `tumen doctor` shows the other cluster.
+    /// The command fails if the node knows of no other cluster.
     Rejoin(bootstrap::RejoinArgs),
 }
 

@@ -19,26 +19,27 @@ const SHOWN_LEN: usize = 160;
 /// Subcommands of `tumen messages`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MessagesCommand {
-    /// Count the messages that wait, fail, are delayed or are dead.
+    /// Count the pending, failing and delayed messages, and the dead letters.
     Status(CommonArgs),
-    /// Compare outboxes and inboxes after a loss of data. Exits with 1 if messages have arrived without their cause or are
-    /// missing, or if a partition does not answer.
+    /// Compare outboxes and inboxes after data loss. Exits with 1 if messages are missing, if messages were delivered
+    /// but the change that sent them was lost, or if a partition does not respond.
     Check(CommonArgs),
-    /// List the messages whose handlers have failed. The cluster retries them, and later messages of the same sender wait.
+    /// List the messages whose handlers have failed. The cluster retries them, and later messages from the same sender
+    /// wait until then.
     Failing(ListArgs),
     /// List the dead letters: messages that no handler accepted. They stay until you retry or drop them.
     Dead(ListArgs),
-    /// List the messages whose delay hasn't ended.
+    /// List the delayed messages that are not due yet.
     Delayed(SearchArgs),
     /// Deliver dead letters again, or retry failing messages now.
     Retry(OrderArgs),
-    /// Turn failing messages or waiting effects into dead letters, so that the next ones can begin.
+    /// Turn failing messages or pending effects into dead letters, so that those queued behind them can proceed.
     Skip(OrderArgs),
     /// Delete dead letters or delayed messages. This can't be undone, and their senders' changes are not rolled back.
     Drop {
         #[command(flatten)]
         args: OrderArgs,
-        /// With --all: the delayed messages from or to this entity, in place of the dead letters.
+        /// With --all: drop the delayed messages from or to this entity, instead of the dead letters.
         #[arg(long, value_name = "KIND/KEY", requires = "all", conflicts_with = "ids")]
         delayed_of: Option<String>,
         #[command(flatten)]
@@ -49,7 +50,7 @@ pub(crate) enum MessagesCommand {
 /// Options of a list.
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Show at most this many. With --json each is one line, with all its fields.
+    /// Maximum number of entries to show. With --json, each entry is one line with all its fields.
     #[arg(long, default_value_t = 100)]
     pub(crate) limit: usize,
     #[command(flatten)]
@@ -59,7 +60,7 @@ pub(crate) struct ListArgs {
 /// Options of a list that can be limited to one entity.
 #[derive(Debug, Args)]
 pub(crate) struct SearchArgs {
-    /// Only those of this entity, such as cart/7, even if it was deleted.
+    /// Only the entries of this entity, such as cart/7, even if the entity was deleted.
     #[arg(long, value_name = "KIND/KEY")]
     pub(crate) entity: Option<String>,
     #[command(flatten)]

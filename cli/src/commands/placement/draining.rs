@@ -29,7 +29,7 @@ pub(crate) struct Target {
     /// Name of the node.
     #[arg(required_unless_present = "zone")]
     node: Option<String>,
-    /// Take all running nodes of this zone instead.
+    /// Select all running nodes in this zone instead.
     #[arg(long, conflicts_with = "node")]
     zone: Option<String>,
 }
@@ -39,15 +39,15 @@ pub(crate) struct Target {
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     target: Target,
-    /// Make the node leave the cluster after the drain. It hands over all its replicas and is then no longer a member; end
-    /// its process afterwards.
+    /// Remove the node from the cluster after the drain. The node hands over all its replicas and is then no longer a
+    /// member. Stop its process afterwards.
     #[arg(long)]
     leave: bool,
     /// Return as soon as the drain is committed.
     #[arg(long, conflicts_with = "wait")]
     no_wait: bool,
-    /// Wait at most this long for the end of the drain. If the time runs out, the exit code is 1 and the drain continues.
-    /// Default: no limit.
+    /// Maximum time to wait for the drain to complete. After a timeout the command exits with code 1, and the drain
+    /// continues. Default: no limit.
     #[arg(long, value_name = "TIME", value_parser = <Duration as Value>::parse_input)]
     wait: Option<Duration>,
     #[command(flatten)]

@@ -19,11 +19,11 @@ pub(crate) enum PartitionCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Move the primary of a partition to a node. No rebalance moves it until that node stops.
+    /// Move the primary of a partition to a node. Rebalancing does not move the primary again until that node stops.
     Move {
         /// Id of the partition, such as `partition-7`.
         id: String,
-        /// The next primary. If it has no replica, it first gets one.
+        /// The node that becomes the primary. If it has no replica of the partition yet, it receives one first.
         #[arg(long, value_name = "NODE")]
         to: String,
         #[command(flatten)]
@@ -31,21 +31,22 @@ pub(crate) enum PartitionCommand {
     },
     /// Let a lost, stalled or damaged partition continue with the data that is left.
     ///
-    /// A lost partition continues from the best replica on any running node, even an outdated one, or starts empty if there is
-    /// none. Later writes are lost, so first start all nodes that may have its data. A better replica that returns afterwards is
-    /// set aside.
+    /// A lost partition continues from the best replica on any running node, even if that replica is outdated. If there
+    /// is no replica, the partition starts empty. Any later writes are lost, so first start all nodes that may have the
+    /// partition's data. If a better replica returns afterwards, it is quarantined.
     ///
-    /// A stalled partition loses no write: it continues with the present replicas, and a write then needs fewer of them until
-    /// nodes are added. A damaged partition gives up only the rows that no replica can read.
+    /// A stalled partition loses no writes. It continues with the available replicas, and each write needs fewer
+    /// replicas until you add nodes. A damaged partition loses only the rows that no replica can read.
     ///
-    /// The command is refused for any other partition, and then changes nothing.
+    /// For any other partition, the command fails and changes nothing.
     AcceptLoss {
         #[command(flatten)]
         args: accept_loss::AcceptLossArgs,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// End the warning about partitions that may have lost their last writes in a power cut. No data changes.
+    /// Clear the warning about partitions that may have lost their last writes in a power failure. This does not change
+    /// any data.
     Acknowledge {
         /// Has no effect, because this command asks for no confirmation.
         #[arg(long, hide = true)]

@@ -22,12 +22,12 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// Subcommands of `tumen data`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
-    /// Read all files, and list the damage and what can be saved. Exits with code 1 if anything is damaged.
+    /// Read all files, and list what is damaged and what can be salvaged. Exits with code 1 if anything is damaged.
     Check(Source),
-    /// Write everything that is readable as a backup. Exits with code 1 if that lacks data.
+    /// Write all readable data to a backup. Exits with code 1 if the backup is incomplete.
     ///
-    /// It reads only this node's replicas, which can be behind those of other nodes. `tumen restore` reads the result, with
-    /// --incomplete if it lacks data.
+    /// The command reads only this node's replicas, which may lag behind the replicas on other nodes. Restore the
+    /// result with `tumen restore`, and add --incomplete if data is missing.
     Salvage {
         #[command(flatten)]
         source: Source,

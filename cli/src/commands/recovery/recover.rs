@@ -19,10 +19,10 @@ const LISTED_MAX: usize = 20;
 /// one.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
-    /// Confirm that these members are stopped, and do not ask. Must name all unreachable members.
+    /// Confirm that these members are stopped, instead of being asked. You must list all unreachable members.
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     stopped: Vec<String>,
-    /// Do not ask for confirmation. If members are unreachable, --stopped must name them.
+    /// Do not ask for confirmation. If any members are unreachable, you must list them with --stopped.
     #[arg(long)]
     yes: bool,
     /// Continue even if another reachable node has newer data, or fewer damaged files.

@@ -16,22 +16,25 @@ const PATH: &str = "/cluster/set-aside";
 /// Subcommands of `tumen set-aside`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SetAsideCommand {
-    /// List what the live nodes have set aside, with sizes, paths and reasons.
+    /// List the data that the running nodes have quarantined (set aside), with sizes, paths and reasons.
     List {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Bring back the keys and entities that `accept-loss` or `cluster recover` gave up, as far as any node has set them aside.
+    /// Restore the keys and entities that were lost through `accept-loss` or `cluster recover`, if any node has them in
+    /// quarantine.
     ///
-    /// It copies the directories of all nodes here, and takes the newest intact version of each row. Rows that were not lost, or
-    /// that have changed since, stay. The application pauses while the affected partitions are compared and written.
+    /// The command copies the quarantined directories of all nodes to this machine, and uses the newest intact version
+    /// of each row. It does not touch rows that were never lost, or that have changed since the loss. The application
+    /// pauses while the affected partitions are compared and written.
     ///
-    /// It restores no messages, metadata, children or workers of your own: `tumen data salvage` saves those.
+    /// The command does not restore messages, metadata, children or your own workers. Use `tumen data salvage` for
+    /// those.
     Restore(LostRowsArgs),
-    /// Permanently remove data that was set aside.
+    /// Permanently delete quarantined data.
     ///
-    /// It may be the last copy of some writes. `tumen set-aside restore` brings lost rows back, and `tumen data salvage PATH`, on
-    /// the node's machine, saves everything as a backup.
+    /// Quarantined data may be the last copy of some writes. `tumen set-aside restore` restores lost rows from it. To
+    /// save all of it as a backup, run `tumen data salvage PATH` on the node's machine.
     Remove(RemoveArgs),
 }
 

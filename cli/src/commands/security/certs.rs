@@ -15,7 +15,7 @@ use crate::commands::output::{print_error, print_line};
 /// Options of `tumen certs`.
 #[derive(Debug, Args)]
 pub(crate) struct CertsArgs {
-    /// Directory of the authority and of the issued files.
+    /// Directory that contains the certificate authority and the issued files.
     #[arg(long, global = true, default_value = "certs", value_parser = crate::commands::paths::parser())]
     dir: PathBuf,
     #[command(subcommand)]
@@ -24,7 +24,7 @@ pub(crate) struct CertsArgs {
 
 #[derive(Debug, Subcommand)]
 enum CertsCommand {
-    /// Create an authority: ca.crt for all nodes and clients, and ca.key, which no node needs.
+    /// Create a certificate authority (CA): ca.crt, which all nodes and clients need, and ca.key, which no node needs.
     Init {
         /// Validity in days.
         #[arg(long, default_value_t = 3650, value_parser = value_parser!(u32).range(1..=36_500))]
@@ -35,10 +35,10 @@ enum CertsCommand {
         /// Name of the node, as in `tumen node --name`.
         #[arg(value_parser = <NodeName as Value>::parse_input)]
         name: NodeName,
-        /// Host name or IP address under which HTTPS clients reach the node, besides localhost. May be repeated.
+        /// Host name or IP address at which HTTPS clients reach the node, in addition to localhost. May be repeated.
         #[arg(long, value_delimiter = ',', value_parser = host)]
         host: Vec<String>,
-        /// Validity in days. The certificate expires no later than its authority.
+        /// Validity in days. The certificate expires no later than its certificate authority.
         #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=36_500))]
         days: u32,
         /// Replace the node's files if they exist.

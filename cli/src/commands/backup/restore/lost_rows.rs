@@ -40,16 +40,19 @@ pub(crate) struct LostRowsArgs {
     /// Use only these entries of `tumen set-aside list`.
     #[arg(value_name = "NAME")]
     names: Vec<String>,
-    /// Also restore the rows that an unreadable later write may have replaced or deleted. They are listed.
+    /// Also restore rows that may be outdated, because an unreadable later write may have replaced or deleted them. The
+    /// command lists these rows.
     #[arg(long)]
     older_rows: bool,
-    /// Forget earlier runs, for example an abandoned one. Restored rows that clients have deleted since come back.
+    /// Ignore earlier runs of this command, for example an abandoned run. Rows that were restored and then deleted by
+    /// clients are restored again.
     #[arg(long)]
     again: bool,
     /// Show the result, without pausing or writing anything.
     #[arg(long)]
     dry_run: bool,
-    /// Place for temporary files. They need room for the entries, and for the affected partitions.
+    /// Directory for temporary files. It needs enough free space for the quarantined entries and the affected
+    /// partitions.
     #[arg(long, value_name = "DIR", default_value = ".")]
     work_dir: PathBuf,
     #[command(flatten)]

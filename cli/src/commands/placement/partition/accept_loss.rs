@@ -21,7 +21,7 @@ pub(crate) struct AcceptLossArgs {
     /// Select all lost, stalled and damaged partitions, including those of the name registry.
     #[arg(long, conflicts_with = "id")]
     all: bool,
-    /// Only show from which replica each partition would continue, and what would be given up.
+    /// Only show which replica each partition would continue from, and which data would be lost.
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation.
