@@ -5,6 +5,7 @@
 
 pub(crate) mod encoding;
 pub(crate) mod indexes;
+pub(crate) mod message_snapshots;
 mod movable_ids;
 mod numbering;
 mod store_copy;

@@ -10,7 +10,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `replies` | the replies that all requests share |
-//! | `hosting` | what all entities of a node share |
+//! | `per_node` | what all entities of a node share |
 //! | `scope` | what a running handler can read and change besides its state |
 //! | `kind` | the application's types, as the runtime sees them |
 //! | `partition` | the log, the records and the reader threads of one partition |
@@ -22,24 +22,18 @@ mod backup;
 mod effects;
 mod handlers;
 mod host;
-mod hosting;
 mod indexes;
 mod kind;
-mod messages;
-mod partition;
+pub(crate) mod messages;
+pub(crate) mod partition;
+mod per_node;
 mod projections;
-mod replies;
+pub(crate) mod replies;
 mod schedules;
 mod scope;
 mod watches;
 mod worker;
 
-pub use self::hosting::Hosting;
-pub use self::hosting::backlogs::Backlogs;
-pub use self::hosting::decoded_states::DecodedStates;
-pub use self::hosting::in_place::InPlace;
-pub use self::hosting::indexes::SharedIndexes;
-pub use self::hosting::message_budget::LetterBudget;
 pub use self::indexes::comparison::{Compared, IndexRow, IndexSource};
 pub use self::indexes::index::Index;
 pub(crate) use self::indexes::index::stamp_of;
@@ -50,6 +44,12 @@ pub use self::kind::state_errors::{ReadStateError, WriteStateError};
 pub(crate) use self::partition::records::PARTITION_LEN_MAX;
 pub(crate) use self::partition::store::kinds_in;
 pub use self::partition::store::worker_kind;
+pub use self::per_node::PerNode;
+pub use self::per_node::backlogs::Backlogs;
+pub use self::per_node::decoded_states::DecodedStates;
+pub use self::per_node::in_place::InPlace;
+pub use self::per_node::indexes::SharedIndexes;
+pub use self::per_node::message_budget::LetterBudget;
 pub use self::scope::EntityScope;
 pub use self::scope::index_values::{IndexError, IndexValues};
 pub use self::scope::outgoing::{CancelledEffect, Outgoing};

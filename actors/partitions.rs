@@ -8,7 +8,7 @@
 //!
 //! The tables belong to the node, not to the actors that write them, so they survive the restart of an actor.
 
-mod cuts;
+mod backup;
 mod held_worker;
 pub mod manager_messages;
 pub mod partition_manager;

@@ -35,7 +35,6 @@ use tumen_core::supervision::ActorName;
 
 use self::long_queries::LongQueries;
 use self::stopping::Phase;
-use super::backup::cuts::Cuts;
 use super::effects::runner::Effects;
 use super::handlers::activations::Activations;
 use super::handlers::batch::HandlerBatch;
@@ -56,6 +55,7 @@ use super::watches::long_polls::LongPolls;
 use super::watches::waits::Waits;
 use crate::alarm::{Alarm, LEASE_CHECK_EVERY};
 use crate::calls::delivery::Delivery;
+use crate::compat::message_snapshots::Cuts;
 use crate::supervision::StopSignal;
 
 /// Number of handlers that end in one event. It lets messages in between handlers that always have a successor.

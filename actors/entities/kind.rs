@@ -31,8 +31,8 @@ use tumen_core::table::collections::ItemChanges;
 
 use self::effect::EffectKind;
 use self::state_errors::{ReadStateError, WriteStateError};
-use super::hosting::Hosting;
-use super::hosting::decoded_states::DecodedStates;
+use super::per_node::PerNode;
+use super::per_node::decoded_states::DecodedStates;
 use super::scope::EntityScope;
 use super::scope::index_values::IndexValues;
 use super::scope::timers::EntityTimers;
@@ -99,7 +99,7 @@ pub struct EntityKinds {
     /// The kinds, in the order of their registration.
     pub all: Arc<[Arc<EntityKind>]>,
     /// State that their entities share.
-    pub hosting: Arc<Hosting>,
+    pub per_node: Arc<PerNode>,
 }
 
 impl EntityKinds {

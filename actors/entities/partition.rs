@@ -49,22 +49,22 @@ use crate::upkeep;
 pub(super) const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct Partition {
-    pub(super) log: Arc<WorkerLog>,
-    pub(super) records: Records,
-    pub(super) slot: Arc<WorkerSlot>,
+    pub(crate) log: Arc<WorkerLog>,
+    pub(crate) records: Records,
+    pub(crate) slot: Arc<WorkerSlot>,
     pub(super) lease_guard: LeaseGuard,
     pub(super) router: Router,
     pub(super) watched: Watched,
     /// Above this memory of the node's active entities, in bytes, one without timers is deactivated after each message.
     pub(super) active_len_max: u64,
-    pub(super) now: Now,
+    pub(crate) now: Now,
 }
 
 /// The time of the present event. Reading the clocks for each message would cost more than most handlers.
 #[derive(Clone, Copy)]
 pub(crate) struct Now {
     /// For deadlines and timers.
-    pub(super) instant: Instant,
+    pub(crate) instant: Instant,
     /// For leases and client sessions.
     pub(super) lease: Moment,
     /// For the pauses between attempts to deliver a letter. It continues while the [`upkeep`] stands still.

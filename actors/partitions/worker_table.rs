@@ -24,7 +24,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
-use super::cuts::Cuts;
+use super::backup::Cuts;
 use super::promotions::Promotions;
 use crate::calls::delivery::Delivery;
 use crate::calls::inbox::{Inbox, Ticket};

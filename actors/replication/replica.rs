@@ -19,9 +19,9 @@
 //! | [`DiskState`] | the progress of disk writes, and the acknowledgements that wait for them |
 
 mod applied_state;
+mod backup;
 mod catching_up;
 mod comparing;
-mod cuts;
 mod disk_state;
 mod entry_buffer;
 mod logged_rows;

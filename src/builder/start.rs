@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::net::{TcpListener, TcpSocket};
 use tumen_actors::calls::{Kinds, WorkerKind};
-use tumen_actors::entities::{self, EntityKinds, Hosting};
+use tumen_actors::entities::{self, EntityKinds, PerNode};
 use tumen_actors::names::children::child::ChildKinds;
 use tumen_actors::node::Runtime;
 use tumen_actors::platform;
@@ -73,9 +73,9 @@ async fn start_node(
     application.check()?;
     http_options.check().await?;
 
-    let hosting = Arc::new(Hosting { runs_twice: application.runs_handlers_twice, ..Hosting::default() });
+    let per_node = Arc::new(PerNode { runs_twice: application.runs_handlers_twice, ..PerNode::default() });
     let node_cell = application.node();
-    let entity_kinds = EntityKinds { all: application.entities.into(), hosting };
+    let entity_kinds = EntityKinds { all: application.entities.into(), per_node };
     if !entity_kinds.all.is_empty() {
         if config.consistency.is_available() {
             return Err(Error::Registration(

@@ -83,7 +83,7 @@ impl<E: Entity> EntityRef<E> {
         let node = &self.address.node;
         let outgoing = Outgoing::of(node, E::KIND, self.key(), self.address.condition, &message)?;
         drop(message);
-        node.letters().post(&outgoing.posted(delay), keyed, options).await
+        node.message_client().post(&outgoing.posted(delay), keyed, options).await
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Application {
     pub(crate) always_sends_paths: bool,
     pub(crate) hidden_feature: Option<Feature>,
     pub(crate) providers: Providers,
-    /// See [`Hosting::runs_twice`](tumen_actors::entities::Hosting::runs_twice).
+    /// See [`PerNode::runs_twice`](tumen_actors::entities::PerNode::runs_twice).
     pub(crate) runs_handlers_twice: bool,
     /// Mistakes in the registrations, which the start reports.
     pub(crate) problems: Vec<String>,

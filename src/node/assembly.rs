@@ -48,7 +48,7 @@ use super::health::top::Tops;
 use super::membership::cluster_client::ClusterClient;
 use super::membership::http_discovery::HttpDiscovery;
 use super::membership::peer_query_handler::PeerQueryHandler;
-use super::messages::client::Letters;
+use super::messages::client::MessageClient;
 use super::placement::draining::NodeOrders;
 use super::placement::load_balancer::follow_load;
 use super::placement::load_survey::LoadSurveys;
@@ -162,7 +162,7 @@ impl Node {
             orders: NodeOrders::new(cluster.clone()),
             waiting_queries: WaitingQueries::new(partitions.clone(), Arc::clone(&lines)),
             event_requests: EventRequests::new(partitions.clone(), entities.clone(), lines, stopped.clone()),
-            letters: Letters::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
+            letters: MessageClient::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
             cuts: Cuts::new(partitions.clone(), has_kinds),
             message_cuts: MessageCuts::new(partitions.clone(), entities.clone()),

@@ -35,7 +35,7 @@ use super::health::events::EventLog;
 use super::health::round_trips::RoundTrips;
 use super::membership::cluster_client::ClusterClient;
 use super::membership::peer_query_handler::PeerQueryHandler;
-use super::messages::client::Letters;
+use super::messages::client::MessageClient;
 use super::placement::draining::NodeOrders;
 use super::resources::Resources;
 use super::security::secrets::Secrets;
@@ -98,7 +98,7 @@ pub(super) struct Inner {
     pub(super) entity_client: EntityClient,
     pub(super) event_requests: EventRequests,
     pub(super) waiting_queries: WaitingQueries,
-    pub(super) letters: Letters,
+    pub(super) letters: MessageClient,
     pub(super) reply_streams: Arc<Streams>,
     pub(super) backups: Arc<Backups>,
     pub(super) cuts: Cuts,
@@ -216,7 +216,7 @@ impl Node {
     }
 
     #[inline]
-    pub(crate) fn letters(&self) -> &Letters {
+    pub(crate) fn message_client(&self) -> &MessageClient {
         &self.inner.letters
     }
 

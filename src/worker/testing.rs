@@ -48,8 +48,8 @@ pub(crate) struct TestWorker {
 }
 
 impl TestWorker {
-    pub(crate) async fn start(hosting: WorkerKindResult) -> Self {
-        Self { worker: start_host(hosting.unwrap()).await.unwrap() }
+    pub(crate) async fn start(per_node: WorkerKindResult) -> Self {
+        Self { worker: start_host(per_node.unwrap()).await.unwrap() }
     }
 
     pub(crate) async fn call<M: Message>(&mut self, message: &M) -> Result<M::Reply, CallError> {

@@ -21,7 +21,7 @@ use tumen_core::partitions::request::CallError;
 use super::attempt::{Attempt, End, Ended};
 use super::detached::{Instruction, News, Report, SILENT_MAX};
 use crate::codec;
-use crate::entities::Hosting;
+use crate::entities::PerNode;
 use crate::entities::partition::Partition;
 use crate::entities::replies::encode_reply;
 use crate::partitions::Router;
@@ -46,15 +46,15 @@ pub(super) struct Detachable {
 
 impl Detachable {
     pub(crate) fn new(attempt: Attempt, partition: &Partition) -> Self {
-        let hosting = Arc::clone(&partition.records.kinds().hosting);
+        let per_node = Arc::clone(&partition.records.kinds().per_node);
         let letter = attempt.effect.letter();
         let part = Part::Task { name: letter.name.into(), entity: Some(letter.from.into()) };
         let watched = partition.watched.watch_part(part, StopSignal::default());
 
         let id = attempt.id();
         let cancelled = attempt.cancelled.clone();
-        let counted = hosting.in_place.enter();
-        let stop = stop_with_node(hosting, watched.clone(), attempt.turn.entity.supervision.stop_limit());
+        let counted = per_node.in_place.enter();
+        let stop = stop_with_node(per_node, watched.clone(), attempt.turn.entity.supervision.stop_limit());
         let run = attempt.run(partition, watched.clone());
         let future = async move {
             tokio::select! {
@@ -80,7 +80,7 @@ impl Detachable {
             partition: partition.slot.fence().partition,
             attempt: self.id,
         };
-        partition.records.kinds().hosting.in_place.spawn(self.run_detached(primary, Instant::now()));
+        partition.records.kinds().per_node.in_place.spawn(self.run_detached(primary, Instant::now()));
     }
 
     async fn run_detached(self, primary: Primary, since: Instant) {
@@ -112,8 +112,8 @@ impl Future for Detachable {
 }
 
 /// Raises an attempt's stop signal when it has only its kind's stop time left, and then drops it. Never returns.
-async fn stop_with_node(hosting: Arc<Hosting>, watched: Watched, stop_limit: Duration) -> Ended {
-    let deadline = hosting.in_place.deadline().await;
+async fn stop_with_node(per_node: Arc<PerNode>, watched: Watched, stop_limit: Duration) -> Ended {
+    let deadline = per_node.in_place.deadline().await;
     sleep(deadline.saturating_duration_since(Instant::now()).saturating_sub(stop_limit)).await;
     watched.kill_at(deadline);
     std::future::pending().await

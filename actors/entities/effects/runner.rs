@@ -144,7 +144,7 @@ impl Effects {
 
             // Such an attempt would prolong the node's stop, or be cut off by it.
             let is_too_late =
-                queue.policy().finishes_in_place && partition.records.kinds().hosting.in_place.is_stopping();
+                queue.policy().finishes_in_place && partition.records.kinds().per_node.in_place.is_stopping();
             if is_too_late || effect.is_claimed() || suspects.holds_letter(&effect.letter()) {
                 messages.shared.effects().pause(effect.number, after(partition.unix(), HELD_CHECK_EVERY));
                 continue;

@@ -24,10 +24,10 @@ use super::time_slices::TimeSlices;
 use super::timers::TimerCheckpoint;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::TurnEntity;
-use crate::entities::hosting::Hosting;
 use crate::entities::kind::EntityKind;
 use crate::entities::messages::store::InboxLetter;
 use crate::entities::partition::place::ActivationPlace;
+use crate::entities::per_node::PerNode;
 use crate::overload::backlog::Backlog;
 
 /// Memory of an active entity besides its state, in bytes.
@@ -53,7 +53,7 @@ pub(crate) struct Activation {
     pub(crate) kind: Arc<EntityKind>,
     /// Estimate of its memory, as the node's counter has it, in bytes.
     len: u64,
-    hosting: Arc<Hosting>,
+    per_node: Arc<PerNode>,
     /// Its record at the end of the log. Only [`Self::set_stored`] changes it.
     pub(crate) stored: Option<EntityRecord>,
     /// `None` while a handler has the object, and before it is loaded.
@@ -116,7 +116,7 @@ impl Activations {
         &mut self,
         id: &str,
         kind: Arc<EntityKind>,
-        hosting: Arc<Hosting>,
+        per_node: Arc<PerNode>,
         stored: Option<EntityRecord>,
         now: Instant,
     ) -> ActivationPlace {
@@ -125,7 +125,7 @@ impl Activations {
             id: id.into(),
             kind,
             len: 0,
-            hosting,
+            per_node,
             stored: None,
             entity: None,
             running: None,
@@ -235,7 +235,7 @@ impl Activation {
         let len = (ACTIVATION_LEN + 2 * stored.as_ref().map_or(0, |it| it.as_bytes().len()) as u64)
             .next_multiple_of(128);
         if len != self.len {
-            self.hosting.active_len.fetch_add(len.wrapping_sub(self.len), Ordering::Relaxed);
+            self.per_node.active_len.fetch_add(len.wrapping_sub(self.len), Ordering::Relaxed);
         }
         self.stored = stored;
         self.len = len;
@@ -271,7 +271,7 @@ impl Activation {
 
 impl Drop for Activation {
     fn drop(&mut self) {
-        self.hosting.active_len.fetch_sub(self.len, Ordering::Relaxed);
+        self.per_node.active_len.fetch_sub(self.len, Ordering::Relaxed);
         self.kind.counters.active.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -59,7 +59,7 @@ pub(crate) struct HandlerRun {
     pub(crate) instance: Instance,
     pub(crate) stored: Option<EntityRecord>,
     pub(crate) trigger: Trigger,
-    /// See [`Hosting::runs_twice`](crate::entities::Hosting::runs_twice).
+    /// See [`PerNode::runs_twice`](crate::entities::PerNode::runs_twice).
     pub(crate) runs_twice: bool,
 }
 

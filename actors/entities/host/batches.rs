@@ -118,7 +118,7 @@ impl EntityHost {
         // This comes before the first poll, because `handle_ended` reads the cause.
         activation.running = Some(cause);
 
-        let runs_twice = self.partition.records.kinds().hosting.runs_twice;
+        let runs_twice = self.partition.records.kinds().per_node.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
         let oversight =
             Oversight { watched: self.partition.watched.clone(), kind, id, arrived_at, gate, noting };

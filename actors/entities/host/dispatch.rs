@@ -81,7 +81,7 @@ impl EntityHost {
 
         let kinds = self.partition.records.kinds();
         let kind = Arc::clone(kinds.get(kind)?);
-        let hosting = Arc::clone(&kinds.hosting);
+        let per_node = Arc::clone(&kinds.per_node);
 
         // The table's lock ends with this statement, because the lookup in the caches takes it again.
         let found = self.partition.records.read().entity(id);
@@ -91,7 +91,7 @@ impl EntityHost {
         };
 
         let Some(stored) = found else {
-            let place = self.active.insert(id, kind, hosting, None, self.partition.now.instant);
+            let place = self.active.insert(id, kind, per_node, None, self.partition.now.instant);
             // The entity counts as busy, so that its calls queue in order and nothing changes the record that is being read.
             self.active[place].running = Some(Cause::Loading);
             self.reads.load(place, Arc::clone(&self.active[place].id));
@@ -101,7 +101,7 @@ impl EntityHost {
         if stored.is_none() {
             self.partition.check_first_entity()?;
         }
-        Ok(self.active.insert(id, kind, hosting, stored, self.partition.now.instant))
+        Ok(self.active.insert(id, kind, per_node, stored, self.partition.now.instant))
     }
 
     /// The record of an entity has arrived. It was busy meanwhile, so nothing has changed it.
@@ -250,6 +250,6 @@ impl EntityHost {
 
     fn has_too_many_active(&self) -> bool {
         self.active.len() > ACTIVE_KEPT
-            || self.partition.records.kinds().hosting.objects_len() > self.partition.active_len_max
+            || self.partition.records.kinds().per_node.objects_len() > self.partition.active_len_max
     }
 }

@@ -11,8 +11,8 @@ use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
-use crate::entities::hosting::Hosting;
 use crate::entities::kind::{EntityKind, EntityKinds};
+use crate::entities::per_node::PerNode;
 use crate::entities::replies::encode_reply;
 use crate::table::Table;
 
@@ -25,14 +25,15 @@ pub struct Index {
     pub kind: Arc<EntityKind>,
     /// Its place among those of its kind.
     pub(super) place: usize,
-    pub(super) hosting: Arc<Hosting>,
+    pub(super) per_node: Arc<PerNode>,
 }
 
 impl Index {
     /// Returns the indexes of all kinds.
     pub fn all(kinds: &EntityKinds) -> impl Iterator<Item = Self> {
         kinds.all.iter().flat_map(move |kind| {
-            let at = move |place| Self { kind: Arc::clone(kind), place, hosting: Arc::clone(&kinds.hosting) };
+            let at =
+                move |place| Self { kind: Arc::clone(kind), place, per_node: Arc::clone(&kinds.per_node) };
             (0..kind.indexes.len()).map(at)
         })
     }
@@ -53,19 +54,19 @@ impl Index {
 
     /// Makes all partitions of the node rebuild it, and later ones if their rows have this meaning.
     pub(super) fn distrust(&self, meaning: u32) {
-        self.hosting.indexes.distrusted.send_modify(|all| {
+        self.per_node.indexes.distrusted.send_modify(|all| {
             all.entry(self.info().fingerprint).or_default().insert(meaning);
         });
     }
 
     /// Number of the meanings that the node distrusts.
     pub(super) fn differences(&self) -> usize {
-        self.hosting.indexes.distrusted.borrow().get(&self.info().fingerprint).map_or(0, BTreeSet::len)
+        self.per_node.indexes.distrusted.borrow().get(&self.info().fingerprint).map_or(0, BTreeSet::len)
     }
 
     /// Returns a higher meaning if rows with this one must be rebuilt. Their partition began after this many differences.
     pub(super) fn required_meaning(&self, stored: u32, differences: usize) -> u32 {
-        let all = self.hosting.indexes.distrusted.borrow();
+        let all = self.per_node.indexes.distrusted.borrow();
         match all.get(&self.info().fingerprint) {
             Some(meanings) if meanings.len() > differences || meanings.contains(&stored) => {
                 meanings.last().map_or(stored, |last| last.saturating_add(1).max(stored))

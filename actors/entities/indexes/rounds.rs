@@ -122,7 +122,7 @@ impl Index {
 
     /// Takes the sample of a new primary. The result holds as that of [`Self::check_round`] does.
     pub(super) async fn sample_table(&self, table: &Table, size: usize) -> Result<Checked, RoundError> {
-        let _turn = self.hosting.indexes.samples.acquire().await;
+        let _turn = self.per_node.indexes.samples.acquire().await;
         let wrong = self.sample(&Local { index: self, table }, size).await?.wrong;
         Ok(Checked { wrong, ..Checked::default() })
     }

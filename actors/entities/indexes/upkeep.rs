@@ -30,10 +30,10 @@ use super::index::Index;
 use crate::alarm::Alarm;
 use crate::calls::delivery::{Answer, Delivery};
 use crate::compat::indexes::serves_older_caller;
-use crate::entities::hosting::indexes::Distrusted;
 use crate::entities::kind::EntityKind;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::Reads;
+use crate::entities::per_node::indexes::Distrusted;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::table::from_caches;
 use crate::{codec, upkeep, watch};
@@ -96,7 +96,7 @@ impl Indexes {
                 && opening::own_stamp(partition).is_none(),
         };
         if indexes.exist() {
-            indexes.await_difference(kinds.hosting.indexes.distrusted.subscribe());
+            indexes.await_difference(kinds.per_node.indexes.distrusted.subscribe());
         }
         indexes.plan(partition);
         indexes.may_have_lost_rows = false;

@@ -160,7 +160,7 @@ pub(crate) fn run(
 pub(crate) async fn try_all(kinds: &EntityKinds, records: &[EntityRecord]) {
     for kind in kinds.all.iter().filter(|kind| !kind.indexes.is_empty() && !hangs_in(kind)) {
         let own = records.iter().filter(|record| record.kind_and_key().0 == kind.name).cloned().collect();
-        drop(run(Lane::Writes, kinds.hosting.overseer.get(), kind, own).await);
+        drop(run(Lane::Writes, kinds.per_node.overseer.get(), kind, own).await);
     }
 }
 

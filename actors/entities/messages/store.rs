@@ -18,10 +18,10 @@ use tumen_core::table::{CollectionId, Row};
 use super::quorum_waits::QuorumWaits;
 use crate::calls::delivery::{Answer, Delivery};
 use crate::calls::export_parts::with_id;
-use crate::entities::hosting::Hosting;
 use crate::entities::kind::EntityKinds;
 use crate::entities::partition::Partition;
 use crate::entities::partition::reads::{Finished, Reads};
+use crate::entities::per_node::PerNode;
 use crate::entities::scope::outgoing::SharedMessages;
 use crate::replication::{LockedLog, NewKeys};
 use crate::table::{Table, TableError};
@@ -69,7 +69,7 @@ pub(crate) struct MessageStore {
     is_stale: bool,
     /// True while a reader thread fetches the delayed letters that are due.
     is_reading_delayed: bool,
-    hosting: Arc<Hosting>,
+    per_node: Arc<PerNode>,
     /// This worker's number in the node's figures.
     reporter: u64,
     /// They are not updated before this time.
@@ -78,9 +78,9 @@ pub(crate) struct MessageStore {
 
 impl MessageStore {
     pub(crate) fn new(table: &Table, kinds: &EntityKinds) -> Self {
-        let hosting = &kinds.hosting;
+        let per_node = &kinds.per_node;
         let mut messages = Self {
-            shared: SharedMessages::new(&hosting.letter_budget),
+            shared: SharedMessages::new(&per_node.letter_budget),
             inboxes: Inboxes::default(),
             marks: Marks::default(),
             next_delayed: None,
@@ -92,8 +92,8 @@ impl MessageStore {
             has_changed: false,
             is_stale: false,
             is_reading_delayed: false,
-            hosting: Arc::clone(hosting),
-            reporter: hosting.backlogs.register(),
+            per_node: Arc::clone(per_node),
+            reporter: per_node.backlogs.register(),
             report_at: None,
         };
         messages.load(table);
@@ -399,7 +399,7 @@ impl MessageStore {
             let lags = self.shared.effects().lags();
             let effects = self.shared.effects().backlog();
             let messages = self.backlog_without_effects(table);
-            self.hosting.backlogs.report(self.reporter, messages, effects, effects_ratio, lags);
+            self.per_node.backlogs.report(self.reporter, messages, effects, effects_ratio, lags);
             self.report_at = Some(now + REPORT_EVERY);
         }
         if self.has_changed { self.report_at } else { None }
@@ -408,7 +408,7 @@ impl MessageStore {
 
 impl Drop for MessageStore {
     fn drop(&mut self) {
-        self.hosting.backlogs.remove(self.reporter);
+        self.per_node.backlogs.remove(self.reporter);
     }
 }
 

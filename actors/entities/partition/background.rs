@@ -23,7 +23,7 @@ pub(crate) fn take_turn(
     partition: &Partition,
     purpose: Purpose,
 ) -> impl Future<Output = OwnedMutexGuard<()>> + Send + use<> {
-    let shared = &partition.records.kinds().hosting.indexes;
+    let shared = &partition.records.kinds().per_node.indexes;
     let (turns, pause) = match purpose {
         Purpose::Build => (Arc::clone(&shared.builds), BUILD_PAUSE),
         Purpose::Check => (Arc::clone(&shared.checks), CHECK_PAUSE),

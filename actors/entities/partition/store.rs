@@ -105,9 +105,9 @@ impl EntityStore {
     }
 
     fn run_query(&self, code: &dyn EntityType, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
-        let copies = &self.kinds.hosting.decoded_states;
+        let copies = &self.kinds.per_node.decoded_states;
         let answer = || table::blocking(|| code.query(query, stored, &self.table, copies));
-        let overseer = self.kinds.hosting.overseer.get();
+        let overseer = self.kinds.per_node.overseer.get();
         let activity = Activity::Message(query.message);
         let entity = || ActorName::entity(query.id);
 

@@ -26,7 +26,7 @@ pub use super::effects::CancelledEffect;
 pub(crate) use super::effects::drop_cancelled_results;
 use crate::call_chain;
 use crate::clock::random_u128;
-use crate::entities::hosting::message_budget::LetterBudget;
+use crate::entities::per_node::message_budget::LetterBudget;
 use crate::table::Table;
 
 /// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.

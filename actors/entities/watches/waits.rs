@@ -17,10 +17,10 @@ use tumen_core::{SortedMap, encoding};
 use super::events;
 use crate::calls::StateMachine;
 use crate::calls::delivery::Delivery;
-use crate::entities::hosting::Hosting;
 use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
 use crate::entities::partition::store::EntityStore;
+use crate::entities::per_node::PerNode;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::table::{Table, from_caches};
 use crate::{call_chain, codec};
@@ -71,7 +71,7 @@ struct Asked {
 /// One wait. It counts in the node's totals until it is dropped.
 struct Parked {
     asked: Arc<Asked>,
-    hosting: Arc<Hosting>,
+    per_node: Arc<PerNode>,
     len: u64,
 }
 
@@ -128,8 +128,8 @@ impl Waits {
         }
 
         let len = (WAIT_LEN + body.len() + asked.identity.as_deref().map_or(0, str::len)) as u64;
-        let hosting = &partition.records.kinds().hosting;
-        if hosting.waits_len.load(Ordering::Relaxed) + len > Hosting::WAITS_LEN_MAX {
+        let per_node = &partition.records.kinds().per_node;
+        if per_node.waits_len.load(Ordering::Relaxed) + len > PerNode::WAITS_LEN_MAX {
             return Err(CallError::Overloaded);
         }
         let Some(own_line) = self.lines.get_mut(&line) else { return Ok(Accepted::NoLine) };
@@ -143,7 +143,7 @@ impl Waits {
             groups.push(Group { asked: Arc::new(asked), waits: BTreeSet::new() });
         }
         groups[at].waits.insert((line, number));
-        own_line.parked.insert(number, Parked::new(&groups[at].asked, hosting, len));
+        own_line.parked.insert(number, Parked::new(&groups[at].asked, per_node, len));
         Ok(Accepted::Parked { is_stored })
     }
 
@@ -328,17 +328,17 @@ impl Asked {
 }
 
 impl Parked {
-    fn new(asked: &Arc<Asked>, hosting: &Arc<Hosting>, len: u64) -> Self {
-        hosting.waits.fetch_add(1, Ordering::Relaxed);
-        hosting.waits_len.fetch_add(len, Ordering::Relaxed);
-        Self { asked: Arc::clone(asked), hosting: Arc::clone(hosting), len }
+    fn new(asked: &Arc<Asked>, per_node: &Arc<PerNode>, len: u64) -> Self {
+        per_node.waits.fetch_add(1, Ordering::Relaxed);
+        per_node.waits_len.fetch_add(len, Ordering::Relaxed);
+        Self { asked: Arc::clone(asked), per_node: Arc::clone(per_node), len }
     }
 }
 
 impl Drop for Parked {
     fn drop(&mut self) {
-        self.hosting.waits.fetch_sub(1, Ordering::Relaxed);
-        self.hosting.waits_len.fetch_sub(self.len, Ordering::Relaxed);
+        self.per_node.waits.fetch_sub(1, Ordering::Relaxed);
+        self.per_node.waits_len.fetch_sub(self.len, Ordering::Relaxed);
     }
 }
 

@@ -68,7 +68,7 @@ pub(super) fn capacity(parts: &NodeParts) -> CapacityReports {
         &parts.hub,
         Arc::clone(&parts.view),
         parts.runtime.replication.clone(),
-        Arc::clone(&parts.runtime.entities.hosting.letter_budget),
+        Arc::clone(&parts.runtime.entities.per_node.letter_budget),
         parts.runtime.ports.coordinator.clone(),
     )
 }

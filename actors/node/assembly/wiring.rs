@@ -94,10 +94,10 @@ impl CommonParts {
         let names = Kinds::new(vec![directory]).expect("one kind, with names of its own");
         let kinds = KindsByGroup { users, names };
         let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
-        let hosting = crate::entities::kinds_in(&kinds.users).hosting;
-        hosting.overseer.get_or_init(|| lease_guard.overseer().clone());
+        let per_node = crate::entities::kinds_in(&kinds.users).per_node;
+        per_node.overseer.get_or_init(|| lease_guard.overseer().clone());
         // They must leave room for the entities that handle messages.
-        hosting.decoded_states.set_len_max(budget.active() / 2);
+        per_node.decoded_states.set_len_max(budget.active() / 2);
 
         Self {
             id,

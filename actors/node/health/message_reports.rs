@@ -42,13 +42,13 @@ impl LetterReports {
     }
 
     fn publish(&self, now: UnixMillis) {
-        let hosting = &self.kinds.hosting;
-        let mut all = hosting.backlogs.total();
+        let per_node = &self.kinds.per_node;
+        let mut all = per_node.backlogs.total();
         if self.pause.effects_hold().is_some() {
             // Effects that an operator holds are not stuck.
-            all.oldest = hosting.backlogs.oldest_message();
+            all.oldest = per_node.backlogs.oldest_message();
         }
-        all.full += hosting.letter_budget.full_count() as u64;
+        all.full += per_node.letter_budget.full_count() as u64;
         let is_stuck = all.full > 0 || all.age(now) >= STUCK_AFTER;
         let own = if is_stuck { all } else { Backlog { dead: all.dead, ..Backlog::default() } };
         if let Err(error) = self.retained.publish(own) {

@@ -46,7 +46,7 @@ impl ProjectionReports {
         let is_stuck = |since: &UnixMillis| {
             !are_held && Duration::from_millis(now.0.saturating_sub(since.0)) >= STUCK_AFTER
         };
-        let backlogs = &self.kinds.hosting.backlogs;
+        let backlogs = &self.kinds.per_node.backlogs;
         let infos = self.kinds.all.iter().flat_map(|kind| &kind.projections);
         let own =
             infos.map(|info| (info.name.to_owned(), backlogs.lag_of(info.name).oldest.filter(is_stuck)));

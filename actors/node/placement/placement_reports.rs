@@ -126,7 +126,7 @@ impl PlacementReports {
         let mut primaries = snapshot.partitions().filter_map(|(_, assignment)| snapshot.primary(assignment));
         !is_leaving
             || primaries.any(|it| *it.id() == self.id)
-            || self.entities.hosting.in_place.has_attempts()
+            || self.entities.per_node.in_place.has_attempts()
     }
 
     /// Lets the leader remove the leaving members whose children have moved, and whose effects have ended. An earlier

@@ -22,7 +22,7 @@ impl Runtime {
         let configuration = view.configuration();
         let directories = runtime.names.table().used_ratios();
         let exchange = runtime.exchange.figures();
-        let hosting = &runtime.entities.hosting;
+        let per_node = &runtime.entities.per_node;
         let queues = runtime.lease_guard.overseer().queue_budget();
 
         let tables = runtime.replication.tables();
@@ -51,9 +51,9 @@ impl Runtime {
                 "client_sessions",
                 ratio(runtime.replication.most_sessions(), SessionLimits::default().sessions_max),
             ),
-            ("waiting_messages", hosting.letter_budget.used_ratio()),
-            ("waiting_effects", hosting.backlogs.effects_ratio()),
-            ("waits", hosting.waits_ratio()),
+            ("waiting_messages", per_node.letter_budget.used_ratio()),
+            ("waiting_effects", per_node.backlogs.effects_ratio()),
+            ("waits", per_node.waits_ratio()),
             ("delayed_messages", tray(Tray::DELAYED, DELAYED_LEN_MAX)),
             ("dead_letters", tray(Tray::DEAD, DEAD_LEN_MAX)),
         ];
@@ -64,7 +64,7 @@ impl Runtime {
 
     /// Number of watches and queries that wait in the partitions that this node leads.
     pub fn parked_waits(&self) -> u64 {
-        self.parts.runtime.entities.hosting.waits.load(Ordering::Relaxed)
+        self.parts.runtime.entities.per_node.waits.load(Ordering::Relaxed)
     }
 }
 

@@ -9,7 +9,7 @@
 //! The data of a kind that this program lacks stays as bytes: its last state, and the changes since. State snapshots carry
 //! both, and a program that has the kind applies them.
 
-mod cuts;
+mod backup;
 pub(crate) mod detached;
 mod format;
 mod snapshots;
@@ -27,7 +27,7 @@ use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::Sessions;
 use tumen_core::table::Part;
 
-pub(crate) use self::cuts::StateAtCut;
+pub(crate) use self::backup::StateAtCut;
 use self::format::KindData;
 pub(crate) use self::snapshots::WithRows;
 pub(crate) use self::table_kinds::TableKinds;

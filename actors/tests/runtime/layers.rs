@@ -26,7 +26,7 @@ const SRC_ORDER: &str = "text https address error audit arbiter config telemetry
 
 const CORE_ENTITIES_ORDER: &str = "requests handlers messages indexes watches projections effects backup";
 
-const ACTORS_ENTITIES_ORDER: &str = "replies hosting scope kind partition indexes messages watches projections effects handlers \
+const ACTORS_ENTITIES_ORDER: &str = "replies per_node scope kind partition indexes messages watches projections effects handlers \
                                      schedules backup host worker";
 
 /// The names of the features, which are the same in each crate. `docs/internals/architecture.md` has a row for each.
@@ -63,7 +63,7 @@ const EDGES: [(&str, &str); 4] = [
     ("storage", "journal.rs journal/records.rs store/boot_marks.rs"),
     (
         "actors",
-        "calls/delivery.rs entities/indexes/upkeep.rs entities/messages/retries.rs \
+        "calls/delivery.rs entities/host.rs entities/indexes/upkeep.rs entities/messages/retries.rs \
          names/delivery/messenger.rs partitions/router/attempt.rs partitions/router/casts/batch.rs \
          replication/leadership/kinds.rs replication/store/loading.rs replication/store/offline/logs.rs \
          replication/store/setting_aside.rs replication/store/trimming.rs replication/store/writer.rs",

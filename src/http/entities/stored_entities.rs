@@ -41,7 +41,7 @@ pub(crate) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         "key": key,
         "partition": partition.as_ref().map(|partition| &partition.name),
         "node": partition.as_ref().map(|partition| &partition.primary_node),
-        "waiting_messages": app.node.letters().backlog_of(kind, key).await.ok(),
+        "waiting_messages": app.node.message_client().backlog_of(kind, key).await.ok(),
         "state_bytes": record.state().len(),
         "item_bytes": item_bytes,
         "state_version": record.version(),

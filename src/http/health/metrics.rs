@@ -212,7 +212,7 @@ fn put_effects(page: &mut Page, effects: &[&EffectKind]) {
 }
 
 fn put_backlogs(page: &mut Page, node: &Node) {
-    let backlog = node.entity_client().entity_kinds().hosting.backlogs.total();
+    let backlog = node.entity_client().entity_kinds().per_node.backlogs.total();
     let help = "Sent messages that wait in the partitions that this node leads.";
     page.gauge("tumen_messages_waiting", help, backlog.waiting);
     page.gauge("tumen_messages_waiting_bytes", "Length of these messages.", backlog.waiting_len);

@@ -117,7 +117,7 @@ async fn answer_on(
         condition.write(&mut marked);
         marked.extend_from_slice(&body);
         app.node
-            .letters()
+            .message_client()
             .post(&Posted { to, message, name: route.message_name, delay, body: &marked }, keyed, options)
             .await?;
         return Ok(StatusCode::ACCEPTED.into_response());

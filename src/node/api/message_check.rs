@@ -74,11 +74,11 @@ impl Admin<'_> {
             .collect();
 
         let before: BTreeMap<u32, Received> =
-            node.letters().ask_each(COUNT_RECEIVED, without_body(&all)).await;
+            node.message_client().ask_each(COUNT_RECEIVED, without_body(&all)).await;
         let sent: BTreeMap<u32, BTreeMap<u32, Sent>> =
-            node.letters().ask_each(COUNT_SENT, marks_by_sender(&before)?).await;
+            node.message_client().ask_each(COUNT_SENT, marks_by_sender(&before)?).await;
         let after: BTreeMap<u32, Received> =
-            node.letters().ask_each(COUNT_RECEIVED, without_body(sent.keys())).await;
+            node.message_client().ask_each(COUNT_RECEIVED, without_body(sent.keys())).await;
 
         let unanswered: BTreeSet<u32> = all.into_iter().filter(|index| !after.contains_key(index)).collect();
         let mut check = MessageCheck {

@@ -18,7 +18,7 @@ impl Admin<'_> {
     /// # Errors
     /// A partition did not answer: see [`Node::call`].
     pub async fn message_backlog(&self) -> Result<MessageBacklog> {
-        let all: Backlog = self.node.letters().backlogs().await?.into_iter().sum();
+        let all: Backlog = self.node.message_client().backlogs().await?.into_iter().sum();
         let age = all.age(self.node.runtime().lease_guard().clock().unix());
         let Backlog { waiting, waiting_len: waiting_bytes, failing, full, delayed, dead, is_used, .. } = all;
         let oldest_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
@@ -31,7 +31,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::message_backlog`], or `after` is no id.
     pub async fn failing_messages(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.letters().list_letters(false, after, limit).await
+        self.node.message_client().list_letters(false, after, limit).await
     }
 
     /// As [`Self::failing_messages`], for the messages that no handler accepted.
@@ -39,7 +39,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::failing_messages`].
     pub async fn dead_letters(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.letters().list_letters(true, after, limit).await
+        self.node.message_client().list_letters(true, after, limit).await
     }
 
     /// As [`Self::failing_messages`], for the messages whose delay hasn't ended. With `entity`, such as `cart/7`, it lists
@@ -53,7 +53,7 @@ impl Admin<'_> {
         after: &str,
         limit: usize,
     ) -> Result<Vec<UndeliveredMessage>> {
-        self.node.letters().list_delayed(entity, after, limit).await
+        self.node.message_client().list_delayed(entity, after, limit).await
     }
 
     /// Delivers a dead letter again, after the messages that wait for its receiver. For a failing message it ends the pause.
@@ -61,7 +61,7 @@ impl Admin<'_> {
     /// # Errors
     /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
     pub async fn retry_message(&self, id: &str) -> Result<()> {
-        self.node.letters().order_letter(id, Order::Retry).await
+        self.node.message_client().order_letter(id, Order::Retry).await
     }
 
     /// Makes a failing message or a waiting effect a dead letter, so that the next one can begin.
@@ -69,7 +69,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn skip_message(&self, id: &str) -> Result<()> {
-        self.node.letters().order_letter(id, Order::Skip).await
+        self.node.message_client().order_letter(id, Order::Skip).await
     }
 
     /// Deletes a dead letter or a delayed message for good.
@@ -77,7 +77,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn drop_message(&self, id: &str) -> Result<()> {
-        self.node.letters().order_letter(id, Order::Discard).await
+        self.node.message_client().order_letter(id, Order::Discard).await
     }
 
     /// Lists up to `limit` unfinished effects, in pages as [`Self::failing_messages`]. With `entity`, such as `order/7`, it
@@ -91,7 +91,7 @@ impl Admin<'_> {
         after: &str,
         limit: usize,
     ) -> Result<Vec<PendingEffect>> {
-        self.node.letters().list_effects(entity, after, limit).await
+        self.node.message_client().list_effects(entity, after, limit).await
     }
 
     /// Lists the [projections](crate::entity::Projected) with their lag. A partition that doesn't answer counts as not started.
@@ -99,7 +99,7 @@ impl Admin<'_> {
     /// # Errors
     /// This node is in no cluster yet.
     pub async fn projections(&self) -> Result<Vec<ProjectionStatus>> {
-        self.node.letters().list_projections().await
+        self.node.message_client().list_projections().await
     }
 
     /// Lets no attempt of any effect begin until [`Self::release_effects`], also after restarts and restores. Running attempts

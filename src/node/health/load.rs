@@ -60,7 +60,7 @@ impl Loads {
         let snapshot = self.cluster.snapshot();
         let receiving = transfers.filter(|handover| handover.to == *self.cluster.own_name());
         let receiving = receiving.filter_map(|handover| Some(snapshot.as_ref()?.name_of(handover.partition)));
-        let backlog = self.entity_kinds.hosting.backlogs.total();
+        let backlog = self.entity_kinds.per_node.backlogs.total();
 
         json!({
             "boot": format!("{:x}", self.cluster.runtime().id().boot.0),

@@ -85,13 +85,13 @@ pub struct UndeliveredMessage {
 }
 
 /// The part of a node that posts and lists sent messages.
-pub(crate) struct Letters {
+pub(crate) struct MessageClient {
     partitions: PartitionClient,
     entities: EntityClient,
     sender: Arc<MessageSender>,
 }
 
-impl Letters {
+impl MessageClient {
     pub(crate) const fn new(
         partitions: PartitionClient,
         entities: EntityClient,

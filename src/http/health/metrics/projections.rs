@@ -8,8 +8,8 @@ use crate::node::Node;
 pub(super) fn put(page: &mut Page, node: &Node) {
     let kinds = node.entity_client().entity_kinds();
     let infos = kinds.all.iter().flat_map(|kind| &kind.projections);
-    let mut lags: Vec<Lag> = infos.map(|info| kinds.hosting.backlogs.lag_of(info.name)).collect();
-    let missing = kinds.hosting.backlogs.missing().into_iter().filter(|it| it.node == *node.name());
+    let mut lags: Vec<Lag> = infos.map(|info| kinds.per_node.backlogs.lag_of(info.name)).collect();
+    let missing = kinds.per_node.backlogs.missing().into_iter().filter(|it| it.node == *node.name());
     lags.extend(missing.map(|it| Lag { name: it.name, oldest: Some(it.since), ..Lag::default() }));
     if lags.is_empty() {
         return;

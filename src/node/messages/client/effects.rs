@@ -7,7 +7,7 @@ use tumen_core::entities::messages::Letter;
 use tumen_core::entities::messages::requests::{LIST_EFFECTS, Listed};
 
 use super::effect_id::EffectId;
-use super::{Letters, key_of, parse_id};
+use super::{MessageClient, key_of, parse_id};
 use crate::error::Result;
 
 /// An effect that has not ended.
@@ -36,7 +36,7 @@ pub struct PendingEffect {
     pub error: Option<String>,
 }
 
-impl Letters {
+impl MessageClient {
     pub(crate) async fn list_effects(
         &self,
         entity: Option<&str>,

@@ -8,7 +8,7 @@ use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::entities::projections::{LAGS, Lag, short_name};
 
-use super::Letters;
+use super::MessageClient;
 use crate::error::Result;
 
 /// How far a [projection](crate::entity::Projected) is behind its entities.
@@ -39,7 +39,7 @@ impl ProjectionStatus {
     }
 }
 
-impl Letters {
+impl MessageClient {
     pub(crate) async fn list_projections(&self) -> Result<Vec<ProjectionStatus>> {
         let kinds = self.entities.entity_kinds().all.iter();
         let mut names: BTreeSet<&str> =
@@ -57,7 +57,7 @@ impl Letters {
 
         let now = self.partitions.runtime().lease_guard().clock().unix();
         let obstacle = Requirement::PROJECTIONS.obstacle(&members);
-        let all_missing = self.entities.entity_kinds().hosting.backlogs.missing();
+        let all_missing = self.entities.entity_kinds().per_node.backlogs.missing();
         let status = |name: &str| {
             let missing = all_missing.iter().filter(|it| it.name == name).min_by_key(|it| it.since);
             let mut total = Lag::total(name, lags.iter().copied());

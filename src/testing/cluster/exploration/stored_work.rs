@@ -97,7 +97,7 @@ impl ExploredCluster {
     }
 
     async fn pending_effects(&self) -> Result<Vec<PendingEffect>> {
-        self.any_node().letters().list_effects(None, "", usize::MAX).await
+        self.any_node().message_client().list_effects(None, "", usize::MAX).await
     }
 }
 

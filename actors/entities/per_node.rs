@@ -16,16 +16,16 @@ pub(crate) mod message_budget;
 
 use self::decoded_states::DecodedStates;
 use self::indexes::SharedIndexes;
-use crate::entities::hosting::backlogs::Backlogs;
-use crate::entities::hosting::in_place::InPlace;
-use crate::entities::hosting::message_budget::LetterBudget;
+use crate::entities::per_node::backlogs::Backlogs;
+use crate::entities::per_node::in_place::InPlace;
+use crate::entities::per_node::message_budget::LetterBudget;
 use crate::supervision::Overseer;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// State that all entities of one node share.
 #[derive(Debug, Default)]
-pub struct Hosting {
+pub struct PerNode {
     /// The letters of the partitions that the node leads.
     pub backlogs: Backlogs,
     /// Their memory.
@@ -48,7 +48,7 @@ pub struct Hosting {
     pub overseer: OnceLock<Overseer>,
 }
 
-impl Hosting {
+impl PerNode {
     /// Memory for the waits in all partitions of a node, in bytes. Further ones are `Overloaded`.
     pub(crate) const WAITS_LEN_MAX: u64 = 128 << 20;
 
