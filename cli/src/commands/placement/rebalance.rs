@@ -3,7 +3,7 @@
 use std::io;
 
 use serde::Serialize;
-use tumen::http::shapes::{ClusterHealth, Partitions, Plan, Rebalanced};
+use tumen::http::shapes::{ClusterHealth, Plan, Rebalanced};
 
 use super::child_balance;
 use crate::commands::client::{CliError, Client, encoded};
