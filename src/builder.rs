@@ -48,7 +48,7 @@ use crate::node::{Application, ClusterEvent, Node};
 use crate::worker::kv::Kv;
 use crate::worker::{Replicated, Worker, WorkerHandlers, WorkerKindResult, replicated_kind, worker_kind};
 
-/// Builder of a node. [`Node::builder`] creates it.
+/// Configures and starts a node. Create a builder with [`Node::builder`].
 ///
 /// [`Builder::start`] checks all settings and reports all problems together.
 #[must_use = "a builder does nothing until it is started"]
@@ -83,8 +83,9 @@ macro_rules! setters {
 
 /// # Building a node
 impl Node {
-    /// Starts to build a node named `name` in the cluster `cluster`. The name survives restarts and must be unique among the
-    /// running nodes of a cluster. [`Builder::start`] checks both names, as it does all settings.
+    /// Creates a builder for a node named `name` in the cluster `cluster`. The node keeps its name across restarts, and
+    /// the name must be unique among the cluster's running nodes. [`Builder::start`] validates both names, along with
+    /// all other settings.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -100,9 +101,9 @@ impl Node {
         Builder::new(cluster.into()).set_text("name", name.into())
     }
 
-    /// Starts to build one of several nodes that have the same settings and no disks, such as the pods of a Deployment. The
-    /// node takes the name of its host, and listens at the port of its first seed. It needs [`Builder::bootstrap_expect`]
-    /// or [`Builder::arbiter`].
+    /// Creates a builder for one of several nodes that have identical settings and no disks, such as the pods of a
+    /// Deployment. The node uses its host name as its name, and listens on the port of its first seed. You must also
+    /// call [`Builder::bootstrap_expect`] or [`Builder::arbiter`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -112,7 +113,7 @@ impl Node {
         Builder::new(cluster.into())
     }
 
-    /// Starts to build a node from a resolved configuration. Only workers, children and other code can be added.
+    /// Creates a builder from a resolved configuration. You can add only workers, children and other code to it.
     pub const fn configured(config: Config) -> Builder<Config> {
         Builder::configured(config)
     }
@@ -198,7 +199,7 @@ impl Builder {
         files.into_iter().fold(self, |builder, (name, path)| builder.set(name, path.to_string_lossy()))
     }
 
-    /// Names the release of the application. See [`Config::release`].
+    /// Sets a text that identifies the version of your application. See [`Config::release`].
     pub fn release(self, name: impl Into<String>) -> Self {
         self.set_text("release", name.into())
     }
@@ -223,11 +224,11 @@ impl Builder {
         self.set_text("strategy", name.into())
     }
 
-    /// Places the replicas with a strategy of your own. All nodes of the cluster need it, because each of them may become
-    /// the leader.
+    /// Places the replicas with a custom strategy. Set the strategy on all nodes, because any node may become the
+    /// leader.
     ///
-    /// The leader rejects an assignment that breaks the rules, for example with two replicas on one node. The present
-    /// assignment then stays.
+    /// The leader rejects an invalid assignment, such as one with two replicas on the same node, and keeps the current
+    /// assignment.
     #[doc(alias = "assignNodesToPartition")]
     pub fn own_strategy(mut self, strategy: impl Strategy + 'static) -> Self {
         let name = strategy.name().to_owned();
@@ -319,8 +320,8 @@ impl Builder {
         self
     }
 
-    /// Starts the node. The node binds its ports, joins or founds its cluster, and serves the partitions that it is
-    /// assigned. The method does not wait for other nodes; use [`Node::ready`] for that.
+    /// Starts the node. The node binds its ports, joins or bootstraps its cluster, and serves the partitions that are
+    /// assigned to it. This method does not wait for other nodes; use [`Node::ready`] for that.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -331,8 +332,8 @@ impl Builder {
     /// ```
     ///
     /// # Errors
-    /// The configuration is invalid, and the error lists all problems; a port is in use; or the process already has a node.
-    /// Nothing is running then.
+    /// The configuration is invalid (the error lists all problems), a port is in use, or the process already has a
+    /// node. In each case, nothing is left running.
     ///
     /// # Panics
     /// The method was called outside a tokio runtime.
@@ -382,8 +383,9 @@ impl Builder<Config> {
 
 /// # Actors, resources and routes
 impl<C> Builder<C> {
-    /// Registers a kind of [entity](macro@crate::entity), [child](macro@crate::child) or [worker](macro@crate::worker) with
-    /// all its methods and routes. All nodes need the same entities and workers.
+    /// Registers a kind (type) of [entity](macro@crate::entity), [child](macro@crate::child) or
+    /// [worker](macro@crate::worker) with all its methods and routes. All nodes must register the same entities and
+    /// workers.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -395,8 +397,9 @@ impl<C> Builder<C> {
         E::register_with(self)
     }
 
-    /// Declares a [concurrency limit](crate::limits), which methods and effects name with `#[limit("name")]`. Each node has
-    /// its own permits. A later limit with the same name replaces an earlier one, so a test can replace the application's.
+    /// Declares a [concurrency limit](crate::limits), which you apply to methods and effects with `#[limit("name")]`.
+    /// Each node has its own permits. A later limit with the same name replaces the earlier one, so a test can override
+    /// the application's limit.
     ///
     /// [`Builder::start`] reports an invalid name, a limit without permits, and a method whose limit is not declared.
     ///
@@ -412,9 +415,9 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Gives the node a resource, such as a pool or a client. Its entities, workers and children receive it from
-    /// `cx.get::<T>()`, and other code from [`Node::resource`]. A node has one value of each type: a later one replaces an
-    /// earlier one, so a test can replace the application's.
+    /// Provides a resource, such as a connection pool or a client, to the node. Entities, workers and children get it
+    /// with `cx.get::<T>()`, and other code gets it with [`Node::resource`]. A node has one resource of each type. A
+    /// later resource replaces the earlier one, so a test can override the application's resource.
     ///
     /// ```
     /// struct Prices { url: String }
@@ -424,8 +427,8 @@ impl<C> Builder<C> {
         self.provide_with(|_| resource)
     }
 
-    /// As [`Self::provide`], with a function that receives the node's name at the start. It gives each node of a test its own
-    /// resource.
+    /// Like [`Self::provide`], but calls a function with the node's name when the node starts. Use it to give each node
+    /// in a test its own resource.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -443,13 +446,15 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Keeps a single child of the kind `K` running under this name, as long as this node runs. The node requests the start
-    /// once it is ready. The cluster restarts it with growing pauses, also if its first start fails, and never gives it
-    /// up. All nodes may register the same singleton. If the child is terminated, it stays so until a
-    /// node that registers it is restarted.
+    /// Declares a singleton: while this node runs, the cluster keeps one child (supervised actor) of the kind `K`
+    /// running under this name. All nodes may declare the same singleton.
     ///
-    /// Once all nodes that declare the singleton have the same new arguments, it restarts with them in good order. It keeps its
-    /// schedules and its saved state.
+    /// The node requests the start once it is ready. If the singleton fails, even on its first start, the cluster
+    /// restarts it with increasing backoff and never gives up. If you terminate the singleton, it stays stopped until a
+    /// node that declares it is restarted.
+    ///
+    /// If a deploy changes the arguments, the singleton restarts gracefully once all nodes that declare it have the
+    /// same new arguments. It keeps its schedules and its saved state.
     ///
     /// [`Builder::start`] reports an invalid name or invalid arguments.
     ///
@@ -496,12 +501,15 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Declares that the [singleton](Self::singleton) `to` had the name `from`. Call it after `singleton`.
+    /// Declares that the [singleton](Self::singleton) `to` was previously named `from`. Call this method after
+    /// `singleton`.
     ///
-    /// Once no member declares `from`, that singleton ends, and `to` starts with its schedules and its saved state. Until then,
-    /// this node's messages for `to` reach `from`. A rollback of the program renames it back.
+    /// Once no member declares `from` any more, that singleton stops, and `to` starts with the schedules and saved
+    /// state of `from`. Until then, this node's messages for `to` are delivered to `from`. If you roll the deploy back,
+    /// the singleton gets its previous name back.
     ///
-    /// If both names run already, `to` continues, and `from` is deleted with its schedules and its saved state.
+    /// If both singletons are already running, `to` keeps running, and `from` is deleted with its schedules and its
+    /// saved state.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -516,11 +524,12 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Keeps a [set of shards](crate::shards) running: `count` children of the kind `K` with the same arguments, spread evenly
-    /// over the nodes. Each reads its index and the count from [`ChildContext::shard`](crate::ChildContext::shard).
+    /// Keeps a [set of shards](crate::shards) running: `count` children of the kind `K` with the same arguments, spread
+    /// evenly over the nodes. Each shard reads its index and the count from
+    /// [`ChildContext::shard`](crate::ChildContext::shard).
     ///
-    /// Once all nodes that declare the set have the same new count or arguments, it restarts with them in good order.
-    /// [`Admin::resize`](crate::Admin::resize) changes the count without a deploy.
+    /// If a deploy changes the count or the arguments, the set restarts gracefully once all nodes that declare it have
+    /// the same new values. [`Admin::resize`](crate::Admin::resize) changes the count without a deploy.
     ///
     /// The name has 1 to 128 letters, digits and `._-@:`. [`Builder::start`] reports an invalid name, one that the builder uses
     /// twice, and a count above [`COUNT_MAX`](crate::shards::COUNT_MAX).
@@ -553,11 +562,11 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Serves routes of your own on the node's HTTP port, behind its TLS. They need no token. A handler can take [`Node`] as an
-    /// argument, and return [`Error`].
+    /// Serves your own routes on the node's HTTP port, with the node's TLS configuration. These routes need no token. A
+    /// handler can take [`Node`] as an argument, and return [`Error`].
     ///
-    /// tumen's routes come first, and [`Builder::start`] refuses a route that takes the path of one. `/` is free: the dashboard
-    /// is also at `/dashboard`.
+    /// tumen's routes take precedence, and [`Builder::start`] rejects a route that has the same path as one of them.
+    /// You may use `/`, because the dashboard is also served at `/dashboard`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -577,8 +586,9 @@ impl<C> Builder<C> {
         self
     }
 
-    /// As [`Self::routes`], for clients with a token that includes `role`. A node without tokens serves them as it serves its own
-    /// routes: to its machine, and not to pages of other sites.
+    /// Like [`Self::routes`], but clients need a token that includes `role`. A node without tokens protects these
+    /// routes as it protects tumen's own routes: it serves only its own machine, and rejects requests from other sites'
+    /// web pages.
     ///
     /// A browser presents the token of a WebSocket as `new WebSocket(url, ["bearer", token])`.
     ///
@@ -596,9 +606,10 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Lets pages of these origins, such as `https://shop.example`, send the application's HTTP messages, watch its events
-    /// and open the sockets of a `SocketUpgrade`, with their cookies. They still need a token if the node has one, or the consent of [`Self::authorize`]. All other routes
-    /// stay closed to them.
+    /// Allows cross-origin requests from web pages at these origins, such as `https://shop.example`. These pages can
+    /// send the application's HTTP messages, watch its events and open the sockets of a `SocketUpgrade`, and may
+    /// include their cookies. They still need a token if the node has one, or approval from [`Self::authorize`]. They
+    /// cannot access any other route.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -611,13 +622,16 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Sets the hook that admits clients without a token to the application's HTTP messages, events and the sockets of a
-    /// `SocketUpgrade`, and to nothing else.
-    /// A token keeps the permissions of its role. With a hook, every other route that needs a role needs a token, also on the
-    /// node's machine. The hook admits `?send=true` only with [`Self::allow_sending`].
+    /// Sets a hook that authorises clients without a token. The hook can grant access only to the application's HTTP
+    /// messages, its events and the sockets of a `SocketUpgrade`. It can allow `?send=true` only if you also call
+    /// [`Self::allow_sending`].
     ///
-    /// The hook receives no request of a foreign page, unless [`Self::allow_origins`] lists it. It has the time of a call, and
-    /// decides again every 30 s on an open stream. An error or a panic admits nobody.
+    /// A token keeps the permissions of its role. Once you set a hook, every other route that requires a role needs a
+    /// token, even for requests from the node's own machine.
+    ///
+    /// The hook receives no cross-origin request, unless [`Self::allow_origins`] lists the origin. The hook has the
+    /// same timeout as a call, and runs again every 30 s for an open stream. If it returns an error or panics, access
+    /// is denied.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -635,11 +649,11 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Lets the hook of [`Self::authorize`] admit sent messages (`?send=true`) with a delay of up to `delay_max`. By default it
-    /// admits only calls and watches. Clients with a token are not limited.
+    /// Lets the hook of [`Self::authorize`] allow durable messages (`?send=true`) with a delay of up to `delay_max`. By
+    /// default the hook can allow only calls and watches. This limit doesn't apply to clients with a token.
     ///
-    /// A sent message takes room until it runs, which can be after a logout or after its entity was deleted. The hook
-    /// recognises one by [`Access::delay`].
+    /// A durable message takes up storage until it is handled, which can be after the user has logged out or after the
+    /// entity was deleted. The hook can recognise such a message by [`Access::delay`].
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};
@@ -652,9 +666,11 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Lets the hook of [`Self::authorize`] admit lookups in the indexes that have `#[http]`. By default they need a token.
+    /// Lets the hook of [`Self::authorize`] allow lookups in the indexes that are marked `#[http]`. By default, lookups
+    /// need a token.
     ///
-    /// A lookup reveals keys and values. The hook recognises one by [`Access::index`], and limits it by [`Access::value`].
+    /// A lookup reveals keys and values. The hook can recognise a lookup by [`Access::index`], and restrict it by
+    /// checking [`Access::value`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -667,13 +683,15 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Registers a placement of your own. It chooses the node for each child whose specification names it
-    /// ([`ChildSpec::placed_by`](crate::ChildSpec::placed_by)).
+    /// Registers a custom placement strategy. It chooses the node for each child that selects it with
+    /// [`ChildSpec::placed_by`](crate::ChildSpec::placed_by).
     ///
-    /// The node that leads the directory of the child's name calls the placement. Any node may lead it, so register the
-    /// placement on all nodes. The start of a child is rejected if the placement is missing on that node, panics, or chooses
-    /// a node that is not available. A running child then stays where it is. If it has to move, its name determines the
-    /// node. The placement must neither block nor take long. [`Builder::start`] reports an invalid name.
+    /// The placement runs on the node that leads the child's name directory (its shard of the registry). That can be
+    /// any node, so register the placement on all nodes. The placement must not block or take long.
+    ///
+    /// If the placement is missing on that node, panics, or chooses an unavailable node, a new child fails to start and
+    /// a running child stays where it is. If a running child has to move anyway, its name determines the new node.
+    /// [`Builder::start`] reports an invalid name.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -695,13 +713,16 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Sets a function that decides who keeps a name that two sides of a network partition have assigned to different
-    /// holders. It applies if [`Config::consistency`](crate::config::Config) is `available`. Without it,
-    /// [`Config::conflicts`](crate::config::Config) decides. The node that leads the directory of the name calls the
-    /// function. Any node may lead it, so set the same function on all nodes. It must neither block nor take long.
+    /// Sets a function that decides which actor keeps a name that was registered on both sides of a network partition.
+    /// It applies if [`Config::consistency`](crate::config::Config) is `available`. Without this function,
+    /// [`Config::conflicts`](crate::config::Config) decides.
     ///
-    /// If the function panics, the node logs that. A name that actors hold then becomes free, and both actors keep running.
-    /// A child cannot run without its name, so the child on the side that stays keeps it.
+    /// The function runs on the node that leads the name's directory (its shard of the registry). That can be any node,
+    /// so set the same function on all nodes. The function must not block or take long.
+    ///
+    /// If the function panics, the node logs the panic. If the name belongs to hosted actors, it is released and both
+    /// actors keep running. A child cannot run without its name, so the child on the side that survives the merge keeps
+    /// the name.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -722,10 +743,10 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Sets a function that finds nodes to join. The node calls it every 30 s, and more often while it is alone. It returns
-    /// addresses of cluster ports as `host:port`. An empty list changes nothing. The addresses are used in addition to
-    /// [`Builder::join`] and [`Builder::known_nodes`]. Like a node with seeds, a node with this function does not found a
-    /// cluster alone.
+    /// Sets a function that discovers nodes to join, and returns the addresses of their cluster ports as `host:port`.
+    /// The node calls the function every 30 s, and more often while it is alone. An empty list changes nothing. The
+    /// addresses are used in addition to [`Builder::join`] and [`Builder::known_nodes`]. Like a node with seeds, a node
+    /// with this function does not bootstrap a cluster alone.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -744,18 +765,20 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Sets an [arbiter](crate::arbiter) of your own, in place of the one in the settings. All nodes need the same record.
+    /// Sets a custom [arbiter](crate::arbiter) (external tie-breaker), instead of the one in the settings. All nodes
+    /// must use the same record.
     pub fn own_arbiter(mut self, arbiter: impl Arbiter) -> Self {
         self.hooks.arbiter = Some(Arc::new(arbiter));
         self
     }
 
-    /// Calls a function with each event of the node, beginning with the first: nodes that join, return and leave, moves and
-    /// their reasons, health, leaders, configuration, names and children. You can add several functions.
+    /// Calls a function for each cluster event that the node sees, starting with the first. Events cover nodes that
+    /// join, return and leave, moves and their reasons, health, leaders, configuration, names and children. You can add
+    /// several functions.
     ///
-    /// Each function runs on its own thread and may block it. The node keeps at least the last 4,096 events. A function that
-    /// is slower receives the number of events that it missed. If the function panics, the node logs that and continues with
-    /// the next event.
+    /// Each function runs on its own thread, and may block. The node buffers at least the last 4,096 events. A function
+    /// that falls further behind receives the number of events that it missed. If a function panics, the node logs the
+    /// panic and continues with the next event.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -796,9 +819,9 @@ impl<C> Builder<C> {
         self.on_cluster_event(move |event| call(&EventRecord::of(event)))
     }
 
-    /// Starts the node under a supervisor of your own. Like for any child, ractor notifies the supervisor when the node's
-    /// actors end, regardless of whether the node was stopped or cannot continue. If the supervisor ends, the node's actors
-    /// end, too. To start a node again, build it again.
+    /// Starts the node under your own ractor supervisor. As for any supervised actor, ractor notifies the supervisor
+    /// when the node's actors exit, whether the node was stopped or has failed. If the supervisor exits, the node's
+    /// actors exit too. To restart the node, build a new one.
     pub fn under(mut self, supervisor: ActorCell) -> Self {
         self.hooks.supervisor = Some(supervisor);
         self
@@ -854,8 +877,8 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Registers a kind of worker with a start function. The function receives the place of the worker. It may take a while,
-    /// and it may fail. A failed start is repeated with growing delays.
+    /// Registers a kind of worker with a start function, which receives the worker's place in the cluster. The function
+    /// may take a while, and it may fail. A failed start is retried with increasing backoff.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -902,8 +925,8 @@ impl<C> Builder<C> {
         self
     }
 
-    /// Registers a kind of child and the messages that it receives. This node can then run children of the kind `K`. It
-    /// starts none by itself: see [`Node::spawn_child`] and [`Builder::singleton`].
+    /// Registers a kind of child and the messages that it receives. This node can then run children of the kind `K`.
+    /// Registering doesn't start any child: see [`Node::spawn_child`] and [`Builder::singleton`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

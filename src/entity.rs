@@ -1,4 +1,4 @@
-//! Entities: one durable actor for each key, which exists as soon as it is called.
+//! Entities: one durable actor per key, which is created on its first call.
 //!
 //! ```no_run
 //! use std::collections::BTreeMap;
@@ -27,8 +27,9 @@
 //! # }
 //! ```
 //!
-//! [`#[tumen::entity]`](macro@crate::entity) describes methods, hooks and calls. It implements [`Entity`], [`EntityHandler`] and
-//! [`EntityQuery`]. You can write those by hand too, and register them with [`Builder::entity`](crate::Builder::entity).
+//! [`#[tumen::entity]`](macro@crate::entity) documents the methods, hooks and calls of an entity. The macro implements
+//! [`Entity`], [`EntityHandler`] and [`EntityQuery`]. You can also implement these traits by hand, and register the
+//! entity with [`Builder::entity`](crate::Builder::entity).
 
 mod address;
 mod handlers;

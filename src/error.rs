@@ -35,7 +35,7 @@ pub use self::typed::TypedError;
 /// Result with [`Error`] as its default error.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Reason why a request failed. [`Error::changed`] returns whether something may have changed nevertheless.
+/// The reason why a request failed. [`Error::changed`] tells you whether the request may still have changed something.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -45,7 +45,8 @@ pub enum Error {
     /// The handler rejected the message with an error of the application's own type.
     #[error("{0}")]
     Typed(Box<TypedError>),
-    /// The handler passed on an error of tumen. Its own rejection is [`CallError::Rejected`].
+    /// The handler propagated an error that it received from tumen. A handler's own rejection is
+    /// [`CallError::Rejected`] instead.
     #[error(transparent)]
     Handler(Box<HandlerError>),
     /// The key is empty or too long. Nothing was sent.
@@ -69,38 +70,42 @@ pub enum Error {
     /// The key cannot be routed to a primary. Nothing was sent.
     #[error(transparent)]
     Route(#[from] RouteError),
-    /// The key's partition is lost: too few of its replicas are left to know its last writes. The partition is not served
-    /// until a replica returns or an operator accepts the loss. Nothing changed.
+    /// The key's partition is lost: too few replicas are left to determine its last writes. The partition is
+    /// unavailable until a replica returns or an operator accepts the loss. Nothing changed.
     #[error(
         "{0} is lost, because too few replicas are left to determine its last writes; nothing was changed. Start the nodes with \
          its replicas, or accept the loss with `tumen partition accept-loss {0}`. Until then clients can only read old values \
          from a replica"
     )]
     Lost(String),
-    /// The call has a new idempotency key, and its partition has no room for it. Nothing changed.
+    /// The call has a new idempotency key, and its partition has no capacity to store another key. Nothing changed.
     #[error(
         "overloaded: {KEYS_FULL}; nothing was changed. Calls without a key and retries of earlier calls continue. Retry later: \
          a key expires after `idempotency_retention`, by default an hour after its first use"
     )]
     KeysFull,
-    /// Too many [sent](crate::EntityContext::send) messages wait for an entity or a partition. A handler that returns this error
-    /// passes it on to its caller. Nothing changed, unless [`Error::changed`] is `None` for that caller.
+    /// Too many durable ([sent](crate::EntityContext::send)) messages are pending for an entity or a partition. A
+    /// handler that returns this error propagates it to its caller. Nothing changed, unless [`Error::changed`] is
+    /// `None` for that caller.
     #[error("{}", describe_refusal(.0))]
     BacklogFull(String),
-    /// The write needs room, and a node with a replica of its partition has no disk or memory left. A handler that returns this error
-    /// passes it on to its caller. Nothing changed, unless [`Error::changed`] is `None` for that caller.
+    /// The write needs more space, and a node with a replica of the partition has run out of disk or memory. A handler
+    /// that returns this error propagates it to its caller. Nothing changed, unless [`Error::changed`] is `None` for
+    /// that caller.
     #[error("{}", describe_refusal(.0))]
     NodeFull(String),
-    /// The start of a worker or child fails or hangs, or it waits for a restart. The text names kind, node and error. Nothing changed,
-    /// unless [`Error::changed`] is `None` because a handler has passed it on.
+    /// A worker or child fails to start, hangs while starting, or is waiting to restart. The message includes the kind,
+    /// the node and the error. Nothing changed, unless [`Error::changed`] is `None` because a handler has propagated
+    /// this error.
     #[error("{}", describe_refusal(.0))]
     NotRunning(String),
-    /// A child doesn't run yet, for example because no node has its labels. The text gives the cause. The cluster keeps the
-    /// child, and runs it when it can. Its code is that of [`NameFailure::StartTimeout`].
+    /// A child isn't running yet, for example because no node has the labels that it requires. The message gives the
+    /// cause. The cluster keeps the child and starts it as soon as possible. This error has the same code as
+    /// [`NameFailure::StartTimeout`].
     #[error("{0}")]
     ChildWaits(String),
-    /// A handler could not read stored data, because a file is damaged or the disk refuses the read. If the handler returns this
-    /// error, its caller receives the contained one, and an idempotency key stays unused.
+    /// A handler could not read stored data, because a file is damaged or the disk returned a read error. If the
+    /// handler returns this error, its caller receives the inner error, and the call's idempotency key stays unused.
     #[error(transparent)]
     Storage(CallError),
     /// A restore has not written all its records yet. Nothing changed.
@@ -123,19 +128,20 @@ pub enum Error {
     /// anything changed.
     #[error(transparent)]
     NotRecovered(#[from] NotRecovered),
-    /// The cluster has no leader at present, or this node cannot reach it. Nothing changed.
+    /// The cluster currently has no leader, or this node cannot reach the leader. Nothing changed.
     #[error("the cluster has no leader, or this node cannot reach it; nothing was changed; retry later")]
     NoLeader,
-    /// This node serves nothing, because its [arbiter](crate::arbiter) is away. Nothing changed.
+    /// This node serves no requests, because its [arbiter](crate::arbiter) (the external tie-breaker) is unavailable.
+    /// Nothing changed.
     #[error("{why}; nothing changed; retry later")]
     #[non_exhaustive]
     ArbiterAway {
         /// The arbiter's failure, and its effect on this node.
         why: String,
-        /// The [code](Error::code) of the refusal that it has caused, such as `no_quorum`.
+        /// The [code](Error::code) of the error that the arbiter's failure caused, such as `no_quorum`.
         code: &'static str,
     },
-    /// The leader received the request and did not answer in time.
+    /// The leader received the request but did not respond in time. It may still carry out the request.
     #[error(
         "the leader did not answer in time; it may still carry out the request, so check the result before you retry"
     )]
@@ -143,11 +149,11 @@ pub enum Error {
     /// This node is stopping or has stopped.
     #[error("this node is stopping; nothing was changed; use another node")]
     Stopped,
-    /// This node ended by itself. Other nodes take over its partitions. Start the node again.
+    /// This node terminated without being asked to stop. Other nodes take over its partitions. Start the node again.
     #[error("this node ended by itself: {0}")]
     Ended(String),
-    /// The node is configured with consistency `available`, and these kinds of worker keep a state that cannot be merged.
-    /// Two sides of a network partition could then not be reunited. The node did not start.
+    /// The node is configured with consistency `available`, but these kinds of worker have state that cannot be merged.
+    /// The two sides of a network partition could never be reconciled, so the node did not start.
     #[error(
         "consistency available requires that workers have no state or merge it, which these kinds do not: {}; nothing was started; \
          register them with `.merges()`, or choose consistency majority", .kinds.join(", ")
@@ -163,10 +169,10 @@ pub enum Error {
     /// [`Error::changed`] returns whether anything changed.
     #[error(transparent)]
     Name(#[from] NameFailure),
-    /// Return value for [`Child::start`](crate::Child::start) if the child is not to run. See [`Error::ignore`].
+    /// Return this from [`Child::start`](crate::Child::start) if the child should not run. See [`Error::ignore`].
     #[error("the child decided not to run; its name is free again")]
     Ignore,
-    /// Not a failure: a handler returns it after it has kept its reply. See
+    /// This is not a failure. A handler returns it after it has deferred its reply. See
     /// [`ChildContext::keep_reply`](crate::ChildContext::keep_reply).
     #[error("the handler returned `ReplyLater`, but has kept no reply that this caller can wait for")]
     ReplyLater,
@@ -180,7 +186,7 @@ pub enum Error {
     /// The configuration is invalid. The error lists every problem. Nothing was started.
     #[error(transparent)]
     Config(#[from] ConfigErrors),
-    /// A file with a secret cannot be read again. Nothing changed.
+    /// A secret file could not be reloaded. Nothing changed.
     #[error("{0}; nothing was changed: the node keeps its present cookies, HTTP tokens and certificates")]
     Secrets(String),
     /// A worker cannot be registered. Nothing was started.
@@ -214,17 +220,18 @@ pub enum Error {
         /// Error from the operating system.
         why: io::Error,
     },
-    /// An [index](crate::index) refuses lookups: it is being built, the nodes have different versions of it, or an entity can't be
-    /// indexed. The text says which.
+    /// An [index](crate::index) cannot serve lookups. Either the index is being built, the nodes have different
+    /// versions of it, or an entity can't be indexed. The message says which of these applies.
     #[error("{0}")]
     IndexNotReady(String),
     /// A lookup has an invalid value, limit or cursor. Nothing was sent.
     #[error("{0}")]
     BadLookup(String),
-    /// A [streamed reply](crate::streams) ended before its sender had finished it. The text gives the reason.
+    /// A [streamed reply](crate::streams) was aborted before its sender had finished it. The message gives the reason.
     #[error("the stream is incomplete, because {0}; open it again")]
     StreamCut(String),
-    /// A [streamed reply](crate::streams) accepts no more items. A linked task that returns this error has not failed.
+    /// A [streamed reply](crate::streams) accepts no more items. If a linked task returns this error, tumen does not
+    /// treat it as a failure.
     #[error("the stream is closed: its reader has left, or it was cut")]
     StreamClosed,
 }
@@ -251,8 +258,9 @@ impl fmt::Debug for Error {
 }
 
 impl Error {
-    /// Creates an error for handlers that reject a message without having changed anything. The caller receives it as
-    /// [`CallError::Rejected`]. If the handler may have changed another actor, its [`changed`](Self::changed) is `None`.
+    /// Creates a rejection. Return it when your handler declines a message without having changed anything. The caller
+    /// receives it as [`CallError::Rejected`]. If the handler may have changed another actor,
+    /// [`changed`](Self::changed) returns `None` for the error.
     ///
     /// ```
     /// # use tumen::prelude::*;
@@ -315,8 +323,8 @@ impl Error {
         }
     }
 
-    /// Creates an error for handlers that failed and may have changed something. The caller receives it as
-    /// [`CallError::WorkerFailed`]. The worker keeps running; a panic would restart it.
+    /// Creates a failure. Return it when your handler has failed and may have changed something. The caller receives it
+    /// as [`CallError::WorkerFailed`]. The worker keeps running, whereas a panic would restart it.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -329,8 +337,8 @@ impl Error {
         Self::Call(request::CallError::WorkerFailed(why.to_string().into()).into())
     }
 
-    /// Creates an error for [`Child::start`](crate::Child::start) if the child is not to run. Its name becomes free again.
-    /// The node that started the child receives [`NameFailure::Ignored`].
+    /// Creates the error that [`Child::start`](crate::Child::start) returns if the child should not run. The child's
+    /// name is released, and the node that started the child receives [`NameFailure::Ignored`].
     ///
     /// ```
     /// # use tumen::prelude::*;
@@ -343,8 +351,10 @@ impl Error {
         Self::Ignore
     }
 
-    /// Returns whether the failed request changed anything, or `None` if this node cannot know. That includes the calls and
-    /// casts of its handler. If an `async` handler has passed on a refusal, it is `None`, because tumen can't see all that such a
+    /// Returns whether the failed request changed anything, or `None` if this node cannot know.
+    ///
+    /// Changes include the calls and casts that the request's handler made. If an `async` handler propagates an error
+    /// with which another request was rejected, the result is `None`, because tumen can't see everything that such a
     /// handler does.
     ///
     /// ```no_run
@@ -378,7 +388,8 @@ impl Error {
         }
     }
 
-    /// Returns whether the same request may succeed a little later, without the risk that it is carried out twice.
+    /// Returns whether a retry of the same request may succeed a little later, with no risk that the request takes
+    /// effect twice.
     pub const fn is_safe_to_retry(&self) -> bool {
         self.is_passing() && self.changed().is_some()
     }
@@ -422,7 +433,7 @@ impl Error {
         }
     }
 
-    /// Returns the error's code for programs. The HTTP interface uses the same codes.
+    /// Returns the error's machine-readable code. The HTTP interface uses the same codes.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Call(failure)
@@ -515,7 +526,7 @@ pub enum WorkerError {
     Kind {
         /// Type of the worker.
         worker: &'static str,
-        /// Error of the name.
+        /// Why the name is invalid.
         why: NameError,
     },
     /// Two message types of a worker have the same name on the wire.
@@ -548,7 +559,7 @@ pub enum ChildError {
     Kind {
         /// Type of the child.
         child: &'static str,
-        /// Error of the name.
+        /// Why the name is invalid.
         why: NameError,
     },
     /// Two message types of a child have the same name on the wire.
@@ -568,15 +579,15 @@ pub enum ChildError {
     /// Two kinds have the same name.
     #[error(transparent)]
     Twice(#[from] ChildTwice),
-    /// The name of one of your placements is not valid.
+    /// The name of a custom placement is not valid.
     #[error("the placement {name:?} has an invalid name: {why}")]
     PlacementName {
         /// The name.
         name: String,
-        /// Error of the name.
+        /// Why the name is invalid.
         why: NameError,
     },
-    /// The name of one of your placements is in use already.
+    /// The name of a custom placement is already in use.
     #[error(transparent)]
     Placement(#[from] NameTaken),
 }

@@ -1,4 +1,5 @@
-//! Horde/OTP for Rust: an actor-cluster runtime that keeps a cluster's partitions, singletons and names alive.
+//! Horde/OTP for Rust: an actor-cluster runtime that keeps your singletons, partitioned workers and registered names
+//! available when nodes fail.
 //!
 //! ```no_run
 //! use tumen::prelude::*;
@@ -58,22 +59,25 @@
 //!
 //! # In an existing program
 //!
-//! - tumen turns on rustls's provider `aws_lc_rs`. If your program uses `ring`, begin `main` with
-//!   `let _ = rustls::crypto::ring::default_provider().install_default();`. Otherwise your `ClientConfig::builder()` panics.
-//! - If it has ractor's feature `async-trait`, turn on tumen's feature of that name.
-//! - If it handles signals itself, call [`Node::stop`] instead of [`Node::run_until_signal`].
+//! - tumen enables the rustls crypto provider `aws_lc_rs`. If your program uses `ring`, start `main` with
+//!   `let _ = rustls::crypto::ring::default_provider().install_default();`. Otherwise your `ClientConfig::builder()`
+//!   panics.
+//! - If your program enables ractor's feature `async-trait`, enable tumen's feature of the same name.
+//! - If your program handles signals itself, call [`Node::stop`] instead of [`Node::run_until_signal`].
 //!
 //! # Terms
 //!
-//! - A *partition* holds a share of the keys. One node is its *primary* and runs its workers. Other nodes hold further
-//!   *replicas* of its state.
+//! - A *partition* is a share of the keys. One node is the partition's *primary* and runs its workers. Other nodes
+//!   store additional *replicas* of the partition's state.
 //! - A [`Snapshot`] is the committed assignment of partitions to nodes. Each has a [`Version`].
-//! - An [`Epoch`] is a number that rises each time a partition gets another primary.
-//! - A *boot* is one process run of a node. A node that restarts has the same name and a new boot id.
-//! - A *lease* permits a node to answer. The leader of the cluster renews it. A node that is cut off from the majority loses
-//!   its lease and pauses.
-//! - A *fence* is a number that is larger for each later primary of a partition, and for each later instance of a child.
-//!   External systems can use it to reject writes of an older one.
+//! - An [`Epoch`] is a number that increases each time a partition gets a new primary.
+//! - A *boot* is one run of a node's process, often called an incarnation. A restarted node has the same name and a new
+//!   boot id.
+//! - A *lease* allows a node to serve requests, and the cluster's leader renews it. A node that is isolated from the
+//!   majority loses its lease and pauses.
+//! - A *fence* is a fencing token: a number that increases with each new primary of a partition, and with each new
+//!   instance of a child (a supervised actor). External systems can use it to reject writes from a stale primary or
+//!   instance.
 
 #[doc(hidden)]
 pub mod __private;

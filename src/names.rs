@@ -1,4 +1,5 @@
-//! Names, supervised children and singletons. The cluster runs one instance of each child and finds it by its name.
+//! Names, children and singletons. A child is a supervised actor: the cluster runs one instance of it, and you reach it
+//! by name.
 //!
 //! ```text
 //!  spawn_child::<Billing>("billing", args) ─▶ the name is claimed ─▶ a node is chosen ─▶ Billing::start, there
@@ -6,9 +7,10 @@
 //!       Result<Receipt> ◀── bytes ◀───────────────────────────────┘ one message at a time
 //! ```
 //!
-//! A child has one name, and at most one instance that can answer. The cluster claims the name before it starts the child.
-//! It starts a child on another node only after the former instance has certainly ended. A node that is cut off from the
-//! majority pauses, and its children answer no messages. A *singleton* is a child that is always restarted.
+//! A child has one name, and at most one instance that can respond. The cluster claims the name before it starts the
+//! child. It starts the child on another node only when the previous instance has certainly stopped. A node that is
+//! isolated from the majority pauses, and its children respond to no messages. A *singleton* is a child that is always
+//! restarted.
 
 pub(crate) mod arguments;
 mod balance;
@@ -54,7 +56,7 @@ pub use spec::ChildSpec;
 pub(crate) use tree::tree_error;
 /// Reason why a name was not claimed, or a child was not started. Used in [`Error::Name`](crate::Error::Name).
 pub use tumen_actors::names::NameFailure;
-/// Maximum time for the start of a child, and for its last methods when it stops.
+/// Maximum time that a child may take to start, and to run its final methods when it stops.
 pub use tumen_actors::names::children::child::{START_WITHIN, STOP_WITHIN};
 #[doc(inline)]
 pub use tumen_actors::names::registry::conflicts::NameLost;

@@ -1,8 +1,8 @@
-//! Tasks and ractor actors that are linked to a worker, a child or an entity. They pause while their node has no lease, they
-//! end with the instance that started them, and their failure is that instance's failure.
+//! Tasks and ractor actors that are linked to a worker, a child or an entity. They pause while their node has no lease,
+//! and stop together with the actor instance that started them. If one of them fails, that instance fails too.
 //!
-//! See [`Context::spawn`](crate::Context::spawn) and [`Myself`]. To run a function once in the cluster without writing an actor, see
-//! [`Builder::singleton_task`](crate::Builder::singleton_task) and [`TaskContext`].
+//! See [`Context::spawn`](crate::Context::spawn) and [`Myself`]. To run a function on exactly one node without writing
+//! an actor, see [`Builder::singleton_task`](crate::Builder::singleton_task) and [`TaskContext`].
 
 mod methods;
 mod myself;
@@ -45,18 +45,20 @@ macro_rules! task_methods {
     ($actor:ident, $($spawner:ident).+ $(, $check:ident)?) => {
         /// Starts a task that is linked to this instance of the actor. It replaces a task with the same name.
         ///
-        /// - The task begins when the handler has succeeded, so the handler must not wait for it. As with timers, a handler
-        ///   that fails starts and cancels nothing, unless it has committed a change.
-        /// - It is not polled while the node has no lease.
-        /// - Its panic or error is a failure of the actor, and aborts the actor's other tasks.
-        ///   [`Error::StreamClosed`](crate::Error::StreamClosed) only ends the task.
-        ///   A task with the [name of a stream](crate::StreamTo::name) fails only that stream.
-        /// - Before a move or a stop, [`Self::stopping`] completes. The task then has half of the kind's stop time, 4 s by
-        ///   default, in which it can still call the actor. After that it is aborted.
-        /// - It is not stored: the next instance starts its own tasks. An entity stays active while it has a task.
+        /// - The task starts only after the handler has succeeded, so the handler must not wait for it. As with timers,
+        ///   a handler that fails neither starts nor cancels any task, unless it has committed a change.
+        /// - The task is not polled while the node has no lease.
+        /// - If the task panics or returns an error, the actor fails and its other tasks are aborted. There are two
+        ///   exceptions: [`Error::StreamClosed`](crate::Error::StreamClosed) only completes the task, and a task with
+        ///   the [name of a stream](crate::StreamTo::name) fails only that stream.
+        /// - Before the actor moves or stops, [`Self::stopping`] completes. The task then has half of the stop timeout
+        ///   of this kind of actor, 4 s by default, during which it can still call the actor. After that the task is
+        ///   aborted.
+        /// - Tasks are not persisted, so the next instance must start its own tasks. An entity stays active while it
+        ///   has a task.
         ///
-        /// In a method, `?` passes on any error in `cx.spawn(name, async move { .. })`. A task that is a function of its own
-        /// needs [`#[tumen::fallible]`](crate::fallible) for that.
+        /// Inside a method, `?` propagates any error in `cx.spawn(name, async move { .. })`. If the task is a separate
+        /// function, mark it with [`#[tumen::fallible]`](crate::fallible) to get the same behaviour.
         ///
         /// ```no_run
         /// # use tumen::prelude::*;
@@ -79,8 +81,9 @@ macro_rules! task_methods {
             self.spawn_task(name, None, task)
         }
 
-        /// As [`Self::spawn`], for a task that reports its progress. If it reports none within the watchdog's limit, it
-        /// fails: the actor restarts, and health reports `work_failing` if that repeats.
+        /// Like [`Self::spawn`], for a task that reports its progress. If the task reports no progress within the
+        /// watchdog's limit, it fails and the actor restarts. If that happens repeatedly, the health check reports
+        /// `work_failing`.
         ///
         /// ```no_run
         /// # use {std::time::Duration, tumen::prelude::*};
@@ -123,7 +126,8 @@ macro_rules! task_methods {
             spawned.map_err(|why| $crate::Error::refused(format!("the task {name:.255} was not started: {why}")))
         }
 
-        /// Returns the reference through which a task reaches this instance, and never a later one.
+        /// Returns a reference that a task can use to call this instance of the actor. The reference never reaches a
+        /// later instance.
         ///
         /// ```no_run
         /// # use tumen::prelude::*;
@@ -139,7 +143,8 @@ macro_rules! task_methods {
             $crate::Myself::new(self.$($spawner).+.tasks().clone())
         }
 
-        /// Aborts a task or kills a linked actor, when the handler has succeeded. Returns whether it existed.
+        /// Aborts a task or kills a linked actor, once the handler has succeeded. Returns whether the task or actor
+        /// existed.
         pub fn cancel_task(&mut self, name: &str) -> bool {
             self.$($spawner).+.cancel(name)
         }
@@ -157,9 +162,9 @@ macro_rules! link_methods {
     () => {
         /// Starts a ractor actor on this node, linked to this instance. It replaces an actor or a task with the same name.
         ///
-        /// It runs at once, and is killed if the handler fails. Its failure is this instance's failure. It is stopped after
-        /// `on_stop`. It pauses while the node has no lease. If it has actors below it, they are all killed instead, and this
-        /// instance restarts.
+        /// The linked actor starts immediately, and is killed if the handler fails. If the linked actor fails, this
+        /// instance fails too. The linked actor is stopped after `on_stop`, and pauses while the node has no lease. If
+        /// it supervises actors of its own, all of them are killed instead of paused, and this instance restarts.
         ///
         /// ```no_run
         /// # use tumen::prelude::*;

@@ -1,6 +1,7 @@
-//! Whole clusters in one test, on a simulated network and virtual time. Needs the feature `testing`.
+//! Run a whole cluster in one test, with a simulated network and virtual time. Requires the feature `testing`.
 //!
-//! Begin with [`explore`], which runs a test with many seeds and their faults. A [`TestCluster`] has only the faults that you cause:
+//! Start with [`explore`], which runs a test with many seeds and injects different faults for each seed. A
+//! [`TestCluster`] has only the faults that you inject yourself:
 //!
 //! ```
 //! use tumen::prelude::*;

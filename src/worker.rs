@@ -1,11 +1,12 @@
-//! Messages, workers and their handlers, which you write.
+//! The messages, workers and handlers that your application defines.
 //!
 //! ```text
 //!  node.call(key, Add { .. }) ─▶ bytes ─▶ the partition's primary ─▶ WorkerHandlers<Carts> ─▶ Handle<Add>::handle
 //!        Result<u32>          ◀─ bytes ◀────────────────────────────────────────┘ one message at a time
 //! ```
 //!
-//! [`#[tumen::worker]`](macro@crate::worker) writes them from methods. By hand they are plain serde types and `async fn`s.
+//! [`#[tumen::worker]`](macro@crate::worker) generates them from methods. If you write them by hand, they are plain
+//! serde types and `async fn`s.
 
 mod any_state;
 pub(crate) mod backup;

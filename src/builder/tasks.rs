@@ -22,14 +22,15 @@ impl<C> Builder<C> {
     /// Runs an async function on exactly one node of the cluster, and moves it to another node if that one stops or fails.
     /// Each node declares the task with its own closure, which can capture pools, clients and actors.
     ///
-    /// - The function should run until [`TaskContext::stopping`] completes. If it returns earlier, fails or panics, tumen calls
-    ///   it again after a growing pause.
-    /// - **Its future is dropped before another node calls the function**, unless the process or its runtime is frozen. So a
-    ///   drop guard can stop the actors, threads or listeners that it has started. It survives an ordinary leader election.
-    /// - For that guarantee, each start waits 2.5 s, except after an orderly move such as a deploy.
+    /// - The function should run until [`TaskContext::stopping`] completes. If it returns earlier, fails or panics,
+    ///   tumen calls it again with increasing backoff.
+    /// - **The function's future is dropped before another node calls the function**, unless the process or its runtime
+    ///   is frozen. So a drop guard can stop any actors, threads or listeners that the function has started. The future
+    ///   keeps running through an ordinary leader election.
+    /// - To guarantee this, each start waits 2.5 s, except after a graceful move such as a deploy.
     ///
     /// The task is a [singleton](Self::singleton) whose name and kind are `name`: 1 to 128 letters, digits and `._-@:`.
-    /// [`Builder::start`] reports an invalid name, and one that another kind of child has.
+    /// [`Builder::start`] reports a name that is invalid, or that another kind of child already uses.
     ///
     /// ```no_run
     /// use tumen::tasks::TaskContext;
@@ -84,7 +85,8 @@ impl<C> Builder<C> {
         self.declare_sharded_task(name.as_ref(), count, TaskFunction::Sharded(erase(function)))
     }
 
-    /// As [`Self::singleton_task`], but calls the function at a period, or at the times of a cron expression. Runs never overlap.
+    /// Like [`Self::singleton_task`], but calls the function at a fixed interval, or at the times of a cron expression.
+    /// Runs never overlap.
     ///
     /// A run is complete when the function returns `Ok`. After an error, a panic or a failover, tumen retries the run with the
     /// same [due time](ScheduledRun::due), as it does for [any schedule](crate::ChildContext::schedule). So return an error if

@@ -9,9 +9,9 @@ use crate::config::Config;
 
 /// # Tests
 impl<C> Builder<C> {
-    /// Removes a kind of entity, worker or child, so that a test can register a stand-in with the same `KIND`. The application's
-    /// calls then reach the stand-in's methods of the same names. Singletons and sets of that kind stay declared. Needs the
-    /// feature `testing`.
+    /// Removes a kind of entity, worker or child, so that a test can register a mock with the same `KIND`. The
+    /// application's calls then reach the mock's methods with the same names. Singletons and shard sets of that kind
+    /// stay declared. Requires the feature `testing`.
     ///
     /// [`Builder::start`] reports a kind that is not registered.
     ///

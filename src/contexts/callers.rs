@@ -11,8 +11,8 @@ use crate::worker::Context;
 
 macro_rules! caller_methods {
     ($actor:ident) => {
-        /// Returns the time until which the caller of this handler waits. Casts, sent messages, timers, hooks and the messages
-        /// of tasks have none.
+        /// Returns the time until which this handler's caller waits for a reply. Casts, sent (durable) messages,
+        /// timers, hooks and messages from tasks have no deadline.
         pub fn deadline(&self) -> Option<Instant> {
             caller::current().map(|caller| caller.deadline)
         }
@@ -22,8 +22,9 @@ macro_rules! caller_methods {
             is_gone(self.node_handle())
         }
 
-        /// Completes when the caller has dropped its call, its node is lost, or its [deadline](Self::deadline) has passed. An
-        /// HTTP client drops its call by closing the connection. Without a deadline it never completes.
+        /// Completes when the caller has dropped its call, the caller's node is lost, or the call's
+        /// [deadline](Self::deadline) has passed. An HTTP client drops its call by closing the connection. If the
+        /// message has no deadline, the future never completes.
         ///
         /// ```no_run
         /// # use tumen::prelude::*;

@@ -27,7 +27,8 @@ macro_rules! timer_methods {
             self.timers.set(name, Schedule::After(delay), message, $module::context::handler_of::<$actor, M>())
         }
 
-        /// Delivers a message to this actor at an interval, as [`Self::after`] does once. Missed times count as one.
+        /// Like [`Self::after`], but delivers the message to this actor repeatedly, at an interval. Several missed
+        /// ticks result in one message.
         ///
         /// # Errors
         /// As [`Self::after`], or the period is zero.
@@ -71,13 +72,17 @@ impl<C> ChildContext<C> {
         self.set_schedule(name, times, message)
     }
 
-    /// Delivers a message to this child at the times of a cron expression in UTC, as [`Self::every`] does at an interval.
-    /// `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is the second. A time at which no instance of
-    /// the child runs is skipped; [`Self::schedule_message`] makes it up. Needs the feature `cron`.
-    /// `"CRON_TZ=Europe/Berlin 30 4 * * MON"` follows a [time zone](crate::Schedule::cron_in).
+    /// Like [`Self::every`], but delivers a message to this child at the times of a cron expression in UTC. For
+    /// example, `"30 4 * * MON"` is every Monday at 04:30. An optional sixth field at the front gives the second.
+    /// `"CRON_TZ=Europe/Berlin 30 4 * * MON"` uses a [time zone](crate::Schedule::cron_in). Requires the feature
+    /// `cron`.
+    ///
+    /// If no instance of the child is running at a due time, that tick is skipped. Use [`Self::schedule_message`] to
+    /// catch up on missed runs.
     ///
     /// # Errors
-    /// As [`Self::after`], or the expression is invalid, ambiguous or matches no date. Dates that have passed are no error.
+    /// As [`Self::after`], or the expression is invalid, ambiguous or matches no date. Dates in the past are not an
+    /// error.
     #[cfg(feature = "cron")]
     pub fn cron<M: Message>(&mut self, name: &str, expression: &str, message: M) -> Result<()>
     where
@@ -147,7 +152,8 @@ impl<E: Entity> EntityContext<E> {
         self.set_reminder(name, delay, false, &|| tumen_core::encoding::fingerprint(name).ok())
     }
 
-    /// Sets a reminder that fires at an interval until it is cancelled. Times that were missed count as one.
+    /// Sets a reminder that fires at an interval until it is cancelled. If several ticks were missed, the reminder
+    /// fires only once for them.
     ///
     /// # Errors
     /// As [`Self::remind`], or the period is zero.

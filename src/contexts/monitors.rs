@@ -21,8 +21,8 @@ const SHOWN_LEN_MAX: usize = 200;
 
 macro_rules! monitor_methods {
     ($actor:ident) => {
-        /// Sends this instance the message `into(down)` each time that the holder of a name ends, as
-        /// [`Node::monitor`](crate::Node::monitor) reports it. It replaces a monitor of the same name.
+        /// Sends this instance the message `into(down)` each time that the actor with this name exits, as reported by
+        /// [`Node::monitor`](crate::Node::monitor). It replaces any existing monitor for the same name.
         ///
         /// A monitor is a [linked task](Self::spawn), so the next instance has to set its own.
         ///
@@ -53,7 +53,8 @@ macro_rules! monitor_methods {
             self.forward::<Down, M, R>(&task_name(&Name::new(name)?), downs, into)
         }
 
-        /// Ends the monitor of a name. Returns whether there was one. A message that it has sent still arrives.
+        /// Stops monitoring a name. Returns whether there was a monitor. A message that the monitor has already sent
+        /// still arrives.
         pub fn demonitor(&mut self, name: impl AsRef<[u8]>) -> bool {
             Name::new(name).is_ok_and(|name| self.cancel_task(&task_name(&name)))
         }

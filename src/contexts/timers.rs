@@ -17,7 +17,7 @@ pub struct Timer<'a, X> {
     name: &'a str,
 }
 
-/// A timer that lacks only its message.
+/// A timer that still needs its message.
 pub struct Timed<'a, X> {
     timer: Timer<'a, X>,
     delay: Duration,
@@ -30,12 +30,12 @@ macro_rules! typed_timers {
         impl<A: $actor + ActorMethods> $context<A> {
             /// Sets a timer that calls a method: `cx.timer("tick").every(period).tick()?`. It replaces one with the same name.
             ///
-            /// Timers are not stored: they end with this instance of the actor, and they pause while its node has no lease. The
-            /// method's reply is dropped, and an error is logged.
+            /// Timers are not persisted: they stop with this instance of the actor, and they pause while its node has
+            /// no lease. The method's reply is discarded, and an error is logged.
             ///
-            /// If a handler fails, the timers that it set, replaced or cancelled are as before. Workers and children have two
-            /// exceptions: a handler that has committed a change keeps its timers too, and the handler of a timer keeps what it
-            /// did to that timer.
+            /// If a handler fails, tumen undoes its changes to timers: any timers that it set, replaced or cancelled.
+            /// Workers and children have two exceptions. A handler that has committed a change also keeps its timer
+            /// changes, and a timer's own handler keeps what it did to that timer.
             ///
             /// ```no_run
             /// # use {std::time::Duration, tumen::prelude::*};
@@ -70,7 +70,7 @@ macro_rules! typed_timers {
                 deliveries::<A, _>(Timed { timer: self, delay, repeats: false })
             }
 
-            /// Calls the method at an interval. Missed times count as one.
+            /// Calls the method at an interval. Several missed ticks result in one call.
             ///
             /// ```no_run
             /// # use {std::time::Duration, tumen::prelude::*};

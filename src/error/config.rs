@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A problem of a configuration, in the notation of the source that contains it.
+/// One problem in a configuration, written in the notation of the source that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Problem(pub(crate) String);
 
@@ -23,7 +23,7 @@ impl fmt::Display for Problem {
 pub struct ConfigErrors(pub(crate) Vec<Problem>);
 
 impl ConfigErrors {
-    /// Returns the problems, those of single sources first. There is at least one.
+    /// Returns the problems, starting with those that concern a single source. There is at least one problem.
     pub fn problems(&self) -> &[Problem] {
         &self.0
     }

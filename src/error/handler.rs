@@ -50,14 +50,15 @@ pub struct HandlerError {
     cause: Option<ErrorCause>,
 }
 
-/// An error of tumen that a handler has received and passed on. If several handlers have passed it on, this is the first error.
+/// An error from tumen that a handler received and propagated. If it passed through several handlers, this is the
+/// original error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{message}")]
 #[non_exhaustive]
 pub struct ErrorCause {
-    /// Its [code](Error::code), such as `overloaded`.
+    /// The error's [code](Error::code), such as `overloaded`.
     pub code: String,
-    /// Its text, which describes only the step that failed.
+    /// The error's message, which describes only the step that failed.
     pub message: String,
     /// The receiver of the call that failed, such as `account/ann`, if it is known.
     pub actor: Option<String>,
@@ -77,7 +78,8 @@ impl HandlerError {
         handler
     }
 
-    /// Returns the error that the handler has passed on. `None`: the error is its own.
+    /// Returns the error that the handler propagated, or `None` if the handler didn't propagate this error from
+    /// elsewhere.
     pub const fn passed_on(&self) -> Option<&ErrorCause> {
         self.cause.as_ref()
     }

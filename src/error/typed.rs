@@ -45,7 +45,8 @@ impl TypedError {
         self.value.get()
     }
 
-    /// Reads the error's value. `None`: it doesn't fit the type, for example because it is a variant of a newer version.
+    /// Deserialises the error's value. Returns `None` if the value doesn't match the type, for example because it is a
+    /// variant from a newer version.
     pub fn value<T: DeserializeOwned>(&self) -> Option<T> {
         serde_json::from_str(self.json()).ok()
     }
@@ -82,10 +83,11 @@ impl Display for TypedError {
 }
 
 impl Error {
-    /// Creates a rejection that carries a value to the caller. `name` identifies its type, and `status` (400 to 599) is for HTTP
-    /// clients. [`typed_error`](crate::typed_error) writes this call for an enum.
+    /// Creates a rejection that carries a value to the caller. `name` identifies the value's type, and `status` (400 to
+    /// 599) is for HTTP clients. [`typed_error`](crate::typed_error) generates this call for an enum.
     ///
-    /// The value travels as JSON of at most 64 KiB. Of a value without such a form, the caller receives only the text.
+    /// The value is sent as JSON of at most 64 KiB. If the value can't be represented that way, the caller receives
+    /// only the error's text.
     pub fn typed(name: &str, status: u16, value: &(impl Serialize + Display)) -> Self {
         let message = value.to_string();
         let why = match serde_json::value::to_raw_value(value) {

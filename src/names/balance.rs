@@ -11,19 +11,20 @@ use crate::node::{Admin, Node};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChildBalance {
-    /// Their number on each node.
+    /// The number of running children on each node.
     pub nodes: BTreeMap<String, usize>,
     /// Number of children that a rebalance would still move.
     pub to_move: usize,
     /// Number of children that this request has moved.
     pub moved: usize,
-    /// A child that runs nowhere at present. No child of its kind moves until it runs.
+    /// A child that isn't running anywhere at the moment. No child of the same kind moves until this child is running.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waits_for: Option<String>,
 }
 
 impl ChildBalance {
-    /// The number of moves after which a rebalance that begins now gives up. A child may land on another node than planned.
+    /// The number of moves after which a rebalance that starts now gives up. This limit exists because a child may land
+    /// on a different node than planned.
     pub const fn moves_max(&self) -> usize {
         self.to_move.saturating_mul(3)
     }
@@ -66,12 +67,13 @@ impl Admin<'_> {
         self.node.balance_of_children()
     }
 
-    /// Moves children from fuller nodes to emptier ones, as fast as they can start there, and waits until they run.
-    /// Temporary children stay, and so do those with a placement of your own and kinds that are `never_rebalanced`.
-    /// A child that has long work under way stays too, and still counts in [`ChildBalance::to_move`].
+    /// Moves children from nodes with more children to nodes with fewer, as fast as they can start there, and waits
+    /// until they are running. It doesn't move temporary children, children with a custom placement, or kinds that are
+    /// `never_rebalanced`. It also doesn't move a child that is busy with long-running work, but such a child still
+    /// counts in [`ChildBalance::to_move`].
     ///
     /// # Errors
-    /// A child of a kind that should move does not run, or has lost its handover. Earlier moves stay.
+    /// A child of a kind that should move is not running, or has lost its handover data. Earlier moves are not undone.
     pub async fn rebalance_children(self) -> Result<ChildBalance> {
         let mut balance = self.child_balance();
         let moves_max = balance.moves_max();

@@ -57,11 +57,11 @@ pub trait Child: Sized + Send + 'static {
     /// [`Builder::child`](crate::Builder::child) on each node that should run children of this kind.
     const KIND: &'static str;
 
-    /// Arguments of the start. Each instance receives the same. They are encoded like messages and have at most
-    /// [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes.
+    /// The start arguments. Every instance receives the same arguments. They are encoded like messages, and may have at
+    /// most [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes.
     type Args: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Pauses between restarts, and time limits for the start, the handlers and the stop.
+    /// The backoff between restarts, and the timeouts for the start, the handlers and the stop.
     const SUPERVISION: Supervision = Supervision::new();
 
     /// Registers the messages that are methods. Only for the macro.
@@ -93,16 +93,17 @@ pub trait Child: Sized + Send + 'static {
     /// at the same time.
     ///
     /// # Errors
-    /// [`Error::ignore`](crate::Error::ignore) means that the child is not to run, and its name becomes free again. Any
-    /// other error, and a panic, is a failed start. If a child's first start fails, each other node with the kind
-    /// tries once, and then the caller receives the error. A failed restart is handled like any failure of the child.
+    /// Return [`Error::ignore`](crate::Error::ignore) if the child should not run. Its name is then released. Any other
+    /// error, or a panic, counts as a failed start. If a child's first start fails, every other node that has
+    /// registered the kind tries once, and then the caller receives the error. A failed restart is handled like any
+    /// other failure of the child.
     fn start(args: Self::Args, cx: &mut ChildContext<Self>) -> impl Future<Output = Result<Self>> + Send;
 
-    /// Called when the child moves to another node in good order, because a move was requested or because this node stops.
-    /// The next instance receives the returned bytes from [`ChildContext::handed`]. A value of more than
-    /// [`HANDOVER_LEN_MAX`](super::HANDOVER_LEN_MAX) bytes is dropped, and health reports that.
-    /// [`Child::on_stop`] is called afterwards. By default each
-    /// has to finish within [`STOP_WITHIN`](super::STOP_WITHIN).
+    /// Called when the child moves gracefully to another node, because a move was requested or because this node is
+    /// stopping. The next instance gets the returned bytes from [`ChildContext::handed`]. A value of more than
+    /// [`HANDOVER_LEN_MAX`](super::HANDOVER_LEN_MAX) bytes is dropped, and the health check reports that.
+    /// [`Child::on_stop`] is called afterwards. By default, each of the two hooks must finish within
+    /// [`STOP_WITHIN`](super::STOP_WITHIN).
     ///
     /// The method is not called if the child failed or its node died. The next instance then receives nothing.
     fn on_handover(&mut self, cx: &mut ChildContext<Self>) -> impl Future<Output = Option<Bytes>> + Send {
@@ -110,8 +111,8 @@ pub trait Child: Sized + Send + 'static {
         async { None }
     }
 
-    /// Called when the child ends in good order: it requested its own end, was terminated, moves, or its node stops. The
-    /// method is not called if the child failed or its process died.
+    /// Called when the child stops gracefully: it has asked to stop, it was terminated, it is moving, or its node is
+    /// stopping. The method is not called if the child failed or its process died.
     fn on_stop(&mut self, cx: &mut ChildContext<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}

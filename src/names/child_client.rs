@@ -25,8 +25,9 @@ use crate::methods::message::Within;
 use crate::node::{Node, PreparedCall, ReplyBody, read_reply};
 use crate::streams::opening::ReadsStreams;
 
-/// A reference to a child or singleton of the kind `C`, with the child's [methods](macro@crate::child) as its own. It reaches
-/// the present instance, on whichever node that runs. To pass it in a message, send a [`ChildRef`].
+/// A reference to a child or singleton of the kind `C`, on which you can call the child's [methods](macro@crate::child)
+/// directly. It reaches the current instance, on whichever node that instance runs. To pass a reference in a message,
+/// send a [`ChildRef`] instead.
 pub struct ChildClient<C> {
     node: Node,
     address: Address,
@@ -50,8 +51,9 @@ struct Address {
 /// [`Builder::singleton`](crate::Builder::singleton) declares a singleton, and [`Self::spawn_child`] starts a child while the
 /// program runs. [`Self::child`] reaches both.
 impl Node {
-    /// Returns a reference to the child or singleton with this name: `node.child::<Importer>("importer").report().await?`.
-    /// This sends and starts nothing. Calls check the name.
+    /// Returns a reference to the child or singleton with this name:
+    /// `node.child::<Importer>("importer").report().await?`. Creating the reference sends no message and doesn't start
+    /// the child. The name is checked when you make a call.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -101,8 +103,8 @@ impl<C: Child> ChildClient<C> {
         client
     }
 
-    /// Returns a reference whose calls have another deadline. They fail if the options have an idempotency key, because a
-    /// child stores none.
+    /// Returns a reference whose calls have a different deadline. The calls fail if the options contain an idempotency
+    /// key, because children don't store idempotency keys.
     #[must_use]
     pub fn with_options(&self, options: CallOptions) -> Self {
         Self { options, ..self.clone() }
@@ -110,7 +112,7 @@ impl<C: Child> ChildClient<C> {
 }
 
 impl<C: ActorMethods> ChildClient<C> {
-    /// Sends a call of a method, and waits for no reply: `importer.cast().line(text)?`. See [`Node::cast_name`].
+    /// Calls a method without waiting for a reply: `importer.cast().line(text)?`. See [`Node::cast_name`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -124,7 +126,8 @@ impl<C: ActorMethods> ChildClient<C> {
         deliveries::<C, _>(self)
     }
 
-    /// As [`Self::cast`], but waits up to `within` for room: `importer.cast_within(within).line(text).await?`.
+    /// Like [`Self::cast`], but waits up to `within` if the queue is full:
+    /// `importer.cast_within(within).line(text).await?`.
     pub fn cast_within(&self, within: Duration) -> Deliveries<C, CastWithin<'_, Self>> {
         deliveries::<C, _>(CastWithin { receiver: self, within })
     }

@@ -13,8 +13,8 @@ use crate::error::Result;
 use crate::message::Message;
 use crate::node::Node;
 
-/// A reference to a child of the kind `C` by its name. It refers to the present instance, on whichever node that runs.
-/// Clones are cheap, messages may contain references, and two references are equal if their names are.
+/// A reference by name to a child of the kind `C`. It refers to the current instance, on whichever node that instance
+/// runs. Clones are cheap, and you can put references into messages. Two references are equal if their names are equal.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
 pub struct ChildRef<C> {
@@ -82,7 +82,7 @@ impl<C: Child> ChildRef<C> {
         node.name_client().cast((&self.name).into(), message)
     }
 
-    /// Like [`Self::cast`], but waits up to `within` for room. It does not wait for the handler.
+    /// Like [`Self::cast`], but waits up to `within` if the queue is full. It does not wait for the handler.
     ///
     /// # Errors
     /// As [`Node::cast_name`].

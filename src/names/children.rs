@@ -8,12 +8,13 @@ use crate::node::membership::unavailability::Explained;
 use crate::node::{ChildCounts, ChildInfo, KnownChild, Node};
 
 impl Node {
-    /// Terminates a child and waits until it has ended. Its saved state is deleted, and its name becomes free. A child that was
-    /// given up is no longer reported in health. For a name without a child, this deletes its
-    /// [kept state](crate::Admin::kept_states).
+    /// Terminates a child and waits until it has exited. The child's saved state is deleted, and its name is released.
+    /// If the child had permanently failed, the health check no longer reports it. If no child has this name, the
+    /// method deletes the name's [retained state](crate::Admin::kept_states).
     ///
-    /// A child can't end while it waits for the caller. So in the child's own handlers, hooks and tasks, and in a handler that
-    /// it calls, the method returns once the cluster has recorded the order. The child ends after that.
+    /// A child can't exit while it is waiting for the caller of this method. So if you call it from the child's own
+    /// handlers, hooks or tasks, or from a handler that the child is calling, the method returns as soon as the cluster
+    /// has recorded the request. The child exits afterwards.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -66,15 +66,15 @@ impl<C> ChildContext<C> {
         }
     }
 
-    /// Ends the child in good order after it has answered the present message. [`Child::on_stop`](super::Child::on_stop) is
-    /// called before the reply is sent. A permanent child is then started again, others are not. In
-    /// [`Child::start`](super::Child::start) this call means that the child is not to run.
+    /// Stops the child gracefully after it has handled the current message. [`Child::on_stop`](super::Child::on_stop)
+    /// is called before the reply is sent. A permanent child is then restarted, and other children are not. In
+    /// [`Child::start`](super::Child::start), this call means that the child should not run.
     pub fn stop(&mut self) {
         self.requested_end.get_or_insert(Ok(()));
     }
 
-    /// Reports a failure of the child, which ends after it has answered the present message. A temporary child is not
-    /// started again, others are.
+    /// Reports that the child has failed. The child exits after it has replied to the current message. It is then
+    /// restarted, unless it is a temporary child.
     pub fn fail(&mut self, why: impl Display) {
         self.fail_with(Failure::of(why));
     }
@@ -91,8 +91,9 @@ impl<C> ChildContext<C> {
         self.requested_end.take()
     }
 
-    /// Returns whether the child is to stop: it moves, was terminated, or its node stops. A long handler should then return.
-    /// It is dropped after the stop time of [`Child::SUPERVISION`](super::Child::SUPERVISION), and no hook runs.
+    /// Returns whether the child should stop, because it is moving, it was terminated, or its node is stopping. A
+    /// long-running handler should then return. Otherwise the handler is aborted after the stop timeout in
+    /// [`Child::SUPERVISION`](super::Child::SUPERVISION), and no hook runs.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -142,9 +143,9 @@ impl<C> ChildContext<C> {
         self.info.fence
     }
 
-    /// Returns the fencing token of this instance. Each later start under this name has a larger one. Send it with every
-    /// write to a system outside the cluster, and let that system reject lower tokens. An instance that was replaced without
-    /// noticing it then does no harm there.
+    /// Returns the fencing token of this instance. Each later instance with this name has a larger token. Send the
+    /// token with every write to an external system, and let that system reject lower tokens. An instance that was
+    /// replaced without noticing then can't corrupt the external data.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -191,10 +192,11 @@ impl<C> ChildContext<C> {
         self.node_handle().resource()
     }
 
-    /// States this child's load for the setting `rebalance_by_load`, in place of the measured one. A child that works in a task
-    /// needs this, because only handlers are measured. A load of 1 equals one handler that runs all the time.
+    /// Reports this child's load for the setting `rebalance_by_load`, replacing the measured load. Use it if the child
+    /// does its work in a task, because tumen measures only handlers. A load of 1 equals one handler that runs all the
+    /// time.
     ///
-    /// The value counts until the next call, or until this instance ends. A negative value or NaN counts as 0.
+    /// The value applies until the next call, or until this instance exits. A negative value or NaN counts as 0.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -208,8 +210,8 @@ impl<C> ChildContext<C> {
         self.reported_load.get_or_insert_with(new).set(load);
     }
 
-    /// Returns the bytes that the instance before this one has handed over. `None` if there was none, if it did not move in
-    /// good order, or if it handed over nothing. Starts that failed in between don't count.
+    /// Returns the bytes that the previous instance handed over. Returns `None` if there was no previous instance, if
+    /// it did not move gracefully, or if it handed over nothing. Failed starts in between are ignored.
     pub fn handed(&self) -> Option<&Bytes> {
         Some(&self.info.handed).filter(|handed| !handed.is_empty())
     }

@@ -22,7 +22,7 @@ use crate::text::text_of;
 
 /// Text that makes an echo panic while it handles the message.
 pub const CRASH: &str = "crash";
-/// Text after which an echo answers and ends in good order.
+/// Text that makes an echo reply and then stop gracefully.
 pub const STOP: &str = "stop";
 
 /// Asks an echo to return a text. Two texts have a special meaning: [`CRASH`] and [`STOP`].

@@ -34,8 +34,8 @@ use crate::message::{Message, decode_message, encode, reply_to};
 use crate::node::membership::unavailability::Explained;
 use crate::node::{EncodedMessage, Node, wait_for_room};
 
-/// An actor of this node that answers messages of type `M` from all nodes until it ends. Clones are cheap. The actor keeps
-/// running when all clones are dropped.
+/// An actor on this node that receives messages of type `M` from all nodes until it exits. Clones are cheap. The actor
+/// keeps running when all clones are dropped.
 pub struct HostedActor<M> {
     node: Node,
     inbox: Arc<Inbox>,
@@ -97,8 +97,8 @@ impl Inbox {
     }
 }
 
-/// A reference to an actor on one boot of a node. It never refers to an actor of a later boot. Clones are cheap, and
-/// messages may contain references.
+/// A reference to an actor on one boot of a node, which is one run of the node's process. It never refers to an actor
+/// that was started after the node restarted. Clones are cheap, and you can put references into messages.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent, bound = "")]
 pub struct RemoteRef<M> {
@@ -161,8 +161,9 @@ impl Node {
 }
 
 impl<M: Message> HostedActor<M> {
-    /// Accepts a further type of message under all names of the actor. Pass the same actor as to [`Node::host`], and do so
-    /// before [`Self::register`]. The returned handle is the same actor, for groups and references of the new type.
+    /// Lets the actor accept another message type under all its names. Pass the same actor as to [`Node::host`], and
+    /// call this method before [`Self::register`]. The returned handle refers to the same actor. Use it for groups and
+    /// references of the new type.
     pub fn also<N: Message, T: ractor::Message>(
         &self,
         actor: &ActorRef<T>,
@@ -176,18 +177,20 @@ impl<M: Message> HostedActor<M> {
         HostedActor { node, inbox, mailbox, address, message_type: PhantomData }
     }
 
-    /// Sets the time after which a handler is reported ([`Supervision::stuck_after`]), and that after which the actor is killed
-    /// ([`Supervision::restart_after`]). The rest of the policy has no effect: your own ractor supervisor starts and stops the
-    /// actor. The time of a message includes that of direct messages before it.
+    /// Sets how long a handler may run before it is reported as stuck ([`Supervision::stuck_after`]), and before the
+    /// actor is killed ([`Supervision::restart_after`]). The rest of the policy has no effect, because your own ractor
+    /// supervisor starts and stops the actor. A message's time includes the time for direct messages that are ahead of
+    /// it in the mailbox.
     pub fn supervise(&self, policy: Supervision) {
         if let Some(mailbox) = self.mailbox.upgrade() {
             mailbox.set_policy(policy);
         }
     }
 
-    /// Claims a name for the actor and publishes a value with it. Only one of several concurrent claims succeeds. After a
-    /// success this node finds the name immediately, and other nodes find it a moment later. If the actor holds the name
-    /// already, it keeps its fencing token, and the new value replaces the former one, as with [`Self::update`].
+    /// Claims a name for the actor and publishes a value with it. Only one of several concurrent claims succeeds. After
+    /// a successful claim, this node finds the name immediately, and other nodes find it a moment later. If the actor
+    /// already holds the name, it keeps its fencing token, and the new value replaces the previous one, as with
+    /// [`Self::update`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -218,7 +221,8 @@ impl<M: Message> HostedActor<M> {
     /// Releases a name. Does nothing if the actor does not hold it.
     ///
     /// # Errors
-    /// The directory of the name does not answer. It releases the name later without a further call.
+    /// The name's directory (its shard of the registry) does not respond. The name is still released later, so you
+    /// don't need to retry.
     pub async fn unregister(&self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
         let within = self.node.config().call_deadline;
@@ -240,9 +244,9 @@ impl<M: Message> HostedActor<M> {
             .explained(self.node.runtime())
     }
 
-    /// Returns a channel with the names that the actor loses to other holders from now on. This happens if another
-    /// actor takes a name while this node is frozen or cut off. When the node returns, it claims the names again that are
-    /// still free, with their values and with new fencing tokens.
+    /// Returns a channel that receives each name that the actor loses from now on. This happens if another actor takes
+    /// a name while this node is frozen or isolated. When the node reconnects, it reclaims the names that are still
+    /// free, with their values and with new fencing tokens.
     ///
     /// The actor keeps running,
     /// and keeps its other names until it ends. A receiver that lags by more than 1,024 names misses some. [`Self::names`]
@@ -301,15 +305,16 @@ impl<M: Message> RemoteRef<M> {
     /// sender does not learn how the actor handles a cast.
     ///
     /// # Errors
-    /// The message was not sent. [`CallError::Overloaded`]: there is no room; [`Self::cast_within`] waits for it. Otherwise the
-    /// actor's node is gone, or the actor ran on this node and has ended.
+    /// The message was not sent. [`CallError::Overloaded`] means that the queue is full; [`Self::cast_within`] waits
+    /// for capacity instead. Any other error means that the actor's node is gone, or that the actor ran on this node
+    /// and has exited.
     pub fn cast(&self, node: &Node, message: M) -> Result<()> {
         let EncodedMessage { id, body, .. } = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);
         self.cast_encoded(node, id, body)
     }
 
-    /// Like [`Self::cast`], but waits up to `within` for room. It does not wait for the handler.
+    /// Like [`Self::cast`], but waits up to `within` if the queue is full. It does not wait for the handler.
     ///
     /// # Errors
     /// As [`Self::cast`].
@@ -324,10 +329,16 @@ impl<M: Message> RemoteRef<M> {
         Ok(node.names().cast_actor(&self.address, id, body, node.config().call_deadline)?)
     }
 
-    /// Waits until the actor has ended, on whichever node it runs, and returns the reason. [`Reason::Normal`]: it was
-    /// stopped. [`Reason::Crashed`]: it failed, panicked or was killed; contains its message. [`Reason::NodeDown`]: the
-    /// actor's boot of the node is not a member of the cluster now. Each node remembers the last 1,024 ended actors. For
-    /// older ones the result is [`Reason::Crashed`] with the message that the reason is not known.
+    /// Waits until the actor has exited, on whichever node it runs, and returns the reason:
+    ///
+    /// - [`Reason::Normal`]: the actor was stopped.
+    ///
+    /// - [`Reason::Crashed`]: the actor failed, panicked or was killed. The reason contains the error message.
+    ///
+    /// - [`Reason::NodeDown`]: the process in which the actor ran is no longer a member of the cluster.
+    ///
+    /// Each node remembers the last 1,024 actors that exited. For older actors, the result is [`Reason::Crashed`] with
+    /// a message that says the reason is unknown.
     pub async fn monitor(&self, node: &Node) -> Reason {
         node.names().monitor(&self.address).await
     }

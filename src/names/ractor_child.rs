@@ -46,17 +46,18 @@ pub trait RactorChild: Sized + 'static {
         cx: &mut ChildContext<Ractor<Self>>,
     ) -> Result<(Self::Actor, <Self::Actor as Actor>::Arguments)>;
 
-    /// Returns the actor's name in ractor's registry, where `ActorRef::where_is` finds it in the process that runs it. By default
-    /// it has none. The start waits up to 5 s for an actor that has this name, and then fails.
+    /// Returns the actor's name in ractor's registry, so that `ActorRef::where_is` finds it in the process that runs
+    /// it. By default the actor has no such name. If another actor has the name, the start waits up to 5 s for it to be
+    /// released, and then fails.
     fn registry_name(_cx: &ChildContext<Ractor<Self>>) -> Option<String> {
         None
     }
 
-    /// Lets the actor finish its work before an orderly move or stop, while the actors below it still run. For a ractor
-    /// `Factory`, send `DrainRequests` and wait for its end.
+    /// Lets the actor finish its work before a graceful move or stop, while the actors that it supervises are still
+    /// running. For a ractor `Factory`, send `DrainRequests` and wait until the factory has exited.
     ///
-    /// The hook and the actor's stop share the time of [`Supervision::stop_within`], after which the actor is killed. The hook
-    /// is not called if the actor has ended or was replaced, or if its node has no lease.
+    /// This hook and the actor's stop must together finish within [`Supervision::stop_within`], or the actor is killed.
+    /// The hook is not called if the actor has exited or was replaced, or if its node has no lease.
     fn before_stop(actor: ActorRef<<Self::Actor as Actor>::Msg>) -> impl Future<Output = ()> + Send {
         drop(actor);
         async {}
@@ -71,8 +72,8 @@ pub trait Forward<M: Message>: RactorChild {
     fn forward(message: M, reply: RpcReplyPort<M::Reply>) -> <Self::Actor as Actor>::Msg;
 }
 
-/// The child that runs the ractor actor of `K`. It fails and stops when the actor does, and the other way round. See
-/// [`ChildContext::spawn_actor`] for what holds without a lease.
+/// The child that runs the ractor actor of `K`. If either of the two fails or stops, so does the other. See
+/// [`ChildContext::spawn_actor`] for what happens while the node has no lease.
 pub struct Ractor<K: RactorChild> {
     linked: LinkedActor<<K::Actor as Actor>::Msg>,
     /// Set if the actor has replied to a call and may still be handling it. The channel closes once it has finished.

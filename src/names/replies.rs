@@ -6,8 +6,8 @@ use crate::replies::ReplyTo;
 
 /// # Later replies
 impl<C> ChildContext<C> {
-    /// Passes the reply of the present call to `keep`, and returns the result for the handler. The caller waits until its
-    /// deadline, while the child handles other messages.
+    /// Defers the reply to the current call: passes the reply handle to `keep`, and returns the result that your
+    /// handler must return. The caller waits until its deadline, while the child handles other messages.
     ///
     /// ```
     /// # use tumen::prelude::*;
@@ -38,8 +38,8 @@ impl<C> ChildContext<C> {
         Err(Error::ReplyLater)
     }
 
-    /// Returns the reply of the present call. The handler then returns [`Error::ReplyLater`]. Any other result answers the
-    /// call, unless the reply was sent before.
+    /// Returns the reply handle of the current call, so that you can reply later. Your handler should then return
+    /// [`Error::ReplyLater`]. Any other result is sent as the reply, unless a reply was already sent.
     ///
     /// # Errors
     /// [`CallError::Overloaded`](crate::CallError::Overloaded): 8,192 callers wait for this actor's replies. The caller learns

@@ -20,7 +20,7 @@ use super::ChildContext;
 use crate::error::{Error, Result};
 use crate::node::Node;
 
-/// One instance's access to the saved state of its child, for a task or a ractor actor. Clones are cheap.
+/// A handle that lets a task or a ractor actor access the saved state of one instance of a child. Clones are cheap.
 #[derive(Clone, Debug)]
 pub struct SavedState {
     node: Node,
@@ -32,12 +32,12 @@ pub struct SavedState {
 
 /// # Saved state
 impl<C> ChildContext<C> {
-    /// Replaces the child's saved state, and waits until a majority of its replicas has it. Each later instance reads it with
-    /// [`Self::saved`], also after a crash. It is part of backups, and is deleted when the child or its owner is terminated, or
-    /// ends and is not to restart.
+    /// Replaces the child's saved state, and waits until a majority of the replicas has stored it. Each later instance
+    /// can read the state with [`Self::saved`], even after a crash. The state is included in backups. It is deleted
+    /// when the child or its parent is terminated, or exits and won't be restarted.
     ///
-    /// The value is stored with the names of its fields, in at most [`VALUE_LEN_MAX`] bytes. Fields that only another version
-    /// of the program knows stay.
+    /// The value is stored with its field names, and may take at most [`VALUE_LEN_MAX`] bytes. Fields that only another
+    /// version of your application knows are preserved.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -65,7 +65,7 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// The state is no `T`.
+    /// The saved state is not a `T`.
     pub fn saved<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         self.saved_state().get()
     }
@@ -83,7 +83,7 @@ impl<C> ChildContext<C> {
 }
 
 impl SavedState {
-    /// See [`ChildContext::save`]. Of concurrent saves, the one that was called last counts.
+    /// See [`ChildContext::save`]. If saves run concurrently, the one that was called last wins.
     ///
     /// # Errors
     /// As [`ChildContext::save`].
@@ -103,7 +103,7 @@ impl SavedState {
     /// See [`ChildContext::saved`].
     ///
     /// # Errors
-    /// The state is no `T`.
+    /// The saved state is not a `T`.
     pub fn get<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         let stored = self.node.names().table().saved_state(&self.name);
         let state = stored.map(|stored| encoding::decode(&stored)).transpose();

@@ -58,15 +58,17 @@ struct ScheduledMessage {
 
 /// # Schedules
 impl<C: Child + ActorMethods> ChildContext<C> {
-    /// Calls a method at a period, or at the times of a cron expression. The cluster stores the last run under
-    /// the schedule's name, so moves, deploys and failovers neither skip a run nor restart the wait. Each instance has to set
-    /// the schedule, so call this in [`Child::start`].
+    /// Calls a method at a fixed interval, or at the times of a cron expression. The cluster stores the last run under
+    /// the schedule's name, so moves, deploys and failovers neither skip a run nor reset the interval. Each instance
+    /// must set the schedule again, so call this in [`Child::start`].
     ///
-    /// A run ends with its reply, which the handler may [keep](Self::reply_later) for a task. A dropped reply is a failure.
+    /// A run is complete when the handler replies. The handler may [defer the reply](Self::reply_later) to a task. If
+    /// the reply is dropped, the run has failed.
     ///
-    /// A run that fails or is interrupted is repeated with the same [id](ScheduledRun::id), until it has had 5 attempts and the
-    /// next one is due. The last of several missed runs is made up, unless [`Schedule::skip_if_later_than`] forbids it.
-    /// That holds too once all dates of a cron expression have passed, which is no error.
+    /// A run that fails or is interrupted is retried with the same [id](ScheduledRun::id), until it has had 5 attempts
+    /// and the next run is due. If several runs were missed, tumen catches up on the last one, unless
+    /// [`Schedule::skip_if_later_than`] forbids that. This also applies once all dates of a cron expression have
+    /// passed, which is not an error.
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};
@@ -82,9 +84,15 @@ impl<C: Child + ActorMethods> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// The schedule was not set: its times or its name (1 to 128 letters, digits and `._-@:`) are invalid, the parameters cannot be
-    /// encoded, the child has 32 schedules with those of its former instances, or it has stored none yet and a
-    /// member is too old for schedules.
+    /// The schedule was not set, for one of these reasons:
+    ///
+    /// - Its times or its name (1 to 128 letters, digits and `._-@:`) are invalid.
+    ///
+    /// - The parameters cannot be encoded.
+    ///
+    /// - The child already has 32 schedules, including those of its previous instances.
+    ///
+    /// - The child has not stored a schedule yet, and a member runs a version that doesn't support schedules.
     pub fn schedule<'a>(
         &'a mut self,
         name: &'a str,
@@ -94,7 +102,7 @@ impl<C: Child + ActorMethods> ChildContext<C> {
     }
 }
 
-/// A schedule that lacks only its message.
+/// A schedule that still needs its message.
 pub struct Scheduled<'a, C> {
     cx: &'a mut ChildContext<C>,
     name: &'a str,
@@ -130,9 +138,10 @@ impl<C> ChildContext<C> {
         .map_err(|why| Error::refused(format!("the schedule {name:?} was not set: {why}")))
     }
 
-    /// Ends a schedule and forgets its last run, also if only a former instance has set it. Returns whether this one had set it.
+    /// Cancels a schedule and forgets its last run, even if only a previous instance had set it. Returns whether this
+    /// instance had set it.
     ///
-    /// A reply that its run has kept is [abandoned](crate::ReplyTo::abandoned).
+    /// If a run of the schedule has deferred its reply, that reply is [abandoned](crate::ReplyTo::abandoned).
     pub fn cancel_schedule(&mut self, name: &str) -> bool {
         let was_set =
             self.schedules.active.as_mut().is_some_and(|active| active.messages.remove(name).is_some());
@@ -143,7 +152,8 @@ impl<C> ChildContext<C> {
         was_set
     }
 
-    /// Returns the run that the present handler carries out. `None` if its message came from elsewhere.
+    /// Returns the scheduled run that the current handler is carrying out, or `None` if the message didn't come from a
+    /// schedule.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -9,8 +9,8 @@ use crate::node::Node;
 
 /// # Shards
 impl Node {
-    /// Returns a reference to the shard of a set that owns a key. Each message finds the owner when it is delivered, so the
-    /// reference stays valid through a resize. Messages wait meanwhile.
+    /// Returns a reference to the shard that owns a key in a set. Each message is routed to the owner at the time of
+    /// delivery, so the reference stays valid through a resize. During a resize, messages are queued.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

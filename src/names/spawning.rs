@@ -66,11 +66,12 @@ impl Node {
         Ok(self.start_child_with::<C>(name, args, spec).await?.via(self))
     }
 
-    /// Returns a reference with the methods of the child with this name, and starts the child if there is none. A child that
-    /// exists keeps its own arguments. A new one is always restarted; see [`Self::get_or_spawn_child_with`].
-    /// For a child that this node knows, no request is sent.
+    /// Returns a reference to the child with this name, and starts the child if it doesn't exist. An existing child
+    /// keeps its own arguments. A new child is always restarted; use [`Self::get_or_spawn_child_with`] for another
+    /// policy. If this node already knows the child, no request is sent.
     ///
-    /// A call through this reference starts the child again if it has ended, even if it was terminated. A cast doesn't.
+    /// A call through this reference starts the child again if it has exited, even if it was terminated. A cast
+    /// doesn't.
     ///
     /// # Errors
     /// As [`Self::spawn_child`]. The name is in use only if an actor or a child of another kind holds it. For a child that
@@ -83,8 +84,8 @@ impl Node {
         self.get_or_spawn_child_with(name, args, ChildSpec::new()).await
     }
 
-    /// As [`Self::get_or_spawn_child`], with a specification for a new child. A transient child stays away after
-    /// [`ChildContext::stop`], until its next use. That stop deletes its saved state, whereas an idle
+    /// Like [`Self::get_or_spawn_child`], with a specification for a new child. After [`ChildContext::stop`], a
+    /// transient child stays stopped until it is next used. That stop deletes the child's saved state, whereas an idle
     /// [entity](macro@crate::entity) keeps its state.
     ///
     /// ```no_run
@@ -117,11 +118,13 @@ impl Node {
 
 /// # Owned children
 impl<C> ChildContext<C> {
-    /// Starts a child that this one owns, on any node, waits until it runs, and returns a reference with its methods.
-    /// It ends when its owner has ended for good: the owner was terminated or given up, or stopped and is not restarted.
+    /// Starts a child on any node, with this child as its parent (owner). Waits until the new child is running, and
+    /// returns a reference with its methods. The new child stops when its parent has stopped permanently: when the
+    /// parent was terminated, has permanently failed, or has stopped and is not restarted.
     ///
-    /// Owned children keep running while their owner moves or restarts. So the next instance can make the same call, which
-    /// then changes nothing. With other arguments or another specification, the child starts again with those.
+    /// Children keep running while their parent moves or restarts. So the parent's next instance can make the same
+    /// call, which then changes nothing. If the arguments or the specification differ, the child restarts with the new
+    /// ones.
     ///
     /// The future doesn't borrow the context, so several children can start at the same time.
     ///
@@ -133,8 +136,9 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// As [`Node::spawn_child`]. A name is in use unless it is free or this child owns it, so a tree has no cycle. The start
-    /// is also refused below [`DEPTH_MAX`](super::DEPTH_MAX) owners, and while a member is too old for trees.
+    /// As [`Node::spawn_child`]. The name must be free, or belong to one of this parent's children, so a tree can't
+    /// have a cycle. The start is also rejected if the child would have more than [`DEPTH_MAX`](super::DEPTH_MAX)
+    /// ancestors, or while a member runs a version that doesn't support trees.
     pub fn spawn_child<K: Child>(
         &self,
         name: impl AsRef<[u8]>,

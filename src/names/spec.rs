@@ -78,9 +78,9 @@ impl ChildSpec {
         self
     }
 
-    /// Sets the maximum number of restarts within the window, on all nodes together. If the child needs one more, the
-    /// cluster gives it up: its name becomes free, and health reports it until it is started again or terminated. With 0 the
-    /// first failure is final. By default there is no limit.
+    /// Sets the maximum number of restarts within the window, counted across all nodes. If the child fails once more,
+    /// the cluster stops restarting it and releases its name. The health check then reports the child until you start
+    /// it again or terminate it. With 0, the first failure is final. By default there is no limit.
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3);
@@ -114,9 +114,9 @@ impl ChildSpec {
         self
     }
 
-    /// Runs the child only on nodes with this [label](crate::Builder::labels). Each call adds one. While no such node is there,
-    /// the child waits, health reports it, and its start returns [`Error::ChildWaits`]. An invalid label causes an error when
-    /// the child is started.
+    /// Runs the child only on nodes with this [label](crate::Builder::labels). Each call adds a required label. While
+    /// no node matches, the child waits, the health check reports it, and its start returns [`Error::ChildWaits`]. An
+    /// invalid label causes an error when the child is started.
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().requires("gpu").prefers("ssd").prefers_zone("eu-1");
@@ -126,9 +126,10 @@ impl ChildSpec {
         self
     }
 
-    /// Starts the child on a node with this label, if there is one. Each call adds one, and the nodes that meet most
-    /// preferences win. A child that runs elsewhere stays there until
-    /// [`rebalance_children`](crate::Admin::rebalance_children), unless its placement is [`PlacementStrategy::UniformActive`].
+    /// Starts the child on a node with this label, if there is one. Each call adds a preferred label, and the nodes
+    /// that match the most preferences win. A child that is already running elsewhere stays there until
+    /// [`rebalance_children`](crate::Admin::rebalance_children), unless its placement is
+    /// [`PlacementStrategy::UniformActive`].
     pub fn prefers(mut self, label: impl Into<String>) -> Self {
         self.needs.prefers.push(label.into());
         self
@@ -147,9 +148,10 @@ impl ChildSpec {
         self
     }
 
-    /// Restarts this [owned child](super::ChildContext::spawn_child) together with its siblings that have the same setting.
-    /// If one of them fails or loses its node and is to restart, all of them end, and then all start again. The failure
-    /// counts only against the limit of that one. By default each child restarts alone.
+    /// Restarts this [child of a parent](super::ChildContext::spawn_child) together with its siblings that have the
+    /// same setting. If one of them fails or loses its node and has to restart, all of them stop, and then all start
+    /// again. The failure counts only against the restart limit of the child that failed. By default each child
+    /// restarts alone.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -164,12 +166,12 @@ impl ChildSpec {
         self
     }
 
-    /// Passes the failure of this [owned child](super::ChildContext::spawn_child) up when it is not restarted any more. The
-    /// owner then fails, and all its children end. Without [`Self::restarts_max`] or [`Self::window`], this happens at the
-    /// child's first failure.
+    /// Escalates the failure of this [child](super::ChildContext::spawn_child) to its parent once the child is no
+    /// longer restarted. The parent then fails, and all its children stop. Without [`Self::restarts_max`] or
+    /// [`Self::window`], this happens at the child's first failure.
     ///
-    /// The owner starts clean: **the saved state and schedules of its children are deleted**, and health names them. See
-    /// [`Self::escalate_keeping_state`].
+    /// The parent restarts from scratch: **the saved state and schedules of its children are deleted**, and the health
+    /// check lists these children. See [`Self::escalate_keeping_state`].
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate();
@@ -179,11 +181,11 @@ impl ChildSpec {
         self
     }
 
-    /// As [`Self::escalate`], but the owner's children keep their saved state and schedules, and continue with them when it starts
-    /// them again. This child also keeps them if a sibling escalates with a clean start. They are deleted when the owner is
-    /// terminated.
+    /// Like [`Self::escalate`], but the parent's children keep their saved state and schedules, and resume from them
+    /// when the parent starts them again. This child also keeps its own state and schedules if a sibling escalates
+    /// without this option. They are deleted when the parent is terminated.
     ///
-    /// A new child with this setting is refused while a member has a version before 0.1.9.
+    /// A new child with this setting is rejected while any member runs a version before 0.1.9.
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3).escalate_keeping_state();

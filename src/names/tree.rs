@@ -44,12 +44,12 @@ impl<C> ChildContext<C> {
         })
     }
 
-    /// Returns the names of the children that this one owns, sorted, including those that earlier instances started.
+    /// Returns the sorted names of this actor's children, including those that earlier instances started.
     pub fn children(&self) -> Vec<Name> {
         self.node_handle().children_of(self.name().as_bytes())
     }
 
-    /// Returns the name of this child's owner, if it has one.
+    /// Returns the name of this child's parent (owner), if it has one.
     ///
     /// # Errors
     /// This node doesn't know the child's claim yet, and its directory does not answer.
@@ -107,7 +107,7 @@ impl<C> ChildContext<C> {
 }
 
 impl Node {
-    /// Returns the name of a child's [owner](ChildContext::spawn_child), if it has one. This is a local read.
+    /// Returns the name of a child's [parent](ChildContext::spawn_child), if it has one. This is a local read.
     pub fn owner_of(&self, child: impl AsRef<[u8]>) -> Option<Name> {
         self.names().table().owner_of(&Name::new(child).ok()?)
     }

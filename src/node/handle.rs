@@ -324,7 +324,8 @@ impl Node {
         self.runtime().info().runs(PartitionKind::Worker(kind))
     }
 
-    /// Returns the newest snapshot that this node knows. `None` before the first one.
+    /// Returns the newest snapshot (committed partition assignment) that this node knows, or `None` if it knows none
+    /// yet.
     #[doc(alias("GetCluster", "partition map"))]
     #[doc(alias("AssignmentCoordinator", "PartitionCoordinator", "update_state"))]
     pub fn snapshot(&self) -> Option<Arc<Snapshot>> {
@@ -356,7 +357,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The node has no such resource. That is a failure and no rejection, because another deploy can mend it.
+    /// The node has no such resource. This counts as a failure rather than a rejection, because another deploy can fix
+    /// it.
     pub fn resource<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         self.inner.resources.get().ok_or_else(|| {
             Error::unable(format_args!(
@@ -373,9 +375,12 @@ impl Node {
         &self.inner.runtime
     }
 
-    /// Waits until the node is a member, has a snapshot and a lease, and serves all its partitions. There is no deadline: a
-    /// node with seeds waits until one of them answers. [`Node::not_ready`] returns what the node waits for.
-    /// The builder's singletons then get up to 5 s to take their names, so that messages to them wait for their start.
+    /// Waits until the node is ready: it is a member, knows the partition assignment, has a lease, and serves all its
+    /// partitions. There is no deadline, so a node with seeds waits until one of them responds. [`Node::not_ready`]
+    /// tells you what the node is waiting for.
+    ///
+    /// This method then waits up to 5 s for the builder's singletons to claim their names, so that messages to them are
+    /// queued until they start.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -386,8 +391,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The node stops meanwhile or ends by itself. A node ends by itself if every seed has rejected it for ten seconds for a
-    /// permanent reason, such as another cookie.
+    /// The node is stopped or terminates while you wait. For example, a node terminates if every seed has rejected it
+    /// for ten seconds for a permanent reason, such as a different cookie.
     pub async fn ready(&self) -> Result<()> {
         self.serving().await?;
         self.inquiries().declarations.wait_for_names().await;
@@ -403,9 +408,9 @@ impl Node {
         }
     }
 
-    /// Returns why the node does not serve all its partitions, or `None` if it does. The node keeps trying by itself. If the
-    /// node is in no cluster yet, the reason lists the addresses that led to no other node, each with the cause and the time
-    /// of the next attempt.
+    /// Returns why the node does not serve all its partitions, or `None` if it does. The node keeps retrying
+    /// automatically. If the node hasn't joined a cluster yet, the reason lists the addresses at which it found no
+    /// other node, each with the cause and the time of the next attempt.
     pub fn not_ready(&self) -> Option<NotReady> {
         self.readiness().not_ready()
     }
@@ -416,12 +421,13 @@ impl Node {
         self.partition_client().call_options()
     }
 
-    /// Stops the node in good order. The node hands over its partitions and its leadership, releases its lease and ends.
-    /// Other nodes take over immediately. They take over the rest after [`Config::stop_deadline`](crate::config::Config) if
-    /// the node cannot hand over everything by then.
+    /// Stops the node gracefully. The node hands over its partitions and its leadership, releases its lease and shuts
+    /// down. Other nodes take over immediately. If the node cannot hand over everything within
+    /// [`Config::stop_deadline`](crate::config::Config), other nodes take over the rest after that deadline.
     ///
-    /// Before that, the node keeps serving for [`Config::stop_delay`](crate::config::Config) while it reports that it is not
-    /// ready. Afterwards [`Self::ended`] returns an error if the node could not store the arbiter's last copy.
+    /// Before the handover, the node keeps serving for [`Config::stop_delay`](crate::config::Config) while it reports
+    /// that it is not ready. After the stop, [`Self::ended`] returns an error if the node could not store its final
+    /// copy in the arbiter.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -467,7 +473,8 @@ impl Node {
         }
     }
 
-    /// Waits until [`Self::stop`] is called, or the node ends by itself. Calls, watches and presence keep working during the stop.
+    /// Waits until [`Self::stop`] is called, or the node terminates on its own. Calls, watches and presence keep
+    /// working while the node stops.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -484,7 +491,8 @@ impl Node {
         async move { drop(node.inner.stop_requested.run_until_cancelled(node.ended()).await) }
     }
 
-    /// Waits until the node has ended. It ends because it was stopped, or because one of its actors failed repeatedly.
+    /// Waits until the node has terminated, either because it was stopped or because one of its actors failed
+    /// repeatedly.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -496,7 +504,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Ended`] names the actor's failure. Other nodes take over the node's partitions after its lease has expired.
+    /// [`Error::Ended`] describes the actor's failure. Other nodes take over the node's partitions after its lease has
+    /// expired.
     /// [`Error::System`]: the node was stopped, and could not store the last copy of the children in its arbiter.
     pub async fn ended(&self) -> Result<()> {
         self.runtime().ended().await.map_or_else(|| self.stop_outcome(), |why| Err(Error::Ended(why)))

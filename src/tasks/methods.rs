@@ -19,7 +19,7 @@ impl<A: ActorMethods> Deref for Myself<A> {
 }
 
 impl<A: ActorMethods> Myself<A> {
-    /// Sends a call of a method, and waits for no reply: `myself.cast().line(text)?`. See [`Self::cast_message`].
+    /// Calls a method without waiting for a reply: `myself.cast().line(text)?`. See [`Self::cast_message`].
     pub fn cast<R>(&self) -> Deliveries<A, CastToOwner<'_, A, R>> {
         deliveries::<A, _>(CastToOwner { owner: self, sort: PhantomData::<R> })
     }

@@ -14,8 +14,8 @@ use crate::node::{ReplyBody, read_named_reply};
 
 /// A reference to one instance of the worker, child or entity `A`, for its tasks. `cx.myself()` returns it.
 ///
-/// Messages arrive in the order in which they were sent, and wait while the node has no lease. Their types must be
-/// registered. Once the instance has ended they fail, so they never reach its successor.
+/// Messages arrive in the order in which they were sent, and are queued while the node has no lease. Their types must
+/// be registered. Once the instance has exited, messages fail, so they never reach a later instance.
 pub struct Myself<A> {
     pub(crate) tasks: Tasks,
     actor: PhantomData<fn() -> A>,
@@ -68,7 +68,7 @@ impl<A> Myself<A> {
         Ok(self.tasks.cast(id_of::<M>(), body_of(message)?)?)
     }
 
-    /// Waits until the instance has room for another message.
+    /// Waits until the instance's queue has capacity for another message.
     ///
     /// # Errors
     /// The instance has ended, or one of its own handlers makes this call.

@@ -50,8 +50,9 @@ impl Schedule {
     /// As [`Self::cron`], in a time zone of the IANA database such as `"Europe/Berlin"`. An expression that begins with
     /// `CRON_TZ=Europe/Berlin` means the same.
     ///
-    /// A fixed time of day runs once when the clocks change: at the end of a skipped hour, and in the first pass of a doubled
-    /// one. With `*` or a step in its second, minute or hour, an expression runs whenever the local clock matches it.
+    /// When daylight saving time starts or ends, a fixed time of day still runs once. If the time falls into a skipped
+    /// hour, it runs at the end of that hour. If it falls into a repeated hour, it runs the first time. An expression
+    /// with `*` or a step in its second, minute or hour runs whenever the local clock matches it.
     ///
     /// ```
     /// let mornings = tumen::Schedule::cron_in("Europe/Berlin", "0 8 * * *");
@@ -60,8 +61,9 @@ impl Schedule {
         Self::cron(format!("CRON_TZ={zone} {expression}"))
     }
 
-    /// Skips a run that can't begin within this time after it was due, and repeats none after that time. By default the last of
-    /// the missed runs is made up. The time is at least 100 ms; allow some seconds for a failover.
+    /// Skips a run that can't start within this time after it was due, and doesn't retry a run after that time. By
+    /// default, tumen catches up on the last missed run. The time must be at least 100 ms. Allow a few seconds for a
+    /// failover.
     ///
     /// ```
     /// # use std::time::Duration;

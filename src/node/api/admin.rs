@@ -2,7 +2,8 @@
 
 use crate::node::handle::Node;
 
-/// Operations on a cluster and on one of its nodes. [`Node::admin`] returns it. The command `tumen` does most of this over HTTP.
+/// Administrative operations on a cluster and on one of its nodes. Get it from [`Node::admin`]. The `tumen` command
+/// offers most of these operations over HTTP.
 ///
 /// | To | Begin with |
 /// |---|---|
@@ -18,7 +19,7 @@ pub struct Admin<'a> {
 }
 
 impl Node {
-    /// Returns the operations of an operator: drains, settings, partitions, checks and recovery.
+    /// Returns the administrative API: drains, settings, partitions, checks and recovery.
     ///
     /// ```no_run
     /// # async fn leave(node: tumen::Node) -> tumen::Result<()> {

@@ -21,8 +21,8 @@ const LISTED_MAX: usize = 1000;
 
 /// # Load and pins
 impl Admin<'_> {
-    /// Measures the load of each node, and returns the moves that would balance it. Nothing changes. With `rebalance_by_load` the
-    /// cluster makes such moves itself, from a longer measurement.
+    /// Measures the load of each node, and returns the moves that would balance it. This method changes nothing. With
+    /// `rebalance_by_load`, the cluster makes such moves automatically, based on a longer measurement.
     ///
     /// # Errors
     /// The node is in no cluster yet.
@@ -87,8 +87,9 @@ impl Admin<'_> {
         Ok(balance)
     }
 
-    /// Moves a child or a shard to a node, and pins it there: no rebalance moves it until that node stops or [`Self::unpin_all`]
-    /// is called. The method returns when the move is ordered, before it is complete.
+    /// Moves a child or a shard to a node, and pins it there. Rebalancing doesn't move it again until that node stops
+    /// or you call [`Self::unpin_all`]. The method returns once the move has been requested, and doesn't wait for it to
+    /// complete.
     ///
     /// # Errors
     /// The child or the node doesn't exist, the node can't run the child, or a member has an older version.
@@ -117,8 +118,9 @@ impl Admin<'_> {
         Ok(())
     }
 
-    /// Moves the primary of a partition to a node, and pins it there as [`Self::move_child_to`] does. A node without a replica
-    /// first gets one. The method returns when the move is ordered, before it is complete.
+    /// Moves the primary of a partition to a node, and pins it there as [`Self::move_child_to`] does. If the node has
+    /// no replica of the partition, it receives one first. The method returns once the move has been requested, and
+    /// doesn't wait for it to complete.
     ///
     /// # Errors
     /// The partition or the node doesn't exist, the node can't serve it, the strategy is not `balanced`, or a member has an older
@@ -143,8 +145,8 @@ impl Admin<'_> {
         done.map(drop)
     }
 
-    /// Removes the pins of operators and of the load, so that a rebalance by count may move everything again. Returns whether
-    /// there were any.
+    /// Removes all pins, whether an operator or load-based rebalancing set them, so that a rebalance by count may move
+    /// everything again. Returns whether there were any pins.
     ///
     /// # Errors
     /// The cluster has no majority, or a member has an older version.

@@ -24,7 +24,7 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 /// Result of [`Admin::create_partitions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CreateOutcome {
-    /// Version of the present snapshot, which contains the partitions.
+    /// Version of the current snapshot (partition assignment), which contains the partitions.
     pub version: Version,
     /// `true` if this call created the partitions. Of several concurrent calls, this is `true` for at most one.
     pub changed: bool,
@@ -33,7 +33,7 @@ pub struct CreateOutcome {
 /// Result of [`Admin::rebalance_partitions`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RebalanceOutcome {
-    /// Version of the present snapshot.
+    /// Version of the current snapshot (partition assignment).
     pub version: Version,
     /// `true` if there is a new snapshot, `false` if nothing had to change.
     pub changed: bool,
@@ -42,9 +42,9 @@ pub struct RebalanceOutcome {
 }
 
 impl Node {
-    /// Returns the result of this node's last health check: nodes, partitions, lag of replicas and balance, with reasons and
-    /// numbers. This method never waits. The node checks every [`Config::health_interval`], and after each new snapshot and
-    /// each loss. Each change is logged once and causes an event.
+    /// Returns the result of this node's last health check, which covers nodes, partitions, replica lag and balance,
+    /// with reasons and numbers. This method never waits. The node runs the check every [`Config::health_interval`],
+    /// and after each new partition assignment and each loss. Each change in health is logged once and emits an event.
     ///
     /// [`Config::health_interval`]: crate::config::Config::health_interval
     #[doc(alias = "HealthMonitor")]
@@ -52,10 +52,11 @@ impl Node {
         self.cluster().last_health().0
     }
 
-    /// Returns this node if it knows the cluster's names, children, metadata and configuration.
+    /// Returns this node if it has received the cluster's names, children, metadata and configuration.
     ///
-    /// Local reads without a `Result`, such as [`Node::lookup`] and [`Node::which_children`], return what the node has received.
-    /// Call this first where "there is none" must be true.
+    /// Local reads that return no `Result`, such as [`Node::lookup`] and [`Node::which_children`], only see what the
+    /// node has received so far. Call this method first if you rely on an empty result meaning that the cluster has no
+    /// such entry.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -65,7 +66,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The node has not joined, has no lease or still receives the data, or a name directory is lost. A retry is safe.
+    /// The node has not joined, has no lease or is still receiving the data, or a name directory (a shard of the
+    /// registry) is lost. It is safe to retry.
     pub fn informed(&self) -> Result<&Self> {
         check_all_names(self.runtime())?;
         check_configuration(self.runtime())?;
@@ -119,15 +121,15 @@ impl Admin<'_> {
         }
     }
 
-    /// Connects to a node at this address of its cluster port, given as `host:port`. Nodes find each other without this
-    /// method. Use it if you know an address earlier than the cluster does. It cancels [`Admin::node_down`]. Repeated calls
-    /// have no further effect.
+    /// Connects to the node whose cluster port is at this address, given as `host:port`. Nodes normally find each other
+    /// automatically, so use this method only if you learn an address before the cluster does. It cancels
+    /// [`Admin::node_down`]. Repeated calls have no further effect.
     pub fn node_up(self, address: &str) {
         self.node.runtime().node_up(address);
     }
 
-    /// Replaces the configured addresses at which this node looks for other nodes. Other means of discovery stay in use, and
-    /// known nodes stay known.
+    /// Replaces the configured seed addresses, at which this node looks for other nodes. Other discovery methods stay
+    /// active, and the node doesn't forget the nodes that it already knows.
     ///
     /// # Errors
     /// One of the addresses is invalid. Nothing changed.
@@ -141,48 +143,52 @@ impl Admin<'_> {
         Ok(())
     }
 
-    /// Treats another node as gone. Its session with this node ends, and
-    /// [`Node::live_nodes`] does not contain it. If the
-    /// node is running, it returns after 2 s, or immediately after [`Admin::node_up`]. A call with this node's own name has
-    /// no effect.
+    /// Treats another node as down. This node closes its session with that node, and [`Node::live_nodes`] no longer
+    /// contains it. If the other node is still running, it comes back after 2 s, or immediately after
+    /// [`Admin::node_up`]. A call with this node's own name has no effect.
     pub fn node_down(self, node: &NodeName) {
         self.node.runtime().node_down(node);
     }
 
-    /// Founds a new, empty cluster without the missing members of this node's former cluster, and without silent seeds.
-    /// [`Node::not_ready`] names the members for which the node waits. If the node finds a running
-    /// cluster, it joins that instead. Returns `false` if the node was not waiting. Nothing changed then.
-    /// With an [arbiter](crate::arbiter) the cluster begins with its copy of the children, if that is readable and has this cookie.
+    /// Bootstraps a new, empty cluster, without waiting for the missing members of this node's previous cluster or for
+    /// unresponsive seeds. [`Node::not_ready`] lists the members that the node is waiting for. If the node finds a
+    /// running cluster, it joins that cluster instead. Returns `false`, and changes nothing, if the node was not
+    /// waiting.
     ///
-    /// Call this only if those members are lost for good. A member that returns with its data still belongs to the old
-    /// cluster, and neither cluster gives way to the other.
+    /// With an [arbiter](crate::arbiter), the new cluster starts from the arbiter's copy of the children, provided that
+    /// the copy is readable and has the same cookie.
+    ///
+    /// Call this only if those members are permanently lost. A member that returns with its data still belongs to the
+    /// old cluster, and the two clusters then keep running separately.
     pub fn found_without_missing(self) -> bool {
         self.node.runtime().found_without_missing()
     }
 
-    /// Leaves this node's cluster, sets its data on disk aside, and joins the other cluster with the same name.
-    /// `GET /health/cluster` reports such a cluster with the code `two_clusters`. Call this on every node of the cluster
-    /// that you want to abandon. Returns `false` if the node knows no other cluster. Nothing changed then.
+    /// Leaves this node's cluster, quarantines the node's data on disk, and joins the other cluster with the same name.
+    /// `GET /health/cluster` reports such a cluster with the code `two_clusters`. Call this on every node of the
+    /// cluster that you want to abandon. Returns `false`, and changes nothing, if the node knows of no other cluster.
     pub fn join_other_cluster(self) -> bool {
         self.node.runtime().join_rival()
     }
 
-    /// Returns the data that this node has, and the data that would be given up if the cluster were recovered from this node
-    /// alone. Use it if the cluster has lost the majority of its voters for good. The method changes nothing.
+    /// Returns which data this node has, and which data would be lost if you recovered the cluster from this node
+    /// alone. Use it if the cluster has permanently lost the majority of its voters. The method changes nothing.
     ///
     /// # Errors
-    /// A majority works, or this node knows too little. See [`NotRecovered`](crate::NotRecovered).
+    /// A majority of the voters is still working, or this node has too little information. See
+    /// [`NotRecovered`](crate::NotRecovered).
     pub async fn survey_recovery(self) -> Result<Survey> {
         Ok(self.node.runtime().survey().await?)
     }
 
-    /// Recovers the cluster from this node alone, after the majority of its voters is lost for good. The cluster keeps its
-    /// name, its id and its configuration. It begins a new generation with the data of this node. Nodes of the former
-    /// generation that return set their data aside and join as new nodes.
+    /// Recovers the cluster from this node alone, after the majority of its voters has been permanently lost. The
+    /// cluster keeps its name, its id and its configuration, and starts a new generation with this node's data. If
+    /// nodes of the previous generation return, they quarantine their data and join as new nodes.
     ///
-    /// `stopped` confirms that these members are stopped. It must contain all members in [`Survey::missing`]. If one of them
-    /// still runs, both generations acknowledge writes until they meet, and the writes of the former generation are then
-    /// lost. With `gives_up` the method recovers from this node even if another reachable node has newer data.
+    /// With `stopped` you confirm that these members are stopped. It must contain all members in [`Survey::missing`].
+    /// If one of them is still running, both generations acknowledge writes until they reconnect, and the writes of the
+    /// previous generation are then lost. With `gives_up`, the method recovers from this node even if another reachable
+    /// node has newer data.
     ///
     /// # Errors
     /// See [`NotRecovered`](crate::NotRecovered).

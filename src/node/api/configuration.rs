@@ -33,9 +33,9 @@ impl Node {
     /// writes of a key in the same order. When the method returns, this node reads the new value. Other nodes read it a
     /// moment later; [`Node::await_visible`] with the key waits for all of them.
     ///
-    /// Keys follow the rules of names but are separate from them, so a key never conflicts with a registered name. A value
-    /// stays until it is deleted, even if its writer is gone. Metadata is meant for small values that are read often,
-    /// because each node stores all of it.
+    /// Keys follow the same rules as names but have their own namespace, so a key never conflicts with a registered
+    /// name. A value stays until you delete it, even if its writer is gone. Use metadata for small values that are read
+    /// often, because every node stores all of it.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -106,9 +106,11 @@ impl ClusterConfig<'_> {
     /// ```
     ///
     /// # Errors
-    /// [`ConfigFailure::Call`] with `NoQuorum`: no majority answers. Nothing changed, and this call will change nothing
-    /// later. With `Timeout`: the leader received the write, and the result is not known. It may still be applied. To repeat
-    /// the write safely, read the key and call [`ClusterConfig::compare_and_set`] with the present version.
+    /// [`ConfigFailure::Call`] with `NoQuorum`: no majority of the voters responds. Nothing changed, and this call will
+    /// change nothing later.
+    ///
+    /// With `Timeout`: the leader received the write, and the outcome is unknown. The write may still be applied. To
+    /// retry it safely, read the key and call [`ClusterConfig::compare_and_set`] with the current version.
     #[doc(alias = "set_cluster_wide")]
     pub fn set<T: Serialize>(
         self,
@@ -120,11 +122,12 @@ impl ClusterConfig<'_> {
         self.node.config_client().write_value(key, ExpectedVersion::Anything, Some(written))
     }
 
-    /// Stores a value if the present value is the expected one. If several callers try this at the same time, one succeeds.
+    /// Stores a value if the current value is the expected one. If several callers try this concurrently, only one
+    /// succeeds.
     ///
     /// # Errors
-    /// As [`ClusterConfig::set`]. [`ConfigFailure::Refused`]: the present value is a different one. Contains its
-    /// version. Nothing changed.
+    /// As [`ClusterConfig::set`]. [`ConfigFailure::Refused`]: the current value is not the expected one. The error
+    /// contains the current version. Nothing changed.
     pub fn compare_and_set<T: Serialize>(
         self,
         key: &str,
@@ -174,8 +177,8 @@ impl ClusterConfig<'_> {
         self.node.runtime().configuration().version()
     }
 
-    /// Waits until this node knows this change. There is no deadline: a node that is cut off waits until it is connected
-    /// again.
+    /// Waits until this node has received this change. There is no deadline, so an isolated node waits until it
+    /// reconnects.
     ///
     /// # Errors
     /// The node stops meanwhile.
@@ -187,9 +190,9 @@ impl ClusterConfig<'_> {
         }
     }
 
-    /// Subscribes to all changes of keys with this prefix. The subscriber first receives the present values in the order in
-    /// which they were stored. It then receives each change once and in order, even if the leader changes. A slow subscriber
-    /// delays no other part of the node and receives the number of changes that it missed.
+    /// Subscribes to all changes of keys with this prefix. The subscriber first receives the current values, in the
+    /// order in which they were stored. It then receives each change once and in order, even if the leader changes. A
+    /// slow subscriber doesn't delay the rest of the node, and is told how many changes it missed.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

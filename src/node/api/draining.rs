@@ -22,8 +22,8 @@ const REPLICAS_WITHIN: Duration = Duration::from_secs(10);
 
 /// # Drains and weights
 impl Admin<'_> {
-    /// Hands over the primaries of this node, and its replicas that other nodes can hold instead. The node receives no new
-    /// partitions. It keeps running as a member. See [`Admin::drain_node`].
+    /// Drains this node: it hands over its primaries, and all replicas that other nodes can store instead. The node
+    /// keeps running as a member, but receives no new partitions. See [`Admin::drain_node`].
     ///
     /// # Errors
     /// As [`Admin::drain_node`].
@@ -34,15 +34,14 @@ impl Admin<'_> {
     /// Drains a node: the node hands over its primaries, and each replica that another node can hold instead. With `leave`
     /// it hands over all replicas and then leaves the cluster.
     ///
-    /// The method returns when the drain is complete. If moving the replicas takes longer than 10 s, it returns once the
-    /// node has no primaries, and its children run elsewhere.
-    /// The replicas keep moving, and [`Admin::drain_progress`] returns the progress. The drain is
-    /// committed and survives a change of the leader. It ends with [`Admin::undrain_node`] or when the node's process
-    /// restarts.
+    /// The method returns when the drain is complete. If moving the replicas takes longer than 10 s, the method returns
+    /// as soon as the node has no primaries and its children run elsewhere. The replicas keep moving, and
+    /// [`Admin::drain_progress`] reports the progress. The drain is committed, so it survives a leader change. It lasts
+    /// until you call [`Admin::undrain_node`] or the node's process restarts.
     ///
     /// # Errors
-    /// No member has this name, or the cluster has no leader: nothing changed. [`Error::NoAnswer`]: other nodes have not
-    /// taken over everything within 60 s. They continue.
+    /// No member has this name, or the cluster has no leader: nothing changed. [`Error::NoAnswer`]: other nodes have
+    /// not taken over everything within 60 s. The drain continues.
     pub async fn drain_node(self, node: NodeName, leave: bool) -> Result<Version> {
         if !self.node.orders().supports_node_orders(&node) {
             return self.node.orders().request_departure(node, leave).await;
@@ -89,9 +88,9 @@ impl Admin<'_> {
         done.map(drop)
     }
 
-    /// Returns the progress of draining a node. It includes its primaries and other replicas, also those of the name
-    /// directories. The leader reports which replicas count for quorums. If it does not answer, the result is based on this
-    /// node's own snapshot, which may be older.
+    /// Returns the progress of a node's drain. It covers the node's primaries and other replicas, including those of
+    /// the name directories (the shards of the registry). The leader reports which replicas count towards quorums. If
+    /// the leader does not respond, the result is based on this node's own partition assignment, which may be stale.
     ///
     /// # Errors
     /// No member has this name, or there is no snapshot yet.
@@ -127,9 +126,9 @@ impl Admin<'_> {
         Ok(changed)
     }
 
-    /// Changes the weight of a running node. It determines the node's share of the partitions, relative to the weights of
-    /// the other nodes, from 1 to 1,000,000. It applies until it is changed again, or until the node is started with a
-    /// different configured weight than before. Returns whether the node had another weight.
+    /// Changes the weight of a running node. The weight ranges from 1 to 1,000,000, and determines the node's share of
+    /// the partitions relative to the other nodes. It applies until you change it again, or start the node with a
+    /// different configured weight than before. Returns whether the weight has changed.
     ///
     /// # Errors
     /// The weight is invalid, no member has this name, the node cannot be reached, or the cluster has no leader: nothing

@@ -17,13 +17,14 @@ const STORE_WITHIN: Duration = Duration::from_secs(5);
 
 /// # Limits
 impl Admin<'_> {
-    /// Returns the sizes of the [declared limits](crate::limits), and where load shedding is off. [`Self::top`] has their load.
+    /// Returns the sizes of the [declared limits](crate::limits), and where load shedding is turned off. [`Self::top`]
+    /// reports their load.
     pub fn limits(self) -> LimitSettings {
         limit_settings::read(self.node.runtime())
     }
 
-    /// Gives a limit this many permits on each node, until [`Self::reset_limit`]. Without `per_tenant`, the declared number
-    /// applies to each tenant. Handlers that run keep their permits.
+    /// Sets the number of permits that a limit has on each node, until you call [`Self::reset_limit`]. Without
+    /// `per_tenant`, each tenant keeps the declared number. Running handlers keep their permits.
     ///
     /// ```
     /// # async fn example(node: tumen::Node) -> tumen::Result<()> {
@@ -43,7 +44,7 @@ impl Admin<'_> {
         done
     }
 
-    /// Gives a limit its declared size again. That also works for a limit that a deploy has removed.
+    /// Resets a limit to its declared size. This also works for a limit that a deploy has removed.
     ///
     /// # Errors
     /// This node declares no such limit and it has no size, or the voters have no majority. Repeating the call is safe.
@@ -53,8 +54,9 @@ impl Admin<'_> {
         done
     }
 
-    /// Turns load shedding on or off, for one kind of actor or for the whole cluster. A kind sheds only if both switches
-    /// are on. Without shedding a call waits until its deadline, and only a full queue refuses it.
+    /// Turns load shedding on or off, for one kind of actor or for the whole cluster. A kind sheds load only if both
+    /// switches are on. Without load shedding, a call waits until its deadline and is rejected only if the queue is
+    /// full.
     ///
     /// ```
     /// # async fn example(node: tumen::Node) -> tumen::Result<()> {

@@ -38,37 +38,39 @@ pub(crate) struct GivenUp {
 
 /// # Lost data
 impl Admin<'_> {
-    /// Returns the lost partitions that this node knows, by index. Too few of their replicas are left to know the last
-    /// writes. Such a partition is not served until a replica returns or [`Admin::accept_loss`] is called.
+    /// Returns the lost partitions that this node knows of, ordered by index. A partition is lost if too few of its
+    /// replicas are left to determine its last writes. It is unavailable until a replica returns or you call
+    /// [`Admin::accept_loss`].
     pub fn lost_partitions(self) -> Vec<Partition> {
         let Some(known) = self.node.cluster().view() else { return Vec::new() };
         let users = known.lost().keys().filter(|partition| partition.group == GroupId::Users);
         users.filter_map(|partition| Partition::of(known.view(), partition.index)).collect()
     }
 
-    /// Accepts that the missing replicas of a lost partition are gone for good. The partition continues from the best
-    /// replica on any present node, whether that counts or not, or starts empty if there is none. Acknowledged writes that only
-    /// missing replicas have are lost. If such a replica returns, it is set aside. [`Admin::preview_loss`] shows the result
-    /// beforehand.
+    /// Accepts that the missing replicas of a lost partition are permanently gone. The partition continues from the
+    /// best replica on any running node, even if that replica doesn't count towards the quorum. If there is no replica,
+    /// the partition starts empty. Acknowledged writes that only the missing replicas have are lost. If such a replica
+    /// returns, it is quarantined. [`Admin::preview_loss`] shows the result beforehand.
     ///
-    /// A partition with enough replicas gives up only the rows that none of them can read, and keeps its epoch.
+    /// A partition with enough replicas loses only the rows that no replica can read, and keeps its epoch.
     ///
     /// A stalled partition, whose primary has too few replicas left for a write, loses nothing. Its writes need fewer
     /// replicas afterwards, until nodes are added.
     ///
-    /// The partition's primary determines which replicas are left. The leader checks against the committed members that too
-    /// few of them can answer. The method returns what was given up once the snapshot is committed. A repeated call changes
-    /// nothing, because the partition is not lost then.
+    /// The partition's primary determines which replicas are left. The leader then verifies, against the committed
+    /// membership, that too few replicas can respond. Once the new partition assignment is committed, the method
+    /// returns what was lost. A second call changes nothing, because the partition is no longer lost.
     ///
     /// # Errors
-    /// Nothing changed: there is nothing to give up, a present node has not reported its data or is too old to set it aside,
-    /// the cluster has no leader, or the partition has no primary that answers.
+    /// Nothing changed: there is no loss to accept, a running node has not reported its data or runs a version that
+    /// cannot quarantine it, the cluster has no leader, or the partition has no primary that responds.
     /// [`Error::NoAnswer`]: the loss may still be accepted.
     pub async fn accept_loss(self, partition: PartitionId) -> Result<AcceptLossOutcome> {
         Ok(self.give_up(partition).await?.replicas)
     }
 
-    /// Ends the health reason `writes_maybe_lost`, and returns the partitions that it named. No data changes.
+    /// Clears the health reason `writes_maybe_lost`, and returns the partitions that it listed. This does not change
+    /// any data.
     ///
     /// # Errors
     /// The voters have no majority, or a further partition has opened meanwhile. Repeating the call is safe.
@@ -118,7 +120,8 @@ impl Admin<'_> {
         }
     }
 
-    /// Returns what [`Admin::accept_loss`] would keep and give up now. It changes no data.
+    /// Returns which data [`Admin::accept_loss`] would keep and which it would discard, if you called it now. This does
+    /// not change any data.
     ///
     /// # Errors
     /// The loss would not be accepted.

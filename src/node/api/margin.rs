@@ -24,7 +24,8 @@ impl Admin<'_> {
         self.node.inquiries().margins.margin().await
     }
 
-    /// Returns what would stop or be lost if these nodes ended now, together and without a handover. Changes nothing.
+    /// Returns what would become unavailable or be lost if these nodes all stopped now, without a handover. This method
+    /// changes nothing.
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -45,7 +46,8 @@ impl Admin<'_> {
         self.node.inquiries().margins.without(nodes.to_vec()).await
     }
 
-    /// As [`Admin::ok_to_stop`], for all nodes of a zone. Nodes without a zone count too, because they may be in it.
+    /// Like [`Admin::ok_to_stop`], for all nodes in a zone. Nodes without a zone are included, because they may be in
+    /// this zone.
     ///
     /// # Errors
     /// No member is in this zone. Otherwise as [`Admin::margin`].

@@ -35,13 +35,15 @@ pub struct MessageCheck {
     pub gaps: Vec<MessageGap>,
     /// Number of pairs that were compared.
     pub compared: u64,
-    /// Number of pairs without counts, because their last message travelled while a member was too old to count it.
+    /// Number of pairs that have no counts, because their last message was sent while a member ran a version that
+    /// doesn't count messages.
     pub uncounted: u64,
-    /// The partitions that did not answer, or whose primary is that old. They were not compared.
+    /// The partitions that did not respond, or whose primary runs a version that doesn't count messages. They were not
+    /// compared.
     pub unanswered: Vec<String>,
 }
 
-/// The messages from one partition to another that only one of them knows.
+/// The messages from one partition to another that only one of the two partitions has a record of.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MessageGap {

@@ -25,8 +25,8 @@ impl Admin<'_> {
         Ok(MessageBacklog { waiting, waiting_bytes, oldest_ms, failing, full, delayed, dead, is_used })
     }
 
-    /// Lists up to `limit` messages whose handlers have failed, and that are tried again. Pass `""` for the first page, and the
-    /// last id of a page for the next. Only an empty page is the last.
+    /// Lists up to `limit` messages whose handlers have failed and that tumen is retrying. Pass `""` to get the first
+    /// page, and the last id of a page to get the next page. Continue until you get an empty page.
     ///
     /// # Errors
     /// As [`Self::message_backlog`], or `after` is no id.
@@ -42,8 +42,8 @@ impl Admin<'_> {
         self.node.message_client().list_letters(true, after, limit).await
     }
 
-    /// As [`Self::failing_messages`], for the messages whose delay hasn't ended. With `entity`, such as `cart/7`, it lists
-    /// only those from or to that entity.
+    /// Like [`Self::failing_messages`], for delayed messages that are not due yet. With `entity`, such as `cart/7`, it
+    /// lists only the messages from or to that entity.
     ///
     /// # Errors
     /// As [`Self::failing_messages`], or a primary is too old to list them.
@@ -56,7 +56,8 @@ impl Admin<'_> {
         self.node.message_client().list_delayed(entity, after, limit).await
     }
 
-    /// Delivers a dead letter again, after the messages that wait for its receiver. For a failing message it ends the pause.
+    /// Redelivers a dead letter, behind the messages that are already queued for its receiver. For a failing message,
+    /// it skips the backoff before the next retry.
     ///
     /// # Errors
     /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
@@ -64,7 +65,7 @@ impl Admin<'_> {
         self.node.message_client().order_letter(id, Order::Retry).await
     }
 
-    /// Makes a failing message or a waiting effect a dead letter, so that the next one can begin.
+    /// Turns a failing message or a pending effect into a dead letter, so that the next one in the queue can proceed.
     ///
     /// # Errors
     /// As [`Self::retry_message`].
@@ -72,7 +73,7 @@ impl Admin<'_> {
         self.node.message_client().order_letter(id, Order::Skip).await
     }
 
-    /// Deletes a dead letter or a delayed message for good.
+    /// Permanently deletes a dead letter or a delayed message.
     ///
     /// # Errors
     /// As [`Self::retry_message`].
@@ -102,11 +103,12 @@ impl Admin<'_> {
         self.node.message_client().list_projections().await
     }
 
-    /// Lets no attempt of any effect begin until [`Self::release_effects`], also after restarts and restores. Running attempts
-    /// end, and handlers can start effects until their backlogs are full.
+    /// Pauses all effects until you call [`Self::release_effects`]. No new attempt starts, even after a restart or a
+    /// restore. Running attempts finish, and handlers can keep queueing effects until their backlogs are full.
     ///
     /// # Errors
-    /// A member is too old to hold effects, the cluster has no leader, or a partition has not confirmed the hold. Repeat the call.
+    /// A member runs a version that cannot pause effects, the cluster has no leader, or a partition has not confirmed
+    /// the pause. Retry the call.
     pub async fn hold_effects(&self) -> Result<()> {
         if !all_control_effects(self.node) {
             return Err(needs_release());
@@ -114,8 +116,8 @@ impl Admin<'_> {
         self.write_hold(&[(Note::ProjectionsReleased, false), (Note::EffectsHeld, true)]).await
     }
 
-    /// Holds all work that acts by itself, as a restore drill needs it: besides effects and projections, no schedule, timer or
-    /// task begins until [`Admin::release_effects`]. Calls and sent messages are still handled.
+    /// Pauses all background work, for example for a restore drill. No effect, projection, schedule, timer or task
+    /// starts until you call [`Admin::release_effects`]. Calls and sent (durable) messages are still handled.
     ///
     /// # Errors
     /// As [`Admin::hold_effects`], or a member runs a release before 0.1.12.
@@ -130,7 +132,7 @@ impl Admin<'_> {
         .await
     }
 
-    /// Lets the projections run, while all else that is held stays so.
+    /// Resumes the projections. All other paused work stays paused.
     ///
     /// # Errors
     /// As [`Admin::hold_all_work`].
@@ -146,10 +148,10 @@ impl Admin<'_> {
         Err(Error::refused("this needs tumen 0.1.12 on all nodes; nothing changed; finish the upgrade first"))
     }
 
-    /// Ends [`Self::hold_effects`].
+    /// Resumes the work that [`Self::hold_effects`] has paused.
     ///
     /// # Errors
-    /// The cluster has no leader, or a partition has not confirmed the release. Repeat the call.
+    /// The cluster has no leader, or a partition has not confirmed that it has resumed. Retry the call.
     pub async fn release_effects(&self) -> Result<()> {
         self.write_hold(&[
             (Note::EffectsHeld, false),
@@ -159,7 +161,7 @@ impl Admin<'_> {
         .await
     }
 
-    /// Returns whether effects are [held](Self::hold_effects), as far as this node knows.
+    /// Returns whether effects are [paused](Self::hold_effects), as far as this node knows.
     pub fn are_effects_held(&self) -> bool {
         self.node.runtime().lease_guard().restore_pause().effects_hold().is_some()
     }

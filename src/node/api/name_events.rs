@@ -19,11 +19,12 @@ use crate::node::children::name_client::Registration;
 use crate::node::handle::Node;
 use crate::node::topics::subscription::Subscription;
 
-/// An event of a registered name. A subscription contains the events from its start on. [`Node::registered`] returns the
-/// names that exist already.
+/// An event about a registered name. A subscription receives only the events that happen after it starts.
+/// [`Node::registered`] returns the names that already exist.
 ///
-/// All nodes see the same events of a name, in the same order. A node that had fallen behind may receive a complete
-/// directory. It then reports only the differences, with [`Reason::Normal`] for released names.
+/// All nodes see the same events for a name, in the same order. However, a node that has fallen behind may receive a
+/// complete copy of a name directory (a shard of the registry). It then reports only the differences, with
+/// [`Reason::Normal`] for names that were released.
 ///
 /// ```no_run
 /// # use tumen::prelude::*;
@@ -72,14 +73,14 @@ pub enum NameEvent {
         /// `true` if the name belongs to a child that is started again.
         goes_on: bool,
     },
-    /// This subscriber was too slow, and events were left out. Call [`Node::registered`] to get the present names.
+    /// This subscriber was too slow, so events were dropped. Call [`Node::registered`] to get the current names.
     Missed {
         /// Number of events that were left out.
         count: u64,
     },
 }
 
-/// The holder of a name has ended. See [`Node::monitor`].
+/// The actor that held a name has exited. See [`Node::monitor`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Down {
@@ -100,8 +101,9 @@ impl Message for Down {
 }
 
 impl Node {
-    /// Monitors a name: reports each end of its holder, on any node, until the name becomes free or this node ends. A name
-    /// that is free already is reported at once. Several ends since the last read are reported as one.
+    /// Monitors a name. The monitor reports each time that the actor with this name exits, on any node, until the name
+    /// is released or this node stops. If the name is already free, that is reported immediately. Several exits since
+    /// the last read are reported as one.
     ///
     /// Workers, children and entities use `cx.monitor`, and ractor actors [`Subscription::forward_to`].
     ///

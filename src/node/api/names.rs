@@ -27,9 +27,10 @@ pub struct ChildCounts {
 
 /// # Names
 impl Node {
-    /// Returns the present holder of a name, or `None` if there is none or the name is invalid. This is a local read. It
-    /// shows changes by this node immediately, and changes by other nodes a moment later. It does not return holders on
-    /// nodes that are no longer members. After [`Node::informed`], `None` means that the cluster has none.
+    /// Returns the actor that currently holds a name, or `None` if there is none or the name is invalid. This is a
+    /// local read. It shows changes by this node immediately, and changes by other nodes a moment later. It does not
+    /// return actors on nodes that are no longer members. After [`Node::informed`] has succeeded, `None` means that no
+    /// actor in the cluster holds the name.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -50,8 +51,8 @@ impl Node {
         found.into_iter().filter_map(|(name, _)| self.lookup(name.as_bytes())).collect()
     }
 
-    /// Waits until every member of the cluster sees the present state of a name on this node. The method does not wait for
-    /// members that leave.
+    /// Waits until every member of the cluster sees the state that this name currently has on this node. The method
+    /// does not wait for members that leave.
     ///
     /// # Errors
     /// [`Error::BadName`]: the name is invalid. [`Error::Name`] with
@@ -71,8 +72,8 @@ impl Admin<'_> {
     /// decided, before it is complete.
     ///
     /// # Errors
-    /// There is no child with this name, or the directory of the name does not answer. A shard swaps places with another if the
-    /// sets would be uneven, and its move is refused if that is impossible.
+    /// There is no child with this name, or the name's directory does not respond. If moving a shard would make the
+    /// sets uneven, the shard swaps places with another shard. The move is rejected if no swap is possible.
     pub async fn move_child(self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
         if tumen_core::names::children::shards::parse(&name).is_some()
@@ -99,9 +100,9 @@ impl Admin<'_> {
         }
     }
 
-    /// Returns the names that have no child, but whose saved state or schedules the cluster keeps, sorted. The next child with
-    /// such a name continues with them. [`Node::terminate_child`] deletes them, for that name or an owner above it. This is a
-    /// local read.
+    /// Returns the sorted names that currently have no child, but whose saved state or schedules the cluster retains.
+    /// The next child with such a name resumes from them. [`Node::terminate_child`] deletes them, if you call it for
+    /// that name or for one of its ancestors. This is a local read.
     ///
     /// ```no_run
     /// # fn f(node: tumen::Node) {
@@ -131,9 +132,9 @@ impl Admin<'_> {
         states.into_values().collect()
     }
 
-    /// Deletes the [kept states](Self::kept_states) of one kind whose children ended at least `older_than` ago, with those of the
-    /// children that they owned. Returns the number of these children of the kind. A state of unknown age is deleted only if
-    /// `older_than` is zero. The states of shards stay: see [`Self::purge_shards`].
+    /// Deletes the [retained states](Self::kept_states) of the children of one kind that exited at least `older_than`
+    /// ago, and the states of their descendants. Returns how many children of this kind were affected. A state of
+    /// unknown age is deleted only if `older_than` is zero. The states of shards are kept: see [`Self::purge_shards`].
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -168,7 +169,8 @@ impl Admin<'_> {
         self.node.names().table().notes(Register::Dropped).iter().map(ChildState::of).collect()
     }
 
-    /// Empties the list of [dropped states](Self::dropped_states), which ends their report in health. It deletes no state.
+    /// Clears the list of [dropped states](Self::dropped_states), so that the health check no longer reports them. This
+    /// does not delete any state.
     ///
     /// # Errors
     /// A directory does not answer. Repeat the call.

@@ -108,8 +108,9 @@ impl Admin<'_> {
         Location::of(self.node.cluster().require_view()?, index).ok_or_else(|| no_partition(index))
     }
 
-    /// Returns the results of all requests that partitions on this node have received since it started. Each request that a
-    /// worker accepted has one result. [`RequestStats::merge`] adds the numbers of other nodes.
+    /// Returns the outcomes of all requests that partitions on this node have received since the node started. Each
+    /// request that a worker accepted has exactly one outcome. Use [`RequestStats::merge`] to add the numbers of other
+    /// nodes.
     pub fn ledger(self) -> RequestStats {
         self.node.runtime().request_stats()
     }

@@ -72,7 +72,8 @@ impl Admin<'_> {
         SyncTask(task::spawn(async move { replication.full_sync(None).await }))
     }
 
-    /// Does the same on all members, each for the partitions that it leads, and waits for the result.
+    /// Brings the replicas up to date and compares them on all members, each for the partitions that it leads. Waits
+    /// for the result.
     ///
     /// # Errors
     /// There is no snapshot yet.

@@ -36,9 +36,10 @@ pub struct LeaseStatus {
     pub length: Duration,
     /// Why the lease has this length.
     pub reason: LeaseReason,
-    /// The length after the change that is under way.
+    /// The length that the lease will have after the change that is in progress.
     pub changing_to: Option<Duration>,
-    /// The members that are too old to follow a change, including stopped ones. The lease can't change while there are any.
+    /// The members, including stopped ones, whose version cannot follow a lease change. The lease can't change while
+    /// there are any.
     pub older_nodes: Vec<NodeName>,
 }
 
@@ -46,7 +47,7 @@ pub struct LeaseStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseReason {
-    /// The lease is automatic, and as short as it gets.
+    /// The lease is automatic, and has its minimum length.
     Automatic,
     /// The lease is automatic, and longer because of slow round trips or disks, late renewals, many members or older nodes.
     Lengthened,
@@ -62,7 +63,7 @@ pub enum LeaseReason {
 pub struct UpgradeOutcome {
     /// The format that the cluster writes from now on.
     pub format: Format,
-    /// Version of the present snapshot.
+    /// Version of the current snapshot (partition assignment).
     pub version: Version,
     /// `false` if the cluster had this format already.
     pub changed: bool,
@@ -109,16 +110,19 @@ impl Admin<'_> {
         self.node.cluster_settings().differences()
     }
 
-    /// Returns the floor of the write quorum: see [`Admin::set_min_replicas`]. It is 1 before this node knows a snapshot.
+    /// Returns the minimum write quorum: see [`Admin::set_min_replicas`]. It is 1 until this node knows a partition
+    /// assignment.
     pub fn min_replicas(self) -> u32 {
         self.node.snapshot().map_or(1, |snapshot| self.floor().in_group(&snapshot, GroupId::Users))
     }
 
-    /// Sets the floor of the write quorum. If nodes fail or stop, a partition stalls instead of acknowledging writes on fewer
-    /// replicas. `None` restores the default: 2 in `strong` with three or more replicas, otherwise 1.
+    /// Sets the minimum write quorum. If nodes fail or stop, a partition stalls instead of acknowledging writes on
+    /// fewer replicas than this. `None` restores the default, which is 2 in `strong` mode with three or more replicas,
+    /// and 1 otherwise.
     ///
-    /// A partition that has fewer replicas already continues, and keeps the floor once it has reached it. An operator also
-    /// passes the floor by a lower replication, by draining nodes that leave, and by [`Admin::accept_loss`].
+    /// A partition that already has fewer replicas keeps running, and enforces the minimum once it has reached it. An
+    /// operator can also take a partition below the minimum by lowering the replication, by draining nodes that leave
+    /// the cluster, or with [`Admin::accept_loss`].
     ///
     /// # Errors
     /// Nothing changed: the number is zero or above a majority of the replicas, it is above 1 in `async`, a member is
@@ -173,9 +177,9 @@ impl Admin<'_> {
         Some(LeaseStatus { length: setting.length, reason, changing_to, older_nodes })
     }
 
-    /// Changes the [lease](crate::config::Config#structfield.lease) of the running cluster, and waits until it is in force.
-    /// Requests continue meanwhile. With `None` the cluster chooses the length, and adapts it to its network. The setting
-    /// survives restarts.
+    /// Changes the [lease](crate::config::Config#structfield.lease) of the running cluster, and waits until the new
+    /// lease is in effect. Requests continue during the change. With `None`, the cluster chooses the length and adapts
+    /// it to the network. The setting survives restarts.
     ///
     /// ```no_run
     /// # async fn change(node: tumen::Node) -> tumen::Result<()> {
@@ -211,8 +215,8 @@ impl Admin<'_> {
         self.node.snapshot().map(|snapshot| snapshot.format())
     }
 
-    /// Switches the cluster to the newest format of its data, as `tumen cluster upgrade` does. Requests go on meanwhile.
-    /// **The switch is final**: afterwards the cluster refuses nodes that can't read that format.
+    /// Switches the cluster to the newest data format, as `tumen cluster upgrade` does. Requests continue during the
+    /// switch. **The switch cannot be undone**: afterwards the cluster rejects nodes that can't read the new format.
     ///
     /// # Errors
     /// Nothing changed: the error names the nodes that run an older version, even if they are stopped, or the cluster has no
@@ -223,9 +227,9 @@ impl Admin<'_> {
         done
     }
 
-    /// Reads the files with cookies, HTTP tokens and certificates again. A file may contain several secrets, one per line. The
-    /// node presents the first and accepts all of them. This allows you to replace a secret on one node after the other
-    /// while the old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
+    /// Reloads the files with cookies, HTTP tokens and certificates. A file may contain several secrets, one per line.
+    /// The node presents the first secret and accepts all of them, so you can rotate a secret node by node while the
+    /// old one is still valid. Existing sessions between nodes stay open, even if their cookie is no longer valid.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

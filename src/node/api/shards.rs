@@ -26,11 +26,12 @@ impl Admin<'_> {
         self.sets().describe(&Name::new(set.as_ref()).ok()?)
     }
 
-    /// Gives a set another number of shards, and waits until they run. All instances end in good order first, and messages wait
-    /// meanwhile. A count of 0 [pauses](Self::pause_shards) the set. Saved state stays with its index, also that of removed
-    /// shards and of the children that they own.
+    /// Changes the number of shards in a set, and waits until they are running. All shards first stop gracefully, and
+    /// messages are queued in the meantime. A count of 0 [pauses](Self::pause_shards) the set. Each index keeps its
+    /// saved state, and the state of removed shards and their children is retained.
     ///
-    /// The count holds until a deploy changes the declared one. A shard's own call returns without waiting for the restart.
+    /// The new count applies until a deploy changes the declared count. If a shard makes this call itself, the call
+    /// returns without waiting for the restart.
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -49,8 +50,8 @@ impl Admin<'_> {
         resized
     }
 
-    /// Ends all shards of a set and the children that they own, until [`Self::resume_shards`] or another count. The set keeps all
-    /// saved state and schedules, and remembers its count.
+    /// Stops all shards of a set and their children, until you call [`Self::resume_shards`] or set another count. The
+    /// set keeps all saved state and schedules, and remembers its count.
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -65,7 +66,8 @@ impl Admin<'_> {
         self.resize(set, 0).await
     }
 
-    /// Gives a paused set the count that it had before, and waits until its shards run. Any other set keeps its count.
+    /// Resumes a paused set with its previous count, and waits until its shards are running. A set that isn't paused
+    /// keeps its count.
     ///
     /// # Errors
     /// As [`Self::resize`], or the set has never had a shard.
@@ -98,7 +100,7 @@ impl Admin<'_> {
         purged.map(|()| indexes)
     }
 
-    /// Ends a set that no member declares any more, and deletes it with all its saved state and schedules.
+    /// Stops a set that no member declares any more, and deletes it with all its saved state and schedules.
     ///
     /// # Errors
     /// There is no such set, or a member may declare it. After other errors the set may be paused; repeat the call.

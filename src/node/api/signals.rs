@@ -16,7 +16,8 @@ use crate::error::{Error, Result};
 use crate::node::handle::Node;
 use crate::node::security::secrets::SecretsReloaded;
 
-/// Receivers for the signals that a node handles. Once this value exists, none of these signals ends the process by itself.
+/// Receivers for the signals that a node handles. Once you have created this value, these signals no longer terminate
+/// the process by default.
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -63,10 +64,9 @@ fn signal_error(why: io::Error) -> Error {
 
 /// # This node
 impl Node {
-    /// Waits for Ctrl-C or SIGTERM and then stops the node in good order. A second signal meanwhile ends the process
-    /// immediately. After SIGHUP the node reads its files with secrets again
-    /// ([`Admin::reload_secrets`](crate::Admin::reload_secrets)); SIGHUP never ends
-    /// the process.
+    /// Waits for Ctrl-C or SIGTERM, and then stops the node gracefully. A second signal during the stop terminates the
+    /// process immediately. SIGHUP makes the node reload its secret files
+    /// ([`Admin::reload_secrets`](crate::Admin::reload_secrets)), and never terminates the process.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -77,12 +77,12 @@ impl Node {
     /// ```
     ///
     /// # Who owns the signals
-    /// A node handles no signal unless you call this method. From then on SIGINT, SIGTERM and SIGHUP no longer end the process
-    /// by themselves, **even after the method has returned or was cancelled**, because tokio never removes a signal handler. So
-    /// make it the last step of `main`.
+    /// A node handles no signals unless you call this method. From then on, SIGINT, SIGTERM and SIGHUP no longer
+    /// terminate the process by default, **even after the method has returned or was cancelled**, because tokio never
+    /// removes a signal handler. So make this call the last step of `main`.
     ///
-    /// A program with a shutdown of its own waits for its signals and for [`Node::ended`], and then calls [`Node::stop`], as
-    /// the example `embedded` does.
+    /// If your program has its own shutdown logic, wait for your signals and for [`Node::ended`], and then call
+    /// [`Node::stop`]. The example `embedded` shows how.
     ///
     /// # Errors
     /// The operating system does not permit waiting for signals, the node ended by itself, or its stop has failed. See [`Node::ended`].

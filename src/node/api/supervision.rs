@@ -37,8 +37,8 @@ impl Admin<'_> {
         Ok(ClusterTree { nodes: nodes.collect(), owners, shards })
     }
 
-    /// Returns how full each node is, and the busiest actors, keys and methods of the last 5 to 10 s. It waits up to 2 s for
-    /// the other nodes.
+    /// Returns each node's utilisation, and the busiest actors, keys and methods of the last 5 to 10 s. It waits up to
+    /// 2 s for the other nodes.
     ///
     /// ```
     /// # async fn example(node: tumen::Node) -> tumen::Result<()> {
@@ -55,18 +55,19 @@ impl Admin<'_> {
         Ok(self.node.inquiries().tops.collect(members, &query).await)
     }
 
-    /// Returns the troubled actors of the whole cluster, without waiting. Each node names up to 128: those of each kind whose
-    /// trouble is oldest. Reports are up to 4 s old, and an older node may make none.
+    /// Returns the unhealthy actors of the whole cluster, without waiting. Each node reports up to 128 actors, and
+    /// picks those of each kind that have been unhealthy the longest. Reports are up to 4 s old, and a node with an
+    /// older version may not report any.
     pub fn troubled_actors(self) -> Vec<TroubledActor> {
         TroubledActor::all(self.node.runtime())
     }
 
-    /// Restarts an actor on whichever node it runs, or starts one that is given up. Returns the nodes that accepted the order,
-    /// and does not wait for the next instance.
+    /// Restarts an actor on whichever node it runs, or starts an actor that has permanently failed. Returns the nodes
+    /// that accepted the request, and does not wait for the new instance to start.
     ///
-    /// A running handler is dropped at its present `await`, and its call fails. A handler that blocks its thread continues
-    /// until it yields. The actor loses what it keeps only in memory. A hosted actor is killed, for its own supervisor to
-    /// restart.
+    /// A running handler is aborted at its current `await`, and its call fails. A handler that blocks its thread
+    /// continues until it yields. The actor loses any state that is only in memory. A hosted actor is killed, so that
+    /// its own supervisor can restart it.
     ///
     /// # Errors
     /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`](crate::CallError::Timeout): a node that may have it did not answer.

@@ -37,7 +37,7 @@ pub struct Topic<T> {
     value_type: PhantomData<fn(T) -> T>,
 }
 
-/// Permit for a message that an actor is handling. When the actor drops it, it can receive a further message.
+/// A permit for a message that an actor is handling. When the actor drops the permit, it can receive another message.
 #[derive(Debug)]
 pub struct DeliveryPermit {
     _permit: OwnedSemaphorePermit,
@@ -103,8 +103,8 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         self.publish_value(value, false)
     }
 
-    /// Publishes `value` and retains it as this node's present value. Later subscribers on any node receive it first. The
-    /// next retained value replaces it. [`Topic::release`] removes it, and it is removed when this node ends.
+    /// Publishes `value` and retains it as this node's current value. Later subscribers on any node receive it first.
+    /// The retained value stays until you retain another value, you call [`Topic::release`], or this node stops.
     ///
     /// # Errors
     /// As [`Topic::publish`]. A node can retain values on at most 1,024 topics, and 64 MiB in total.
@@ -168,8 +168,9 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     /// Subscribes to the topic. The subscriber first receives the retained value of each node, and then all future messages,
     /// including those of this node. Up to 1,024 messages can wait. If further messages arrive, the oldest are dropped.
     ///
-    /// Another node sends its messages once it knows the subscription. A later call or cast of this node doesn't overtake
-    /// it, so you can subscribe and then call an actor that publishes. For other publishers, see [`Self::await_visible`].
+    /// Another node starts to send its messages once it knows about the subscription. A later call or cast from this
+    /// node never overtakes the subscription, so you can subscribe and then call an actor that publishes. For other
+    /// publishers, see [`Self::await_visible`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -182,9 +183,10 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         self.subscribe_with(QUEUE_LEN, Overflow::DropOldest)
     }
 
-    /// Subscribes with a different limit of waiting messages, which is at least one. `overflow` defines what happens to
-    /// further messages. [`Overflow::DropOldest`] drops the oldest and reports their number ([`TopicEvent::Lagged`]).
-    /// [`Overflow::Close`] ends the subscription after the waiting messages. A slow subscriber delays no other.
+    /// Subscribes with a different buffer size, which is at least one message. `overflow` defines what happens when the
+    /// buffer is full. [`Overflow::DropOldest`] drops the oldest messages and reports their number
+    /// ([`TopicEvent::Lagged`]). [`Overflow::Close`] closes the subscription after the buffered messages. A slow
+    /// subscriber never delays other subscribers.
     pub fn subscribe_with(&self, queue_len_max: usize, overflow: Overflow) -> TopicSubscription<T> {
         let subscription = self.node.runtime().exchange().subscribe(&self.name, queue_len_max, overflow);
         TopicSubscription::new(subscription.into_stream())
@@ -224,8 +226,9 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
 }
 
 impl<T> Topic<T> {
-    /// Waits until all nodes know the subscriptions that this node has made so far. These then receive whatever any node
-    /// publishes. The wait takes one or two round trips, or lasts until a node that doesn't answer counts as lost.
+    /// Waits until all nodes know about the subscriptions that this node has made so far. From then on, these
+    /// subscriptions receive whatever any node publishes. The wait takes one or two round trips. If a node doesn't
+    /// respond, the wait lasts until that node is considered lost.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

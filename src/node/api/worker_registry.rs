@@ -27,8 +27,8 @@ pub struct WorkerRegistration {
 }
 
 impl Admin<'_> {
-    /// Returns the worker `<partition, epoch, id>`, or `None` if it doesn't run. After a failover or a move the former epoch
-    /// has no workers.
+    /// Returns the worker `<partition, epoch, id>`, or `None` if it isn't running. After a failover or a move, the
+    /// previous epoch has no workers.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

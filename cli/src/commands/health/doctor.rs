@@ -131,8 +131,9 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
 
     let load = crate::commands::placement::load_balance::read(client)?;
     for what in crate::commands::placement::load_balance::hot_keys(&load) {
-        let advice = "More nodes won't help. Spread its work over several keys, or shorten its handlers; `tumen top` shows both. \
-                      With --rebalance-by-load its neighbours move away if it delays them.";
+        let advice = "More nodes won't help. Spread this actor's work over several keys, or shorten its handlers; \
+            `tumen top` shows both. With --rebalance-by-load, other actors move off its node if it delays \
+            them.";
         found.push(Finding::new("key_too_hot", what, advice));
     }
     if !load.pinned_primaries.is_empty() || found.iter().any(|finding| finding.code == "disk_stalled") {
@@ -140,8 +141,8 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     }
 
     if let Some(reason) = super::cluster_health::reasons(client, "unknown_data")?.pop() {
-        let advice = "Deploy a version that knows the data; the log names its kind. To drop a field, declare it with \
-                      #[serde(default, skip_serializing)].";
+        let advice = "Deploy a version that can read the data; the log names its kind. To drop a field, declare it \
+            with #[serde(default, skip_serializing)].";
         found.push(Finding::new("unknown_data", format!("Versions differ: {}.", reason.message), advice));
     }
 
@@ -154,19 +155,20 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     if let Some(restore) = crate::commands::backup::restore::unfinished(client)? {
         let (what, advice) = if restore.source == AWAITED {
             let what = "The cluster was founded with `await_restore`, and runs nothing.".to_owned();
-            (what, "Run `tumen restore DIR`, or begin empty with `tumen restore --abandon`.")
+            (what, "Run `tumen restore DIR`, or start with an empty cluster with `tumen restore --abandon`.")
         } else {
             let what =
                 format!("The restore of {} is unfinished: {}.", restore.source, restore.stage.effect());
             (
                 what,
-                "If its command has ended, run the same one again, or end it with `tumen restore --abandon`.",
+                "If the restore command has exited, run the same command again, or cancel the restore with `tumen \
+                 restore --abandon`.",
             )
         };
         found.insert(0, Finding::new("restore_unfinished", what, advice));
     } else if let Some(missing) = crate::commands::backup::restore::abandoning::missing(client)? {
         let what = format!("A restore was abandoned, and the cluster lacks {missing}.");
-        let advice = "Restore a backup again, or keep the present data with `tumen restore --accept`.";
+        let advice = "Restore a backup again, or keep the current data with `tumen restore --accept`.";
         found.insert(0, Finding::new("restore_abandoned", what, advice));
     }
     if let Some(what) = two_clusters(client)? {
@@ -327,8 +329,9 @@ pub(crate) fn count(partitions: &[Partition]) -> u32 {
 
 fn loss_finding(lost: &[Partition]) -> Finding {
     let what = format!("Lost: {}. Too few replicas are left to determine the last writes.", name_list(lost));
-    let advice = "Start all nodes that may have their data. `tumen partition accept-loss --all --dry-run` shows what is left. If \
-                  the others are gone for good, `tumen partition accept-loss --all` continues from the best replicas.";
+    let advice = "Start all nodes that may have the data of these partitions. `tumen partition accept-loss --all \
+        --dry-run` shows what is left. If the other nodes are permanently gone, `tumen partition \
+        accept-loss --all` continues from the best replicas.";
     Finding::new("lost", what, advice)
 }
 
@@ -363,15 +366,16 @@ fn findings(
 
     if cluster.leader.is_none() && cluster.id.is_none() && !seeds.is_empty() {
         let advice =
-            "The node joins by itself as soon as another node answers at one of the addresses above.";
+            "The node joins automatically as soon as another node responds at one of the addresses above.";
         add("no_leader", "The contacted node is not in a cluster yet, so it knows no leader.".into(), advice);
         // All other problems follow from this one.
         found.extend(unready.map(not_ready_finding));
         return found;
     }
     if cluster.leader.is_none() {
-        let advice = "Start the missing voters. Without a majority of them the cluster accepts no writes. If the majority is gone for \
-                      good, `tumen cluster recover` shows the data of a survivor and continues the cluster from it.";
+        let advice = "Start the missing voters. Without a majority of them the cluster accepts no writes. If the \
+            majority is permanently gone, `tumen cluster recover` shows the data of a surviving node and \
+            continues the cluster from that node.";
         add("no_leader", "The cluster has no leader.".into(), advice);
     }
 
@@ -413,8 +417,8 @@ fn findings(
         );
         if !leaving.is_empty() {
             let what = format!("{what} besides the drained or stopping {}.", leaving.join(", "));
-            let advice = "After maintenance, `tumen undrain NODE` or a restart takes a drained node back. To remove it for good, \
-                          add another node first.";
+            let advice = "After maintenance, `tumen undrain NODE` or a restart returns a drained node to service. To \
+                remove the node permanently, add another node first.";
             add("drain_lacks_nodes", what, advice);
         } else if weights.len() + absent.len() >= config.replication as usize {
             add("too_few_copies", what + ".", "Bring the missing nodes back, or add other nodes.");
@@ -433,7 +437,7 @@ fn findings(
         add(
             "few_partitions",
             what,
-            "Choose at least four partitions per node when you found the next cluster.",
+            "Choose at least four partitions per node when you bootstrap the next cluster.",
         );
     }
 
@@ -451,8 +455,8 @@ fn findings(
         add(
             "uneven",
             what,
-            "Partitions stay while they are busy or a worker fails to start. With `rebalance = \"manual\"`, run `tumen rebalance` \
-                      afterwards.",
+            "Partitions don't move while they are busy or a worker fails to start. With `rebalance = \"manual\"`, \
+             run `tumen rebalance` afterwards.",
         );
     }
 
@@ -467,8 +471,8 @@ fn findings(
     }
     for node in cluster.nodes.iter().filter(|node| node.state == "unreachable") {
         let what = format!("The contacted node reaches neither a majority of the voters nor {}.", node.name);
-        let advice = "If its process has ended, start it again. Otherwise check the network between the two nodes. The contacted node \
-                      serves nothing until it reaches a majority.";
+        let advice = "If that node's process has exited, start it again. Otherwise check the network between the two \
+            nodes. The contacted node serves nothing until it reaches a majority.";
         found.push(Finding::new("node_unreachable", what, advice).about(&node.name));
     }
 
@@ -489,12 +493,14 @@ fn add_unstable_links(client: &Client, found: &mut Vec<Finding>) -> Result<(), C
         });
     }
     for reason in super::cluster_health::reasons(client, "disk_slow")? {
-        let advice = "Check that disk and `tumen_fsync_seconds`. Elections and an automatic lease adapt by themselves.";
+        let advice = "Check that disk and `tumen_fsync_seconds`. Election timeouts and an automatic lease adapt \
+            without your help.";
         let what = format!("Failovers take longer: {}.", reason.message);
         found.insert(0, Finding { code: "disk_slow", node: reason.node, what, advice });
     }
     for reason in super::cluster_health::reasons(client, "voters_slow")? {
-        let advice = "Do not recover the cluster. `tumen_peer_round_trip_seconds` and `tumen_fsync_seconds` show which is slow.";
+        let advice = "Do not recover the cluster. `tumen_peer_round_trip_seconds` and `tumen_fsync_seconds` show \
+            whether the network or the disk is slow.";
         found.insert(
             0,
             Finding::new("voters_slow", format!("Leases are at risk: {}.", reason.message), advice),
@@ -558,10 +564,10 @@ fn shortages(survey: &Survey) -> Vec<Finding> {
         };
         let advice = if codes[at].starts_with("disk") {
             "Delete data, enlarge the disk or --disk-limit, or add nodes. `tumen status` shows what is stored. \
-             The node accepts writes again once it has room."
+             The node accepts writes again once it has free space."
         } else {
-            "Delete data, give the node more memory or raise --memory-limit, or add nodes. `tumen status` shows what is \
-             stored. The node accepts writes again once it has room."
+            "Delete data, give the node more memory or raise --memory-limit, or add nodes. `tumen status` shows \
+             what is stored. The node accepts writes again once it has free memory."
         };
         let what = format!("Room is short: {}.", reason.message.split(';').next().unwrap_or_default());
         found.insert((at, node), Finding::new(codes[at], what, advice).about(node));
@@ -581,7 +587,8 @@ fn not_ready_finding(why: &str) -> Finding {
 
 /// Reports a setting with which the contacted node was started although another value is in force.
 fn setting_finding(difference: &str) -> Finding {
-    let advice = "The cluster uses the value in force and ignores the node's own. `tumen cluster settings` shows all settings.";
+    let advice = "The cluster ignores the node's own value and uses the cluster-wide one. `tumen cluster settings` \
+        shows all settings.";
     Finding::new("setting_differs", format!("{difference}."), advice)
 }
 

@@ -14,32 +14,40 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::Stuck,
-        "Find what it waits for, or run `tumen actors restart child NAME` (or `worker`, or `entity`). \
-         Its kind can set `restart_after`, or a longer `stuck_after`.",
+        "Find out what the handler is waiting for, or run `tumen actors restart child NAME` (or `worker`, or \
+         `entity`). You can also set `restart_after` or a longer `stuck_after` for this kind of actor.",
     ),
     (
         Trouble::KeepsFailing,
-        "Fix the cause or deploy a fix. The report ends by itself after the last failure.",
+        "Fix the cause or deploy a fix. This warning clears automatically once the failures stop.",
     ),
     (
         Trouble::Overloaded,
-        "Send less to this actor, or make its handlers faster. If many actors are overloaded, their node may be full. Otherwise check a pool or service that they share, and declare a limit for it if it has none. `tumen top` shows their load. \
-         If handlers call it after a change, as in a transfer, its refusals leave their work half done: name a limit on those handlers, or let them send it a message.",
+        "Send less to this actor, or make its handlers faster. If many actors are overloaded, their node may \
+         be saturated. Otherwise check any pool or service that they share, and declare a concurrency limit \
+         for it if it has none. `tumen top` shows their load. If handlers call this actor after they have \
+         changed state, as in a transfer, a rejected call leaves their work half done. To prevent that, name \
+         a limit on those handlers, or let them send it a message.",
     ),
     (
         Trouble::FailsToStart,
         "Fix the cause. The cluster retries the start. To retry now, run `tumen actors restart kind KIND`.",
     ),
     (Trouble::GivenUp, "Fix the cause and run `tumen actors restart kind KIND`."),
-    (Trouble::Undeclared, "Declare it again, or delete it. `tumen actors` has the command for each."),
+    (
+        Trouble::Undeclared,
+        "Declare the actor again, or delete it. `tumen actors` shows the command for each actor.",
+    ),
     (Trouble::LacksKind, "Register the kind on that node, or drain the node."),
     (
         Trouble::WaitsForNode,
-        "Start a node with these labels, or deploy without them. `tumen actors` lists all that wait.",
+        "Start a node with these labels, or deploy a version that doesn't require them. `tumen actors` lists \
+         all waiting actors.",
     ),
     (
         Trouble::StateDropped,
-        "`tumen children states` lists the children. Restore a backup if you need their state, then run `tumen children dismiss`. The report of a lost handover ends by itself after 10 minutes.",
+        "`tumen children states` lists the children. Restore a backup if you need their state, then run \
+         `tumen children dismiss`. A warning about a lost handover clears automatically after 10 minutes.",
     ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];

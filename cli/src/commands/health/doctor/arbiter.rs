@@ -10,12 +10,17 @@ use crate::commands::health::cluster_health;
 const ADVICE: &[(&str, &str)] = &[
     (
         "arbiter_failing",
-        "Do not recover the cluster. Repair the arbiter or this node's access to it; the cluster then continues by itself.",
+        "Do not recover the cluster. Repair the arbiter or this node's access to it; the cluster then resumes \
+         automatically.",
     ),
-    ("arbiter_paused", "Calls to actors fail until the arbiter works. The cluster then continues by itself."),
+    (
+        "arbiter_paused",
+        "Calls to actors fail until the arbiter works. The cluster then resumes automatically.",
+    ),
     (
         "arbiter_waiting",
-        "Check that the nodes reach each other. `tumen cluster recover --dry-run` shows the data of a survivor.",
+        "Check that the nodes can reach each other. `tumen cluster recover --dry-run` shows the data of a \
+         surviving node.",
     ),
     (
         "arbiter_data_at_risk",
@@ -34,7 +39,10 @@ const ADVICE: &[(&str, &str)] = &[
         "arbiter_copy_large",
         "Remove children or metadata that you no longer need, before the copy exceeds the arbiter's limit.",
     ),
-    ("arbiter_takeover", "Check what your application changed last. This notice ends after 10 minutes."),
+    (
+        "arbiter_takeover",
+        "Check your application's most recent changes. This notice clears after 10 minutes.",
+    ),
 ];
 
 /// Returns the reasons about the arbiter in the contacted node's health.

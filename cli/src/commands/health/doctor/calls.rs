@@ -91,22 +91,24 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
         Suspect::Kind { .. } | Suspect::KindOnNode { .. } | Suspect::Node(_)
             if explained.iter().all(|path| path.is_to_full_node) =>
         {
-            "These calls go to a node that has no room for writes. Make room first, and then run `tumen doctor` again."
+            "These calls go to a node that has no room for writes. Free some space first, and then run `tumen \
+             doctor` again."
         }
         _ if explained.iter().all(|path| path.busy_node.is_some()) => {
-            "Busy actors or threads delay these calls. `tumen top` shows them. If their handlers wait, check what for, such as \
-             a pool or another service."
+            "Busy actors or threads delay these calls. `tumen top` shows them. If their handlers are waiting, \
+             check what they wait for, such as a pool or another service."
         }
         _ if names.len() > 1 => {
             "The recent calls don't show which of these is the cause. Read the callers' errors and `tumen actors`, or send \
              the same calls through another node."
         }
         Suspect::Kind { .. } | Suspect::KindOnNode { .. } => {
-            "Check what its handlers and its start wait for, such as a pool or another service, and its last deploy. Read the \
-             callers' errors and `tumen actors`."
+            "Check what this actor's handlers and start code wait for, such as a pool or another service, and \
+             check the last deploy. Read the callers' errors and `tumen actors`."
         }
         Suspect::Node(_) => {
-            "Check its load, its log and the services that it uses. `tumen drain NODE` moves its actors away."
+            "Check that node's load, its log and the services that it uses. `tumen drain NODE` moves its actors \
+             away."
         }
         Suspect::Link { .. } | Suspect::LinksOf(_) => {
             "Check the network, the firewalls and the proxies between the cluster ports (`tumen nodes`), and the caller's load."

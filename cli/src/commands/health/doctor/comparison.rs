@@ -10,8 +10,8 @@ use super::{Finding, load};
 /// Maximum number of listed links.
 const LINKS_NAMED_MAX: usize = 16;
 
-const REJOINS: &str = "Do not recover the cluster. Restore the node's connections; it then rejoins by itself within seconds. If the \
-                       network works and the node stays cut off, restart that node.";
+const REJOINS: &str = "Do not recover the cluster. Restore the node's connections; it then rejoins automatically \
+    within seconds. If the network works and the node stays isolated, restart that node.";
 
 /// Differences between the views. `version` is a snapshot that every node should know by now.
 pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> Vec<Finding> {
@@ -39,7 +39,11 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
             add("node_not_ready", format!("{name} is not ready: {why}."), advice);
         } else if view.version < version {
             let what = format!("{name} knows the snapshot {}, and others know {version}.", view.version);
-            add("node_behind", what, "Check its load and `tumen_peer_round_trip_seconds`, and read its log.");
+            add(
+                "node_behind",
+                what,
+                "Check that node's load and `tumen_peer_round_trip_seconds`, and read its log.",
+            );
         } else if let Some((ours, theirs)) = cluster.leader.as_ref().zip(view.leader.as_ref())
             && ours != theirs
         {
@@ -70,10 +74,11 @@ fn cut_links(survey: &Survey) -> BTreeSet<(&str, &str)> {
 }
 
 fn link_findings(survey: &Survey, links: &BTreeSet<(&str, &str)>) -> Vec<Finding> {
-    let advice = "Check the network and the firewalls between their cluster ports (`tumen nodes`). If one node refuses the \
-                  other's cookie or certificate, their logs name the cause. `tumen health` shows whether a third node relays their messages.";
-    let advice_if_busy = "One of them has busy threads, which can end its connections. Lower its load first: `tumen top` shows \
-                          the cause. If the link stays cut, check the network.";
+    let advice = "Check the network and the firewalls between their cluster ports (`tumen nodes`). If one node \
+        rejects the other's cookie or certificate, their logs show the cause. `tumen health` shows whether \
+        a third node relays their messages.";
+    let advice_if_busy = "One of these nodes has busy threads, which can make its connections drop. Lower its load \
+        first: `tumen top` shows the cause. If the nodes stay disconnected, check the network.";
 
     let mut found = Vec::new();
     for (a, b) in links.iter().take(LINKS_NAMED_MAX) {
@@ -97,8 +102,8 @@ pub(super) fn local_problems(survey: &Survey) -> Vec<Finding> {
                 "{name} has no writable directory, so it can't record which code crashed it, and \
                  runs that code again after a restart."
             );
-            let advice = "Give it a --state-dir that outlives its process. In a pod without volumes, mount an emptyDir at \
-                          $XDG_RUNTIME_DIR instead.";
+            let advice = "Give the node a --state-dir that outlives its process. In a pod without volumes, mount an \
+                emptyDir at $XDG_RUNTIME_DIR instead.";
             found.push(Finding::new("crash_record_off", what, advice).about(name));
         }
         for reason in reasons {
@@ -108,8 +113,9 @@ pub(super) fn local_problems(survey: &Survey) -> Vec<Finding> {
                 _ => continue,
             };
             let what = format!("A certificate must be replaced {state}: {}.", reason.message);
-            let advice = "Renew a node's certificate with `tumen certs issue NAME --force`, and copy both files to the node. For an \
-                          authority, first create the next one with `tumen certs init --dir next` and append it to all CA files.";
+            let advice = "Renew a node's certificate with `tumen certs issue NAME --force`, and copy both files to \
+                the node. To replace a certificate authority, first create a new one with `tumen certs init \
+                --dir next` and append it to all CA files.";
             found.push(Finding::new(code, what, advice).about(name));
         }
         if *violations > 0 && *name != survey.contacted {

@@ -11,14 +11,15 @@ use super::survey::Survey;
 const ADVICE: [(Stage, &str); 4] = [
     (
         Stage::Lost,
-        "All other rows are served. If you have a copy of the file, put it back; the node notices that by itself. Otherwise \
-         `tumen partition accept-loss --all` gives up only the unreadable rows in these ranges, and sets the files aside. With \
-         --dry-run it lists the ranges. It also drops rows of older files, if the damaged part may have replaced them.",
+        "All other rows are still available. If you have a copy of the file, put it back; the node detects it \
+         automatically. Otherwise `tumen partition accept-loss --all` discards only the unreadable rows in \
+         these ranges, and quarantines the files. With --dry-run the command lists the ranges. It also drops \
+         rows from older files, if the damaged part may have replaced them.",
     ),
     (
         Stage::Waiting,
-        "Start or upgrade the named nodes, which may have these rows; the repair then continues by itself. Nothing can be given \
-         up until they answer or are no longer members.",
+        "Start or upgrade the listed nodes, which may have these rows; the repair then continues \
+         automatically. No rows can be given up until these nodes respond or are no longer members.",
     ),
     (
         Stage::ReadErrors,
@@ -27,7 +28,8 @@ const ADVICE: [(Stage, &str); 4] = [
     ),
     (
         Stage::Repairing,
-        "Wait: the node repairs them by itself. It needs room for a second copy of one partition. Check its disk if damage recurs.",
+        "Wait: the node repairs the files automatically. It needs free space for a second copy of one \
+         partition. Check its disk if damage recurs.",
     ),
 ];
 

@@ -7,10 +7,12 @@ use super::Finding;
 use crate::commands::client::Client;
 use crate::commands::health::top::printable;
 
-const DECLARE: &str = "Its handlers probably wait for a pool. Declare a limit with the size of that pool (`Builder::limit`), and \
-                       name it on the method with #[limit]. If the service is only slow, give the method a longer deadline.";
-const RESIZE: &str = "`tumen top` shows its heaviest tenants. If what it protects has room, resize it, as in `tumen limits resize NAME 40`. \
-                      If permits are free, a tenant has used its own: add `--per-tenant`. Otherwise send less, or make the handlers faster.";
+const DECLARE: &str = "The actor's handlers are probably waiting for a pool. Declare a limit with the size of that \
+    pool (`Builder::limit`), and apply it to the method with #[limit]. If the service is only \
+    slow, give the method a longer deadline.";
+const RESIZE: &str = "`tumen top` shows the limit's heaviest tenants. If the protected resource has spare capacity, \
+    raise the limit, as in `tumen limits resize NAME 40`. If permits are free, one tenant has used \
+    up its share: add `--per-tenant`. Otherwise send less, or make the handlers faster.";
 
 /// Names the limits that refuse calls, if an overload lasts. A node of an older version has none.
 pub(super) fn findings(client: &Client, found: &[Finding]) -> Vec<Finding> {

@@ -19,11 +19,12 @@ pub(super) fn findings(client: &Client) -> Result<Vec<Finding>, CliError> {
 
     if let Some(shortfall) = margin.shortfall.filter(|it| it.age_ms >= SHORT_FOR_MS) {
         let advice = if shortfall.after_loss {
-            "Start the lost nodes again, or add others in their zones. If the cluster is to stay smaller, this report ends a day \
-             after the loss."
+            "Start the lost nodes again, or add others in their zones. If you intend to keep the cluster smaller, \
+             this warning clears a day after the loss."
         } else {
-            "Wait for the nodes and replicas that are catching up. The leader moves votes by itself. Replicas move with a \
-             rebalance, if the strategy keeps zones apart as the default does."
+            "Wait for the nodes and replicas that are catching up. The leader reassigns votes automatically. \
+             Replicas move during a rebalance, if the strategy spreads them across zones, as the default strategy \
+             does."
         };
         found.push(Finding::new("margin_short", format!("Small margin: {}.", shortfall.message), advice));
     }

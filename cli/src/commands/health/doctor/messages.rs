@@ -21,14 +21,15 @@ const EFFECTS_NAMED_FROM: usize = 10;
 pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>, CliError> {
     let mut found = Vec::new();
     if let Some(held) = effects::held(client)? {
-        let advice = "`tumen effects list` shows them, and `tumen effects release` lets them run.";
+        let advice = "`tumen effects list` shows them, and `tumen effects release` resumes them.";
         found.push(Finding::new("effects_held", format!("By an operator's order, {held}."), advice));
     }
 
     if let Some(reason) = cluster_health::reasons(client, "messages_stuck")?.pop() {
         let most = can_answer.then(|| most_effects(client)).flatten().unwrap_or_default();
         let delayed = can_answer.then(|| delayed_count(client)).flatten().unwrap_or_default();
-        let advice = "`tumen effects list` and `tumen messages delayed` show the others. `tumen messages skip ID` and `tumen messages drop ID` make room.";
+        let advice = "`tumen effects list` and `tumen messages delayed` show the others. `tumen messages skip ID` and \
+            `tumen messages drop ID` free up capacity.";
         found.push(Finding::new(
             "messages_stuck",
             format!("A backlog is stuck or full: {}.{most}{delayed}", reason.message),
@@ -36,7 +37,8 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
         ));
     }
     for reason in cluster_health::reasons(client, "projection_stuck")? {
-        let advice = "If it fails, `tumen messages failing` shows why. If a node lacks it, finish the deploy, and check what `enabled` reads on that node.";
+        let advice = "If the projection fails, `tumen messages failing` shows why. If it is missing on a node, finish \
+            the deploy, and check what `enabled` reads on that node.";
         let what = format!("A read model is out of date: {}.", reason.message);
         found.push(Finding { code: "projection_stuck", node: reason.node, what, advice });
     }
@@ -83,7 +85,7 @@ fn failing(client: &Client) -> Option<Finding> {
         shown(&entity),
         shown(&first.error)
     );
-    let advice = "The cluster retries them. `tumen messages failing` lists them, and \
-                  `tumen messages skip ID` ends the attempts of one.";
+    let advice = "The cluster retries them. `tumen messages failing` lists them, and `tumen messages skip ID` stops \
+        retrying one of them.";
     Some(Finding::new("messages_failing", what, advice))
 }

@@ -8,8 +8,9 @@ use crate::commands::recovery::set_aside;
 /// Number of directories that are named.
 const NAMED_MAX: usize = 8;
 
-const FOR_ROWS: &str = "After you have accepted the loss, `tumen set-aside restore` brings back the keys and entities that any node \
-    has intact, and leaves all others alone. It lists those that may be outdated; `tumen set-aside restore --older-rows` writes them too.";
+const FOR_ROWS: &str = "After you have accepted the loss, `tumen set-aside restore` restores the lost keys and \
+    entities that are intact on any node, and leaves all others unchanged. It lists those that \
+    may be outdated; `tumen set-aside restore --older-rows` writes them too.";
 const FOR_PARTITIONS: &str = "After you have accepted the loss, `tumen set-aside restore` brings back the keys and entities that any node \
     has intact, unless clients have changed them since. It lists those that may be outdated; `tumen set-aside restore --older-rows` \
     writes them too. For messages and your own workers, first run `tumen data salvage PATH --to BACKUP` on the node with the newest \

@@ -16,8 +16,8 @@ pub(super) fn findings(reasons: &[HealthReason]) -> Vec<Finding> {
         let (code, advice) = match code.as_str() {
             "work_failing" => (
                 "work_failing",
-                "Fix the cause of the error; the report ends at the next success. If several keys fail, check what they share, \
-                 such as a password, another service or the last deploy.",
+                "Fix the cause of the error; this warning clears at the next success. If several keys fail, check \
+                 what they share, such as a password, another service or the last deploy.",
             ),
             "clock_skewed" => (
                 "clock_skewed",
