@@ -107,8 +107,9 @@ impl<E: Entity> EntityContext<E> {
         self.node_handle().runtime().worker_table().fencing_token(self.fence())
     }
 
-    /// Returns whether the entity's partition is about to move, or its node to stop. A handler that returns within the stop
-    /// time of [`Entity::SUPERVISION`] is stored and answered. A later one is rolled back, and the next primary runs it again.
+    /// Returns whether the entity's partition is about to move, or its node is about to stop. If the handler returns
+    /// within the stop timeout in [`Entity::SUPERVISION`], its changes are stored and its reply is sent. Otherwise the
+    /// handler is rolled back, and the next primary runs it again.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -165,8 +166,8 @@ impl<E: Entity> EntityContext<E> {
         self.scope.reminders.iter().find(|reminder| schedules::name_of(&reminder.name) == name)
     }
 
-    /// Deletes the entity with its collections, reminders and timers, if the handler returns `Ok`. The next message finds a new entity.
-    /// Setting a reminder or a timer afterwards is an error.
+    /// Deletes the entity with its collections, reminders and timers, if the handler returns `Ok`. The next message to
+    /// this key creates a new entity. Setting a reminder or a timer after this call is an error.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -182,8 +183,9 @@ impl<E: Entity> EntityContext<E> {
         self.scope.is_deleted = true;
     }
 
-    /// Waits until the state with which this handler began has the guarantee of the cluster's mode. The handler's own
-    /// changes are stored only when it returns: to act after that, start an [effect](Self::effect).
+    /// Waits until the state that this handler started from is as durable as the cluster's mode guarantees. The
+    /// handler's own changes are stored only when it returns. To do something after they are stored, start an
+    /// [effect](Self::effect).
     ///
     /// # Errors
     /// That state may be lost, because this node is no longer the primary. Return the error from the handler.

@@ -26,8 +26,8 @@ pub struct EntityRef<E> {
 
 /// # Entities
 impl Node {
-    /// Returns a reference to an entity. This sends nothing: the entity starts with its first message. A key has 1 to
-    /// [`KEY_LEN_MAX`](super::KEY_LEN_MAX) bytes, which calls check.
+    /// Returns a reference to an entity. Creating the reference sends nothing, and the entity is activated by its first
+    /// message. A key must have 1 to [`KEY_LEN_MAX`](super::KEY_LEN_MAX) bytes, which is checked when you make a call.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -45,8 +45,9 @@ impl Node {
         EntityRef { address: EntityAddress::new(self, &key.into(), Condition::Always), entity: PhantomData }
     }
 
-    /// Returns a reference that never creates its entity. If none is stored when a message has its turn, a call or query
-    /// returns [`Error::NoSuchEntity`](crate::Error::NoSuchEntity), and a sent message is dropped.
+    /// Returns a reference that never creates its entity. If the entity doesn't exist when a message is processed, a
+    /// call or query returns [`Error::NoSuchEntity`](crate::Error::NoSuchEntity), and a sent (durable) message is
+    /// dropped.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -76,12 +77,13 @@ impl<E: Entity> EntityRef<E> {
 ///
 /// These methods take a type that implements [`Message`]. With the macro, call the entity's own methods: `cart.add(item).await?`.
 impl<E: Entity> EntityRef<E> {
-    /// Sends a message and waits for the reply. The node repeats the call through moves and failovers, within
-    /// [`Config::call_deadline`](crate::config::Config). It changes the entity once.
+    /// Sends a message and waits for the reply. The node retries the call through moves and failovers, until
+    /// [`Config::call_deadline`](crate::config::Config). Despite these retries, the message changes the entity only
+    /// once.
     ///
     /// # Errors
-    /// As [`Node::call`]. [`Error::EntityKey`](crate::Error::EntityKey): the key is empty or too long.
-    /// A call that would wait for its own caller is rejected, and the error names the cycle.
+    /// As [`Node::call`]. [`Error::EntityKey`](crate::Error::EntityKey): the key is empty or too long. tumen also
+    /// rejects a call that would deadlock by waiting for its own caller, and the error describes the cycle.
     pub fn call<M: Message>(&self, message: M) -> impl Future<Output = Result<M::Reply>> + Send
     where
         E: EntityHandler<M>,
@@ -104,7 +106,7 @@ impl<E: Entity> EntityRef<E> {
         self.request(CALL, message, options)
     }
 
-    /// Reads at the primary. The reply contains the changes of all calls that were answered before.
+    /// Runs a query on the primary. The reply reflects the changes of all calls that have already been answered.
     ///
     /// # Errors
     /// As [`Self::call`].

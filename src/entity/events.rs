@@ -26,13 +26,14 @@ pub trait EntityEvents: Entity {
     /// Type of the events. It is encoded with field names, and evolves as a message does.
     type Event: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Number of its last events that each entity keeps for readers that are late. Default: 1,024.
+    /// Number of recent events that each entity keeps for readers that have fallen behind. Default: 1,024.
     const EVENTS_KEPT: u32 = 1024;
 }
 
 /// # Events
 impl<E: EntityEvents> EntityContext<E> {
-    /// Emits an event. It is stored with this handler's changes, or not at all. No reader can delay the handler.
+    /// Emits an event. The event is stored atomically with this handler's changes. A slow reader never delays the
+    /// handler.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -70,8 +71,9 @@ impl<E: EntityEvents> EntityRef<E> {
     /// Returns the entity's events after this one, in order and without gaps, through moves and failovers. Pass
     /// [`EventId::START`], the last id that you have seen, or that of [`Self::query_for_watch`].
     ///
-    /// The stream reads only as fast as you do, and ends when this node has stopped. It yields an error and continues if the
-    /// partition hasn't answered for 30 s, or in place of an event that this program can't read.
+    /// The stream fetches events only as fast as you consume them, and ends when this node has stopped. It yields an
+    /// error and then continues if the partition hasn't responded for 30 s, or if your application can't decode an
+    /// event.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -108,7 +110,8 @@ impl<E: EntityEvents> EntityRef<E> {
         self.address.node.event_requests().last_event(E::KIND, self.key()).await
     }
 
-    /// As [`Self::query`]. Also returns the id of the last event whose change the reply contains, to watch from exactly there.
+    /// Like [`Self::query`], but also returns the id of the last event that the reply reflects. Use the id to start
+    /// watching from exactly that point.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -134,8 +134,9 @@ impl<E: Entity> EntityHandlers<E> {
     /// Lets queries share a decoded copy of the state, so that a repeated query decodes nothing. The macro's form is
     /// `#[tumen::entity("kind", keep_decoded)]`.
     ///
-    /// No query may change the state through a `Mutex` or an atomic, because later queries would see that. A debug build
-    /// refuses a query that changes a stored field so. A state with a stored collection is decoded for each query.
+    /// A query must not change the state through a `Mutex` or an atomic, because later queries would see the change. A
+    /// debug build rejects a query that changes a stored field in this way. A state with a stored collection is still
+    /// decoded for each query.
     #[must_use]
     pub fn keep_decoded(mut self) -> Self
     where

@@ -51,8 +51,8 @@ impl<E: EntityMethods> EntityRef<E> {
         E::methods(WithOptions { entity: self, options })
     }
 
-    /// Calls a method with an idempotency key: `account.with_idempotency_key(key).deposit(5)`. A repetition receives the first
-    /// reply or error. Each entity has its own keys, and queries ignore them.
+    /// Calls a method with an idempotency key: `account.with_idempotency_key(key).deposit(5)`. A retry with the same
+    /// key receives the original reply or error. Each entity has its own keys, and queries ignore them.
     ///
     /// The macro adds short forms for a text or bytes: `account.once_for("order-7")?.deposit(5)`, and `sender_once_for`.
     pub fn with_idempotency_key(&self, key: IdempotencyKey) -> E::Methods<WithOptions<'_, E>> {

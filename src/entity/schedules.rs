@@ -28,10 +28,11 @@ const STORED_LEN_MAX: usize = 255;
 
 /// # Schedules
 impl<E: Entity + ActorMethods> EntityContext<E> {
-    /// Calls a method at a period, on whichever node has the entity then. Times that were missed count as one.
+    /// Calls a method at a fixed interval, on whichever node runs the entity at the time. Several missed ticks result
+    /// in one call.
     ///
-    /// A schedule is a [reminder](Self::remind) that calls a method in place of the hook. It is stored with this handler's
-    /// changes, and replaces a schedule or reminder with the same name. A method that fails is
+    /// A schedule is a [reminder](Self::remind) that calls a method instead of the hook. It is stored with this
+    /// handler's changes, and replaces any schedule or reminder with the same name. If the method fails, it is
     /// [repeated](Entity::on_reminder).
     ///
     /// ```no_run
@@ -75,7 +76,7 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
         deliveries::<E, _>(Scheduled { cx: self, name, delay, repeats: false })
     }
 
-    /// Ends a schedule. Returns whether it was set.
+    /// Cancels a schedule. Returns whether it was set.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -98,7 +99,7 @@ impl<E: Entity> EntityContext<E> {
     }
 }
 
-/// A schedule that lacks only its message.
+/// A schedule that still needs its message.
 pub struct Scheduled<'a, E> {
     cx: &'a mut EntityContext<E>,
     name: &'a str,

@@ -48,8 +48,9 @@ impl<E: Entity> EntityContext<E> {
 }
 
 impl<E: Entity> EntityRef<E> {
-    /// Stores a message for this entity, and returns without waiting for its handler. It changes the entity once. If the entity
-    /// rejects it, it becomes a dead letter. In a handler use [`EntityContext::send`], which is part of the transaction.
+    /// Durably stores a message for this entity, and returns without waiting for the handler. The message changes the
+    /// entity exactly once. If the entity rejects the message, it becomes a dead letter. Inside a handler, use
+    /// [`EntityContext::send`] instead, which is part of the handler's transaction.
     ///
     /// # Errors
     /// As [`Self::call`] and [`EntityContext::send`].

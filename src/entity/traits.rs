@@ -42,7 +42,7 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// Time after which a handler or hook is cancelled and rolled back. Default: 30 s.
     const HANDLE_WITHIN: Duration = Duration::from_secs(30);
 
-    /// The limits for stops and slow handlers. Default: [`Supervision::new`].
+    /// The timeouts for stops and slow handlers. Default: [`Supervision::new`].
     ///
     /// | setting | for an entity |
     /// |---|---|
@@ -53,13 +53,16 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     /// | `pauses` | if they differ from the default, the pauses of a sent message that fails |
     const SUPERVISION: Supervision = Supervision::new();
 
-    /// Time for which a [sent](EntityContext::send) message is tried again after its handler has failed, with pauses of 0.1 s
-    /// to a minute. Its sender's later messages wait meanwhile. Then it becomes a dead letter. A new primary begins this
-    /// time again. Default: 1 hour. A message that this version doesn't know or can't read waits at least 24 hours for a deploy.
+    /// How long tumen retries a [sent](EntityContext::send) message after its handler has failed. Default: 1 hour.
+    ///
+    /// The backoff between retries ranges from 0.1 s to a minute, and later messages from the same sender wait in the
+    /// meantime. When the time is up, the message becomes a dead letter. The time starts again on a new primary. A
+    /// message that this version doesn't know or can't read waits at least 24 hours for a deploy.
     const RETRY_MESSAGES_FOR: Duration = Duration::from_secs(3600);
 
-    /// Whether each changed state is decoded once before it is stored. A handler then fails, and changes nothing, if it leaves
-    /// a state that can be written but not read. Default: `true`. Switch it off only to save that time.
+    /// Whether tumen checks that each changed state can be decoded, before it stores the state. If a handler leaves a
+    /// state that can be written but not read, the handler then fails and changes nothing. Default: `true`. Turn the
+    /// check off only to save the time that it takes.
     const CHECKS_READ_BACK: bool = true;
 
     /// Registers the messages that are methods. Only for the macro.
@@ -83,8 +86,9 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
         Err(Error::rejected(format!("it has STATE_VERSION {version}; implement Entity::migrate")))
     }
 
-    /// Called before the first message or reminder after the entity was loaded, in the same transaction. Set timers here.
-    /// A rollback may load the entity again; the timers that it had then replace those that are set here under the same names.
+    /// Called after the entity is loaded and before its first message or reminder, in the same transaction. Set timers
+    /// here. A rollback may load the entity again. In that case, the timers that the entity already had replace any
+    /// timers with the same names that you set here.
     ///
     /// # Errors
     /// The entity stays inactive, and the caller receives the error. The next message tries again.
@@ -93,19 +97,22 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
         async { Ok(()) }
     }
 
-    /// Called when the entity is idle, its partition moves as planned, or its node stops in good order. A move or stop gives
-    /// it the stop time of [`Self::SUPERVISION`], within what is left of a node's
-    /// [`Config::stop_deadline`](crate::config::Config). The method is not called after a crash, a rollback or [`EntityContext::delete`].
+    /// Called when the entity is idle, its partition moves as planned, or its node stops gracefully. During a move or a
+    /// stop, the method must finish within the stop timeout in [`Self::SUPERVISION`], and within what is left of the
+    /// node's [`Config::stop_deadline`](crate::config::Config). The method is not called after a crash, a rollback or
+    /// [`EntityContext::delete`].
     fn on_deactivate(&mut self, cx: &mut EntityContext<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}
     }
 
-    /// Called when a reminder is due. It may run again after a failover, but its changes of this entity count once.
+    /// Called when a reminder is due. The method may run again after a failover, but its changes to this entity are
+    /// applied only once.
     ///
     /// # Errors
-    /// The changes are rolled back. The reminder fires again after 1 s, and then with doubling delays of up to 5 minutes.
-    /// One that repeats keeps its phase: its retries are counted from its regular time, and end at the next one.
+    /// The changes are rolled back. The reminder fires again after 1 s, and then with doubling delays of up to 5
+    /// minutes. A periodic reminder keeps its regular times: retries are counted from the time at which it was due, and
+    /// stop when it is next due.
     fn on_reminder(
         &mut self,
         name: &str,
@@ -115,11 +122,12 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
         async { Err(Error::rejected("Entity::on_reminder is not implemented")) }
     }
 
-    /// Called when a message that this entity has [sent](EntityContext::send) was rejected, so that it can undo its own part.
-    /// Its changes count once.
+    /// Called when a message that this entity has [sent](EntityContext::send) was rejected, so that the entity can undo
+    /// its own part of the work. The method's changes are applied only once.
     ///
     /// # Errors
-    /// After [`Error::rejected`] the message becomes a dead letter, which is the default. After other errors this runs again.
+    /// After [`Error::rejected`], the message becomes a dead letter. That is what the default implementation does.
+    /// After any other error, this method is retried.
     fn on_returned(
         &mut self,
         returned: Returned,
@@ -139,14 +147,14 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     note = "a query is registered with `queries` and sent with `query`"
 )]
 pub trait EntityHandler<M: Message>: Entity {
-    /// Handles the message. The reply leaves when the changed state has the guarantee of the cluster's mode.
+    /// Handles the message. The reply is sent once the changed state is as durable as the cluster's mode guarantees.
     ///
-    /// If the node fails before that, the handler runs again on the next primary, from the former state. So change other
-    /// entities with [`EntityContext::send`], and make only calls that are safe to repeat.
+    /// If the node fails before that, the handler runs again on the next primary, starting from the previous state. So
+    /// use [`EntityContext::send`] to change other entities, and make only calls that are safe to retry.
     ///
     /// # Errors
-    /// The entity's own changes are rolled back, and the caller receives the reason. A sent message returns to its sender after
-    /// [`Error::rejected`], and comes again after any other error.
+    /// The entity's own changes are rolled back, and the caller receives the reason. A sent (durable) message is
+    /// returned to its sender after [`Error::rejected`], and is retried after any other error.
     fn handle(
         &mut self,
         message: M,

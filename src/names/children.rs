@@ -10,7 +10,7 @@ use crate::node::{ChildCounts, ChildInfo, KnownChild, Node};
 impl Node {
     /// Terminates a child and waits until it has exited. The child's saved state is deleted, and its name is released.
     /// If the child had permanently failed, the health check no longer reports it. If no child has this name, the
-    /// method deletes the name's [retained state](crate::Admin::kept_states).
+    /// method deletes the name's [kept state](crate::Admin::kept_states).
     ///
     /// A child can't exit while it is waiting for the caller of this method. So if you call it from the child's own
     /// handlers, hooks or tasks, or from a handler that the child is calling, the method returns as soon as the cluster

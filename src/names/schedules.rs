@@ -62,7 +62,7 @@ impl<C: Child + ActorMethods> ChildContext<C> {
     /// the schedule's name, so moves, deploys and failovers neither skip a run nor reset the interval. Each instance
     /// must set the schedule again, so call this in [`Child::start`].
     ///
-    /// A run is complete when the handler replies. The handler may [defer the reply](Self::reply_later) to a task. If
+    /// A run is complete when the handler replies. The handler may [keep](Self::reply_later) the reply and pass it to a task. If
     /// the reply is dropped, the run has failed.
     ///
     /// A run that fails or is interrupted is retried with the same [id](ScheduledRun::id), until it has had 5 attempts

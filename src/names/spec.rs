@@ -148,7 +148,7 @@ impl ChildSpec {
         self
     }
 
-    /// Restarts this [child of a parent](super::ChildContext::spawn_child) together with its siblings that have the
+    /// Restarts this [owned child](super::ChildContext::spawn_child) together with its siblings that have the
     /// same setting. If one of them fails or loses its node and has to restart, all of them stop, and then all start
     /// again. The failure counts only against the restart limit of the child that failed. By default each child
     /// restarts alone.
@@ -166,7 +166,7 @@ impl ChildSpec {
         self
     }
 
-    /// Escalates the failure of this [child](super::ChildContext::spawn_child) to its parent once the child is no
+    /// Escalates the failure of this [owned child](super::ChildContext::spawn_child) to its parent once the child is no
     /// longer restarted. The parent then fails, and all its children stop. Without [`Self::restarts_max`] or
     /// [`Self::window`], this happens at the child's first failure.
     ///

@@ -107,7 +107,7 @@ impl<C> ChildContext<C> {
 }
 
 impl Node {
-    /// Returns the name of a child's [parent](ChildContext::spawn_child), if it has one. This is a local read.
+    /// Returns the name of a child's [owner](ChildContext::spawn_child) (parent), if it has one. This is a local read.
     pub fn owner_of(&self, child: impl AsRef<[u8]>) -> Option<Name> {
         self.names().table().owner_of(&Name::new(child).ok()?)
     }

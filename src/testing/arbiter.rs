@@ -66,7 +66,7 @@ impl TestArbiter {
         self.store.lock().cut_off.insert(number);
     }
 
-    /// Carries out each swap, and then reports an error, until [`Self::heal`].
+    /// Applies each swap but then reports an error, until [`Self::heal`].
     pub fn lose_answers(&self) {
         self.store.lock().loses_answers = true;
     }

@@ -127,8 +127,8 @@ struct Member {
 }
 
 impl TestClusterBuilder {
-    /// Sets the seed, from which the [whole run](TestCluster::trace_hash) follows. Default: a new one for each run. The
-    /// environment variable `TUMEN_TEST_SEED` overrides both.
+    /// Sets the seed, which determines the [whole run](TestCluster::trace_hash). By default each run has a new seed.
+    /// The environment variable `TUMEN_TEST_SEED` overrides both this setting and the default.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -141,8 +141,8 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Founds the cluster with data format 2, like one that was upgraded from a release with that format.
-    /// [`TestCluster::upgrade`] commits the switch.
+    /// Bootstraps the cluster with data format 2, like a cluster that was upgraded from a version with that format.
+    /// [`TestCluster::upgrade`] switches to the newest format.
     pub const fn old_format(mut self) -> Self {
         self.initial_format = Format::Named;
         self
@@ -191,8 +191,9 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Runs each handler of a message or a reminder twice, and drops the first result, as a failover can. An entity's own changes
-    /// and the messages that it [sends](crate::EntityContext::send) count once. Calls that aren't safe to repeat show at once.
+    /// Runs each handler of a message or a reminder twice and discards the first result, as can happen in a failover.
+    /// An entity's own changes and the messages that it [sends](crate::EntityContext::send) take effect only once. Use
+    /// this option to expose calls that aren't safe to repeat.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -281,7 +282,7 @@ impl TestClusterBuilder {
 }
 
 impl TestCluster {
-    /// Starts to build a cluster with this number of nodes.
+    /// Creates a builder for a cluster with this number of nodes.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -308,7 +309,7 @@ impl TestCluster {
         self.seed
     }
 
-    /// Returns the arbiter, for its faults.
+    /// Returns the arbiter, so that you can inject faults into it.
     ///
     /// # Panics
     /// The cluster has [none](TestClusterBuilder::arbiter).
@@ -318,14 +319,15 @@ impl TestCluster {
 
     /// Returns a hash of the run so far: of the faults, and of all messages between nodes with their times and their order.
     ///
-    /// With the same program and seed it is the same, unless the application has chance of its own: `tokio::select!` without
-    /// `biased;`, `tokio::sync::watch`, the order of a `HashMap`, threads, real clocks or random numbers.
+    /// The same program and seed give the same hash, unless the application is itself nondeterministic. Sources of
+    /// nondeterminism are `tokio::select!` without `biased;`, `tokio::sync::watch`, the order of a `HashMap`, threads,
+    /// real clocks and random numbers.
     pub fn trace_hash(&self) -> u64 {
         let faults = self.state.lock().faults.join("\n");
         stable_hash(format!("{faults} {}", self.network.trace_hash()).as_bytes())
     }
 
-    /// Returns a number below `bound` that follows from the seed.
+    /// Returns a number below `bound` that is derived from the seed.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -342,7 +344,8 @@ impl TestCluster {
         self.draw("test", state.draws, bound)
     }
 
-    /// Returns the newest boot of a node. After a restart, ask again: calls through the former boot fail.
+    /// Returns the handle of a node's most recent run (boot). Get a new handle after a restart, because calls through
+    /// the previous handle fail.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -354,8 +357,8 @@ impl TestCluster {
         self.state.lock().members[number].node.clone()
     }
 
-    /// Returns the first node that runs and is neither frozen nor cut off. If an exploration has left none, it returns the
-    /// [client](ExploredCluster::client).
+    /// Returns the first node that is running and is neither frozen nor isolated. If an exploration has left no such
+    /// node, it returns the [client](ExploredCluster::client).
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -401,8 +404,9 @@ impl TestCluster {
             .expect("a node has this name")
     }
 
-    /// Returns the routes that the HTTP port of a node would serve: tumen's and [your own](Builder::routes), with the same
-    /// checks of access. Requests count as coming from the node's machine. After a restart, ask again.
+    /// Returns the routes that a node's HTTP port would serve, both tumen's and [your own](Builder::routes), with the
+    /// same access checks. Requests are treated as coming from the node's own machine. Get the routes again after a
+    /// restart.
     ///
     /// ```
     /// use tower::ServiceExt;
@@ -474,7 +478,8 @@ impl TestCluster {
         outcome.unwrap_or_else(|why| panic!("the TestCluster was not upgraded: {why}"));
     }
 
-    /// Waits until the reachable nodes are ready, agree on a snapshot without the other nodes, and have complete replicas.
+    /// Waits until the reachable nodes are ready, agree on a partition assignment that excludes the other nodes, and
+    /// have complete replicas.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -509,7 +514,7 @@ impl TestCluster {
     /// ```
     ///
     /// # Panics
-    /// One has. That is a bug in tumen.
+    /// A node has seen a violation. That is a bug in tumen.
     #[track_caller]
     pub fn assert_invariants(&self) {
         let state = self.state.lock();

@@ -8,8 +8,8 @@ use tumen_core::supervision::{Activity, ActorName, Role};
 
 use crate::message::Message;
 
-/// A failure for [`TestCluster::inject`](super::TestCluster::inject). It hits every handler and hook of every actor of the
-/// application, on all nodes, unless its methods narrow that.
+/// A failure for [`TestCluster::inject`](super::TestCluster::inject). By default it affects every handler and hook of
+/// every actor in the application, on all nodes. Use its methods to narrow that down.
 #[derive(Clone, Debug)]
 #[must_use = "a failure does nothing until it is injected"]
 pub struct Injection {

@@ -30,8 +30,8 @@ use crate::timers::{Checkpoint, Timers};
 pub(super) type RunHandler<W> =
     for<'a> fn(&'a mut W, &'a mut Context<W>, Bytes, Encoding) -> BoxFuture<'a, Reply>;
 
-/// Context of one run of a worker. It stays the same from the start to the end. A partition that moves gets a new worker
-/// with a new epoch, even if it returns to the same node.
+/// The context of one instance of a worker. It stays the same for the lifetime of the instance. When a partition moves,
+/// it gets a new worker with a new epoch, even if it returns to the same node.
 pub struct Context<W> {
     info: WorkerInfo,
     /// Receives the changes of a replicated worker.
@@ -83,7 +83,7 @@ impl<W> Context<W> {
         self.changes.is_some()
     }
 
-    /// Returns the key of the present call or cast. Its message needs [`Message::WITH_KEY`].
+    /// Returns the key of the current call or cast. The message must set [`Message::WITH_KEY`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -93,8 +93,8 @@ impl<W> Context<W> {
     /// ```
     ///
     /// # Errors
-    /// The key is no UTF-8, or there is none: the message came from a timer or a task, was sent to a partition, or its
-    /// sender runs a version of tumen or of the message without keys.
+    /// The key is not valid UTF-8, or there is no key. There is no key if the message came from a timer or a task, was
+    /// sent to a partition, or was sent by a version of tumen or of the message that doesn't include keys.
     pub fn key(&self) -> Result<&str> {
         let key = self.key_bytes().ok_or_else(|| {
             Error::refused(
@@ -179,8 +179,9 @@ impl<W> Context<W> {
         self.node_handle().resource()
     }
 
-    /// Returns whether the worker has to stop, because its partition moves or its node stops. A long handler should return
-    /// then. It is dropped after the stop time of [`Worker::SUPERVISION`](super::Worker::SUPERVISION).
+    /// Returns whether the worker has to stop, because its partition is moving or its node is stopping. A long-running
+    /// handler should then return. Otherwise the handler is aborted after the stop timeout in
+    /// [`Worker::SUPERVISION`](super::Worker::SUPERVISION).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -23,13 +23,14 @@ pub trait Worker: Sized + Send + 'static {
     /// Name of the kind, unique in the cluster, such as `carts`: 1 to 128 letters, digits and `._-@:`.
     const KIND: &'static str;
 
-    /// The pauses between restarts, and the time limits of starts, handlers and stops. A worker that fails restarts alone, and
-    /// is never given up.
+    /// The backoff between restarts, and the timeouts for starts, handlers and stops. A failed worker restarts without
+    /// affecting other workers, and tumen never stops restarting it.
     const SUPERVISION: Supervision = Supervision::new();
 
-    /// `true` if casts from other nodes travel up to 1,024 at a time, which is many times as fast. If the worker's node or the
-    /// connection is lost, all of those are counted as dropped, in place of one. `#[tumen::worker("kind", stream_casts)]` sets it.
-    /// A replicated worker doesn't need it: its casts travel together, and none is lost.
+    /// Set this to `true` to send casts from other nodes in batches of up to 1,024, which is many times faster. If the
+    /// worker's node or the connection is lost, the whole batch counts as dropped, instead of a single cast.
+    /// `#[tumen::worker("kind", stream_casts)]` sets it. A replicated worker doesn't need it, because its casts are
+    /// already batched and none is lost.
     const STREAM_CASTS: bool = false;
 
     /// `false` if the worker has neither `on_start` nor `on_promote`. Only for the macro.
@@ -46,16 +47,17 @@ pub trait Worker: Sized + Send + 'static {
     /// here.
     ///
     /// # Errors
-    /// The worker cannot serve yet. The runtime starts a new one, with growing pauses. After 4 s of failures its
-    /// calls return [`Error::NotRunning`](crate::Error::NotRunning). The partition's other kinds serve meanwhile.
+    /// The worker cannot serve yet. tumen starts a new instance, with increasing backoff. After 4 s of failures, calls
+    /// to the worker return [`Error::NotRunning`](crate::Error::NotRunning). The partition's other kinds of worker keep
+    /// serving in the meantime.
     fn on_start(&mut self, cx: &mut Context<Self>) -> impl Future<Output = Result<()>> + Send {
         let _ = cx;
         async { Ok(()) }
     }
 
-    /// Called when the worker stops in good order, because its partition moves or its node stops. The method is not called
-    /// if the worker panicked, its handler exceeded a limit, or its process died. It is cancelled after the stop time of
-    /// [`Self::SUPERVISION`].
+    /// Called when the worker stops gracefully, because its partition is moving or its node is stopping. The method is
+    /// not called if the worker panicked, its handler exceeded a limit, or its process died. It is cancelled after the
+    /// stop timeout in [`Self::SUPERVISION`].
     fn on_stop(&mut self, cx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}

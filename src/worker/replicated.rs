@@ -85,9 +85,9 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
     /// Returns whether a change may make the state larger. Default: `true`.
     ///
-    /// While the partition needs a replica on a full node, [`Context::commit`] refuses such a change with
-    /// [`Error::NodeFull`], unless the handler has committed another one before. Return `false` for changes that delete, so
-    /// that callers can make room.
+    /// While the partition needs a replica on a node that is out of disk or memory, [`Context::commit`] rejects such a
+    /// change with [`Error::NodeFull`], unless the handler has already committed another change. Return `false` for
+    /// changes that delete data, so that callers can free up space.
     fn needs_room(change: &Self::Change) -> bool {
         let _ = change;
         true
@@ -100,8 +100,9 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// number and convert older states in [`Self::migrate`].
     const STATE_VERSION: u32 = 0;
 
-    /// Whether each change is decoded once before it is committed. [`Context::commit`] then refuses a change that can be
-    /// written but not read, which would stop all replicas. Default: `true`. Switch it off only to save that time.
+    /// Whether tumen checks that each change can be decoded, before it commits the change. [`Context::commit`] then
+    /// rejects a change that can be written but not read, which would otherwise stop all replicas. Default: `true`.
+    /// Turn the check off only to save the time that it takes.
     const CHECKS_READ_BACK: bool = true;
 
     /// `true` if values of this kind are always encoded without field names, regardless of the members' versions.
@@ -185,25 +186,25 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     /// Called when the worker has become the primary and is about to handle messages. Changes that it commits are logged.
     ///
     /// # Errors
-    /// The worker cannot serve yet. The runtime repeats the call with growing delays.
+    /// The worker cannot serve yet. tumen retries the call with increasing backoff.
     fn on_promote(&mut self, cx: &mut Context<Self>) -> impl Future<Output = Result<()>> + Send {
         let _ = cx;
         async { Ok(()) }
     }
 
-    /// Called when the partition moves to another node as planned, or when this node stops in good order. The worker
-    /// receives no further messages. Changes that it commits are handed over with the partition. No node serves the
-    /// partition meanwhile, so the method is cancelled after the stop time of [`Worker::SUPERVISION`].
-    /// Changes that it has committed until then are still
-    /// handed over. The method is not called if the node dies, or if the partition is reassigned after the node's lease has
-    /// expired.
+    /// Called when the partition moves to another node as planned, or when this node stops gracefully. The worker
+    /// receives no further messages. Changes that it commits here are handed over with the partition.
+    ///
+    /// The partition is unavailable while this method runs, so the method is cancelled after the stop timeout in
+    /// [`Worker::SUPERVISION`]. Changes that it has committed by then are still handed over. The method is not called
+    /// if the node dies, or if the partition is reassigned after the node's lease has expired.
     #[doc(alias = "partition migration")]
     fn on_handover(&mut self, cx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}
     }
 
-    /// Called when the worker stops being the primary in good order. Its state on this node is then dropped.
+    /// Called when the worker gracefully steps down as the primary. Its state on this node is then dropped.
     /// [`Worker::on_stop`] is called afterwards.
     fn on_demote(&mut self, cx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
@@ -228,8 +229,8 @@ pub trait Query<M: Message>: Replicated {
 
 /// # Replicated state
 impl<W: Replicated> Context<W> {
-    /// Applies a change to the worker's state, and then to every other replica in the same order. The present reply and all
-    /// later ones are sent when the guarantee of the durability mode holds for the change.
+    /// Applies a change to the worker's state, and then to every other replica in the same order. The current reply and
+    /// all later replies are sent only once the change is as durable as the mode guarantees.
     ///
     /// ```
     /// # use tumen::prelude::*;
@@ -310,7 +311,7 @@ impl<W: Replicated> Context<W> {
         Ok(())
     }
 
-    /// Waits until the guarantee of the durability mode holds for all changes so far. Call this before an action outside the
+    /// Waits until all changes so far are as durable as the mode guarantees. Call this before an action outside the
     /// cluster that cannot be undone.
     ///
     /// # Errors

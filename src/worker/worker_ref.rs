@@ -21,8 +21,8 @@ use crate::methods::message::Within;
 use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, read_reply};
 use crate::streams::opening::ReadsStreams;
 
-/// A reference to the worker of the kind `W` that serves a key or a partition, on whichever node it runs. It has the worker's
-/// [methods](macro@crate::worker) as its own.
+/// A reference to the worker of the kind `W` that serves a key or a partition, on whichever node it runs. You can call
+/// the worker's [methods](macro@crate::worker) directly on the reference.
 pub struct WorkerRef<W> {
     node: Node,
     address: Address,
@@ -67,8 +67,8 @@ impl Address {
 
 /// # Workers
 impl Node {
-    /// Returns a reference to the worker that serves a key: `node.worker::<Carts>("ann").add(item).await?`. This sends
-    /// nothing. Calls check the key.
+    /// Returns a reference to the worker that serves a key: `node.worker::<Carts>("ann").add(item).await?`. Creating
+    /// the reference sends nothing. The key is checked when you make a call.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -105,20 +105,22 @@ impl<W: Worker> WorkerRef<W> {
 }
 
 impl<W: ActorMethods> WorkerRef<W> {
-    /// Sends a call of a method, and waits for no reply: `carts.cast().add(item)?`. See [`Node::cast`]. A cast with an
+    /// Calls a method without waiting for a reply: `carts.cast().add(item)?`. See [`Node::cast`]. A cast with an
     /// idempotency key fails.
     pub fn cast(&self) -> Deliveries<W, &Self> {
         deliveries::<W, _>(self)
     }
 
-    /// As [`Self::cast`], but waits up to `within` for room: `carts.cast_within(within).add(item).await?`.
+    /// Like [`Self::cast`], but waits up to `within` if the queue is full:
+    /// `carts.cast_within(within).add(item).await?`.
     pub fn cast_within(&self, within: Duration) -> Deliveries<W, CastWithin<'_, Self>> {
         deliveries::<W, _>(CastWithin { receiver: self, within })
     }
 }
 
 impl<W: Replicated> WorkerRef<W> {
-    /// Calls with an idempotency key: `carts.with_idempotency_key(key).add(item)`. A repetition receives the first reply.
+    /// Calls with an idempotency key: `carts.with_idempotency_key(key).add(item)`. A retry with the same key receives
+    /// the original reply.
     #[must_use]
     pub fn with_idempotency_key(&self, key: IdempotencyKey) -> Self {
         self.with_options(CallOptions { idempotency_key: Some(key), ..self.options })

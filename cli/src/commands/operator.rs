@@ -30,8 +30,8 @@ pub(super) enum OperatorCommand {
     Status(PlainArgs),
     /// Show the health of the cluster as seen by the contacted node, with reasons.
     ///
-    /// The exit code is 0 if the cluster is healthy, 1 if it is degraded (everything is served, but something is missing), 2
-    /// if it is critical (something is not served), and 3 if the request failed.
+    /// The exit code is 0 if the cluster is healthy, 1 if it is degraded (everything is available, but something is
+    /// missing), 2 if it is critical (something is unavailable), and 3 if the request failed.
     Health(cluster_health::HealthArgs),
     /// List the nodes with their numbers of primaries and replicas.
     Nodes(PlainArgs),
@@ -40,14 +40,16 @@ pub(super) enum OperatorCommand {
         /// Only partitions with a replica on this node.
         #[arg(long, value_name = "NAME")]
         node: Option<String>,
-        /// Show the running and the queued transfers instead, and the time left for each node that receives some.
+        /// Show the running and queued transfers instead, with the remaining time for each receiving node.
         #[arg(long, conflicts_with = "node")]
         moves: bool,
-        /// Bring all replicas up to date and compare them instead, and compare the indexes of entities with their states. The
-        /// exit code is 1 if anything differs or could not be compared. Increase --timeout if there is much data.
+        /// Instead of listing partitions, bring all replicas up to date and compare them, and compare the indexes of
+        /// entities with their states. The exit code is 1 if anything differs or could not be compared. Increase
+        /// --timeout for large amounts of data.
         #[arg(long, conflicts_with_all = ["node", "moves"])]
         verify: bool,
-        /// Only lost partitions and name directories: those with too few replicas left to determine what was written.
+        /// Only lost partitions and name directories (shards of the registry), which have too few replicas left to
+        /// determine what was written.
         #[arg(long, conflicts_with_all = ["node", "moves", "verify"])]
         lost: bool,
         /// Show the partitions of the name registry instead.
@@ -63,19 +65,21 @@ pub(super) enum OperatorCommand {
     },
     /// Show the number of primaries and replicas per node.
     Stats(PlainArgs),
-    /// Show the partition of a key and the nodes that hold it.
+    /// Show the partition of a key and the nodes that store it.
     Route {
         /// Key to look up.
         key: String,
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Rebalance the partitions across all nodes with as few moves as possible, and then the children, as fast as they start.
+    /// Rebalance the partitions across all nodes with as few moves as possible. Then rebalance the children, as fast as
+    /// they can start.
     Rebalance {
-        /// Change nothing. Show the load of each node, and the moves by load and by count with their reasons.
+        /// Don't change anything. Show each node's load, and the moves that would balance the load and the counts, with
+        /// their reasons.
         #[arg(long, visible_alias = "dry-run")]
         preview: bool,
-        /// First remove all pins, so that what an operator or the load has placed may move too.
+        /// First remove all pins, so that anything that an operator or load-based rebalancing has placed may move too.
         #[arg(long, conflicts_with = "preview")]
         unpin: bool,
         #[command(flatten)]
@@ -92,16 +96,20 @@ pub(super) enum OperatorCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Show what would stop or be lost if these nodes, or all nodes of a zone, ended now. Changes nothing.
+    /// Show what would become unavailable or be lost if these nodes, or all nodes in a zone, stopped now. Changes
+    /// nothing.
     ///
-    /// The answer covers the voters, the replicas that are in sync, the name directories, and kinds and labels. It assumes that
-    /// the nodes end together and hand nothing over. The exit code is 0 if the cluster would continue to serve everything, 1 if
-    /// it would not, and 3 if the request failed.
+    /// The check covers the voters, the in-sync replicas, the name directories (shards of the registry), and the kinds
+    /// of actor and labels that nodes provide. It assumes that the nodes stop at the same time, without a handover. The
+    /// exit code is 0 if the cluster would continue to serve everything, 1 if it would not, and 3 if the request
+    /// failed.
     OkToStop(margin::OkToStopArgs),
-    /// Move all primaries and replicas off a node, or off all nodes of a zone, and follow the progress to the end.
+    /// Move all primaries and replicas off a node, or off all nodes in a zone, and show the progress until the drain
+    /// completes.
     ///
-    /// The node stays a member, keeps its vote and receives no new replicas. A replica that no other node can hold stays on
-    /// it. The drain survives changes of the leader. It ends with `tumen undrain`, or when the node's process is restarted.
+    /// The node stays a member and keeps its vote, but receives no new replicas. If no other node can take a replica,
+    /// that replica stays on the node. The drain survives leader changes. It lasts until you run `tumen undrain` or
+    /// restart the node's process.
     Drain(draining::DrainArgs),
     /// Cancel the drain of a node or a zone, which then receives its share of the replicas again.
     Undrain {
@@ -112,8 +120,7 @@ pub(super) enum OperatorCommand {
     },
     /// Change the weight of a running node: its share of the replicas relative to the weights of the other nodes.
     ///
-    /// The new weight stays in force until it is changed again, or until the node is restarted with a different --weight
-    /// than before.
+    /// The new weight applies until you change it again, or restart the node with a different --weight than before.
     Weight {
         /// Name of the node.
         node: String,
@@ -127,7 +134,7 @@ pub(super) enum OperatorCommand {
         /// Exit after this many events.
         #[arg(long, value_name = "N")]
         count: Option<u64>,
-        /// Include events of names and children: registrations, starts, moves and ends.
+        /// Include events about names and children: registrations, starts, moves and exits.
         #[arg(long)]
         names: bool,
         /// Only names and children with this prefix.
@@ -138,11 +145,11 @@ pub(super) enum OperatorCommand {
     },
     /// List the registered names, or read and change cluster-wide metadata.
     Names(names::NamesArgs),
-    /// List, start, stop, move or call the children that the cluster keeps running under names.
+    /// List, start, stop, move or call children: named, supervised actors that the cluster keeps running.
     Children(names::ChildrenArgs),
-    /// The same commands for singletons, which are always restarted.
+    /// List, start, stop, move or call singletons, which are children that are always restarted.
     Singletons(names::ChildrenArgs),
-    /// List the sets of shards with their nodes, resize one, or delete one or the saved state of its removed shards.
+    /// List the shard sets with their nodes, resize or delete a set, or delete the saved state of its removed shards.
     Shards(shards::ShardsArgs),
     /// Read, change or watch the cluster-wide configuration (values under keys, the same on every node), or check a node's
     /// configuration file.
@@ -160,7 +167,7 @@ pub(super) enum OperatorCommand {
         #[command(subcommand)]
         command: backlog::MessagesCommand,
     },
-    /// List the unfinished effects of entities, or hold and release all effects.
+    /// List the unfinished effects (side effects) of entities, or pause and resume all effects.
     Effects {
         #[command(subcommand)]
         command: effects::EffectsCommand,
@@ -173,45 +180,47 @@ pub(super) enum OperatorCommand {
     Groups(publishing::GroupsArgs),
     /// Back up all data of the running cluster into a directory.
     ///
-    /// A backup contains the state of all workers, the configuration, metadata, children and singletons. It also lists the
-    /// names of other actors, but a restore ignores them. All data and the idempotency keys are saved as they were at one
-    /// moment. Writes wait for that moment, and then continue.
+    /// A backup contains the state of all workers, the configuration, metadata, children and singletons. It also lists
+    /// the names of other actors, but a restore ignores them. The backup is a consistent snapshot of all data and
+    /// idempotency keys. Writes pause while the cluster establishes that snapshot, and then continue.
     ///
     /// If rows or partitions cannot be read, the command saves the rest, lists what is missing, and exits with code 1.
     Backup(create::BackupArgs),
     /// Restore a backup into this cluster, which may have a different number of partitions.
     ///
-    /// The command first verifies all checksums. It writes nothing if workers of a restored kind already have data, or if a
-    /// different value or child exists under a name from the backup; see --overwrite and --replace.
+    /// The command first verifies all checksums. It writes nothing if workers of a restored kind already have data, or
+    /// if a name from the backup already has a different value or child. See --overwrite and --replace.
     ///
-    /// The application pauses until the restore has ended: calls are refused, and no reminder, timer or hook runs. This lasts
-    /// through failovers and restarts. Continue an interrupted restore with the same command, or end it with --abandon.
+    /// The application pauses until the restore is complete: calls are rejected, and no reminder, timer or hook runs.
+    /// The pause survives failovers and restarts. To resume an interrupted restore, run the same command again. To
+    /// cancel it, use --abandon.
     Restore(restore::RestoreArgs),
     /// Export the cluster's nodes, partitions and kv data to a file, or import the kv data of such a file. `tumen backup`
     /// covers all other data.
     #[command(subcommand)]
     State(state::StateCommand),
-    /// List the actors that are stuck or overloaded, keep failing or are given up, or restart an actor.
+    /// List the actors that are stuck, overloaded, failing repeatedly or permanently failed, or restart an actor.
     Actors(actors::ActorsArgs),
     /// Show each node's supervision tree: actors and tasks with their mailboxes, messages, restarts and last errors.
     ///
     /// Actors are grouped by kind, and those with problems come first.
     Tree(tree::TreeArgs),
-    /// Show how full each node is, and the busiest actors, keys, methods and limits of the last 5 to 10 s.
+    /// Show each node's utilisation, and the busiest actors, keys, methods and limits of the last 5 to 10 s.
     ///
-    /// BUSY is the share of the time in handlers, including what they await. WAIT is the mean time from the arrival of a
-    /// call to its handler. At high rates the figures are estimated from samples. `watch tumen top` follows them.
+    /// BUSY is the share of time spent in handlers, including the time that they await. WAIT is the mean time that a
+    /// call is queued before its handler starts. At high throughput, the figures are estimated from samples. Run
+    /// `watch tumen top` to refresh them continuously.
     Top(top::TopArgs),
     /// List or resize the concurrency limits that the application declares, or turn load shedding on or off.
     ///
     /// `tumen top` shows their load.
     Limits(limits::LimitsArgs),
-    /// List or remove the data that nodes have set aside, such as damaged files and replicas that were given up.
+    /// List or remove the data that nodes have quarantined (set aside), such as damaged files and discarded replicas.
     #[command(subcommand)]
     SetAside(set_aside::SetAsideCommand),
     /// Remove deleted and replaced data from the files of all nodes, while the cluster keeps serving.
     ///
-    /// Each node rewrites all its data. The exit code is 1 if anything is left, and the output names it.
+    /// Each node rewrites all its data. If any deleted data remains, the output lists it and the exit code is 1.
     Purge(purge::PurgeArgs),
     /// Run a command that affects the cluster as a whole.
     Cluster {
@@ -222,10 +231,12 @@ pub(super) enum OperatorCommand {
     LogLevel(process::LogLevelArgs),
     /// Make the contacted node reload the files with its cookie, HTTP tokens and certificates, as SIGHUP does.
     Reload(PlainArgs),
-    /// Ask all nodes, compare their views, and suggest remedies. The exit code is 1 if a problem was found.
+    /// Query all nodes, compare their views of the cluster, and suggest remedies. The exit code is 1 if a problem was
+    /// found.
     ///
-    /// The contacted node collects the views of the nodes that it reaches. The command asks the remaining members at their
-    /// HTTP addresses. It sends them the token only over HTTPS or on the host of --http.
+    /// The contacted node collects the views of the nodes that it can reach. The command queries the remaining members
+    /// directly at their HTTP addresses. It sends them the token only over HTTPS, or if they are on the same host as
+    /// --http.
     Doctor(PlainArgs),
 }
 

@@ -5,14 +5,14 @@ use crate::entity::{Entity, EntityContext, EntityMethods};
 use crate::error::Result;
 use crate::node::all_control_effects;
 
-/// The effects that a handler has cancelled. One that has ended before is in neither list, although its result may still be
-/// on its way.
+/// The effects that a handler has cancelled. An effect that had already completed is in neither list, although its
+/// result may still be in flight.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CancelledEffects {
-    /// These have never run, and never will.
+    /// The effects that have never run, and never will.
     pub prevented: Vec<EffectId>,
-    /// These may have acted, or are running. They get no further attempt.
+    /// The effects that may have run, or are still running. They won't be retried.
     pub may_have_run: Vec<EffectId>,
 }
 
@@ -20,9 +20,10 @@ impl<E: EntityMethods> EntityContext<E> {
     /// Cancels this entity's unfinished effects of one kind, as a part of this transaction: `cx.cancel_effects().charge()?`.
     /// That call returns [`CancelledEffects`].
     ///
-    /// The method that `then` names still gets each result, unless this handler deletes the entity. A running attempt
-    /// [learns of it](crate::EffectContext::cancelled), and may still succeed.
-    /// Otherwise the result is an error, whose [`Error::changed`](crate::Error::changed) is `Some(false)` if nothing has run.
+    /// The method named in `then` still receives each effect's result, unless this handler deletes the entity. A
+    /// running attempt [learns of it](crate::EffectContext::cancelled) when you cancel the effect, but may still
+    /// succeed. In all other cases the result is an error. Its [`Error::changed`](crate::Error::changed) is
+    /// `Some(false)` if the effect never ran.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

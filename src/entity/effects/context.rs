@@ -11,7 +11,8 @@ use crate::error::Result;
 use crate::node::messages::client::effect_id::EffectId;
 use crate::node::{Node, OwnNode};
 
-/// Context of an *effect*: a function of an entity that acts outside the cluster, while the entity handles other messages.
+/// The context of an *effect*. An effect is a function of an entity that performs a side effect outside the cluster,
+/// while the entity handles other messages.
 ///
 /// ```
 /// use tumen::prelude::*;
@@ -37,8 +38,9 @@ use crate::node::{Node, OwnNode};
 /// }
 /// ```
 ///
-/// A rejection or a typed error is final. Other errors, panics and timeouts are retried. The entity gets a rejection only if no
-/// earlier attempt may have acted, and otherwise an error whose [`changed`](crate::Error::changed) is `None`.
+/// If the effect returns a rejection or a typed error, it is not retried. Other errors, panics and timeouts are
+/// retried. The entity receives the rejection only if no earlier attempt may have taken effect. Otherwise it receives
+/// an error whose [`changed`](crate::Error::changed) is `None`.
 ///
 /// | option | default | |
 /// |---|---|---|
@@ -61,7 +63,8 @@ pub struct EffectContext {
 }
 
 impl EffectContext {
-    /// Returns the id of the effect. It is the same in every attempt, so send it as the other side's idempotency key.
+    /// Returns the id of the effect. The id is the same in every attempt, so send it to the external system as an
+    /// idempotency key.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -73,14 +76,14 @@ impl EffectContext {
         self.id
     }
 
-    /// Returns the number of this attempt, from 1. It includes the attempts on other nodes. The first attempt of a
-    /// projection at new events is not counted if its node fails meanwhile.
+    /// Returns the number of this attempt, starting at 1. Attempts on other nodes are included. A projection's first
+    /// attempt at new events is not counted if the node fails during that attempt.
     pub fn attempt(&self) -> u32 {
         self.info.id.attempt
     }
 
-    /// Names the pause that follows if this attempt fails, for example from a `Retry-After` header. It may exceed
-    /// `longest_pause`. If it would end after `retry_for`, the failure is final.
+    /// Sets the delay before the next retry if this attempt fails, for example from a `Retry-After` header. The delay
+    /// may exceed `longest_pause`. If the retry would come after `retry_for` has elapsed, the failure is final.
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};
@@ -95,11 +98,12 @@ impl EffectContext {
         *self.info.next_pause.lock() = Some(pause);
     }
 
-    /// Returns a number that is the same in every attempt, and higher for each later effect of this key, also after a
-    /// deletion. With it the other system can ignore a request that arrives late.
+    /// Returns a sequence number that is the same in every attempt, and higher for each later effect of this key, even
+    /// after the entity was deleted. The external system can use it to ignore a request that arrives late.
     ///
-    /// It also rises in a new cluster that restores this cluster's backup. An effect that a rollback brings back gets a lower one,
-    /// and so may an effect after an accepted loss of data. An effect that an operator retries keeps its number.
+    /// The numbers also keep increasing in a new cluster that restores this cluster's backup. However, an effect that a
+    /// rollback brings back gets a lower number, and so may an effect after you have accepted a data loss. An effect
+    /// that an operator retries keeps its number.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -173,10 +177,11 @@ impl EffectContext {
         self.info.cancelled.stopping()
     }
 
-    /// Returns whether the entity's partition is about to move, or its node to stop. An attempt that outlasts the stop time
-    /// of [`Entity::SUPERVISION`] is dropped, and the next primary repeats it.
+    /// Returns whether the entity's partition is about to move, or its node is about to stop. An attempt that is still
+    /// running after the stop timeout in [`Entity::SUPERVISION`] is aborted, and the next primary retries the effect.
     ///
-    /// With `finishes_in_place`, it is true only once its stopping node has no more than that time left for it.
+    /// With `finishes_in_place`, this returns true only once the stopping node has no more than that stop timeout left
+    /// for the attempt.
     pub fn is_stopping(&self) -> bool {
         self.info.stop_signal.is_stopping()
     }

@@ -36,8 +36,8 @@ pub struct EffectContextOf<E> {
 impl<E> EffectContextOf<E> {
     /// Emits an event of the effect's entity, and waits until it is stored as a handler's would be.
     ///
-    /// The events of an attempt precede those of the next one, and the result. They stay if it fails, so begin each attempt with
-    /// an event that tells watchers to start over.
+    /// The events of one attempt come before the events of the next attempt, and before the result. They are kept even
+    /// if the attempt fails, so start each attempt with an event that tells watchers to start over.
     ///
     /// ```no_run
     /// # use tumen::{EffectContextOf, prelude::*};

@@ -20,7 +20,8 @@ use crate::error::{Error, Result};
 use crate::message::decode;
 use crate::node::NodeCell;
 
-/// One change of an entity, as a *projection* gets it: a function that keeps a read model outside the cluster up to date.
+/// One change of an entity, as a *projection* receives it. A projection is a function that keeps a read model outside
+/// the cluster up to date.
 ///
 /// ```
 /// use tumen::EffectContext;
@@ -48,8 +49,9 @@ use crate::node::NodeCell;
 /// }
 /// ```
 ///
-/// A batch has the changes of one entity, in order. Each arrives at least once. Every error is retried, and blocks only that
-/// entity. `cx.id()` differs from batch to batch, and a repetition may be cut differently: recognise it by the positions.
+/// A batch contains the changes of one entity, in order. Each change is delivered at least once. Every error is
+/// retried, and blocks only that entity. `cx.id()` differs from batch to batch, and redelivered changes may be batched
+/// differently, so use the positions to detect duplicates.
 ///
 /// | option | default | |
 /// |---|---|---|
@@ -62,10 +64,11 @@ use crate::node::NodeCell;
 #[doc(alias("projection", "CQRS", "read model", "fan-out"))]
 #[non_exhaustive]
 pub struct Projected<E: EntityEvents> {
-    /// It is greater for each later change of this key, also after a deletion. A repeated change has the same one, so ignore a
-    /// change unless its position is above the last one that you have applied for the key. It is positive, and has gaps.
+    /// The position of this change. It is greater for each later change of this key, even after a deletion. A
+    /// redelivered change has the same position, so ignore a change unless its position is above the last one that you
+    /// applied for the key. Positions are positive, and have gaps.
     ///
-    /// It exceeds 2^53, beyond which JavaScript rounds numbers. So put it into JSON as a text.
+    /// Positions exceed 2^53, beyond which JavaScript rounds numbers. In JSON, write them as strings.
     pub position: i64,
     /// What has happened.
     pub change: Change<E>,
@@ -77,13 +80,15 @@ pub struct Projected<E: EntityEvents> {
 /// What has happened to an entity. A further variant will reach only projections that ask for it.
 #[non_exhaustive]
 pub enum Change<E: EntityEvents> {
-    /// It has emitted an event.
+    /// The entity has emitted an event.
     Event(E::Event),
-    /// The projection starts over: forget the entity. All its events follow, from the first.
+    /// The projection is starting over, so forget what you know about the entity. All its events follow, starting with
+    /// the first.
     Reset,
-    /// The projection starts over without the old events: replace what you know by this state. Later events follow.
+    /// The projection is starting over without the old events, so replace what you know about the entity with this
+    /// state. Later events follow.
     State(E),
-    /// It was deleted. A later change belongs to a new entity with the same key.
+    /// The entity was deleted. Any later change belongs to a new entity with the same key.
     Deleted,
 }
 

@@ -5,10 +5,12 @@ use crate::entity::{EntityContext, EntityMethods};
 
 /// # Effects
 impl<E: EntityMethods> EntityContext<E> {
-    /// Starts a function with `#[effect]` as a part of this transaction: `cx.effect().charge(cents)?`. It runs once a majority
-    /// of the replicas has this handler's changes, while the entity continues. See [`EffectContext`](super::EffectContext).
+    /// Starts a function marked `#[effect]` as part of this transaction: `cx.effect().charge(cents)?`. The effect runs
+    /// once a majority of the replicas has this handler's changes, while the entity goes on handling messages. See
+    /// [`EffectContext`](super::EffectContext).
     ///
-    /// That call fails with [`Error::BacklogFull`](crate::Error::BacklogFull) if too many of the entity's effects of this kind wait.
+    /// That call fails with [`Error::BacklogFull`](crate::Error::BacklogFull) if the entity has too many pending
+    /// effects of this kind.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -16,12 +16,13 @@ use crate::methods::message::{Method, MethodMessage};
 
 /// # Messages to other entities
 impl<E: Entity> EntityContext<E> {
-    /// Sends a call of a method to an entity, and doesn't wait for it: `cx.send_to::<Account>(to).deposit(5)?`. To use this
-    /// entity's own key, pass `cx.key().to_owned()`.
+    /// Sends a durable message that calls a method of an entity, and doesn't wait for it:
+    /// `cx.send_to::<Account>(to).deposit(5)?`. To send to this entity itself, pass `cx.key().to_owned()`.
     ///
-    /// The message is stored with this handler's changes, or not at all. It changes its receiver once, through all failovers
-    /// and restarts, and after the messages that this entity has sent there before. Its reply is dropped. If the receiver
-    /// rejects it, it comes back to this entity's method with `#[returned(Account::deposit)]`.
+    /// The message is stored atomically with this handler's changes. It changes its receiver exactly once, despite
+    /// failovers and restarts, and is delivered after the messages that this entity sent to the same receiver earlier.
+    /// The reply is discarded. If the receiver rejects the message, it is returned to this entity's method marked
+    /// `#[returned(Account::deposit)]`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -76,9 +77,9 @@ impl<E: Entity> EntityContext<E> {
         })
     }
 
-    /// As [`Self::send_to`], but the message never creates its receiver. If that isn't stored when the message has its turn,
-    /// the message comes back with [`Error::NoSuchEntity`]. It is dropped if this entity doesn't take it back, or is the
-    /// receiver itself.
+    /// Like [`Self::send_to`], but the message never creates its receiver. If the receiver doesn't exist when the
+    /// message is processed, the message is returned with [`Error::NoSuchEntity`]. It is dropped if this entity doesn't
+    /// handle the returned message, or is itself the receiver.
     pub fn send_to_existing<O: EntityMethods>(
         &mut self,
         key: impl Into<String>,

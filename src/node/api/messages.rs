@@ -161,7 +161,7 @@ impl Admin<'_> {
         .await
     }
 
-    /// Returns whether effects are [paused](Self::hold_effects), as far as this node knows.
+    /// Returns whether effects are [held](Self::hold_effects) (paused), as far as this node knows.
     pub fn are_effects_held(&self) -> bool {
         self.node.runtime().lease_guard().restore_pause().effects_hold().is_some()
     }

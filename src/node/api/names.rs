@@ -132,7 +132,7 @@ impl Admin<'_> {
         states.into_values().collect()
     }
 
-    /// Deletes the [retained states](Self::kept_states) of the children of one kind that exited at least `older_than`
+    /// Deletes the [kept states](Self::kept_states) of the children of one kind that exited at least `older_than`
     /// ago, and the states of their descendants. Returns how many children of this kind were affected. A state of
     /// unknown age is deleted only if `older_than` is zero. The states of shards are kept: see [`Self::purge_shards`].
     ///

@@ -61,9 +61,9 @@ pub struct Exploration {
     within: Duration,
 }
 
-/// Runs a test with 30 seeds, each on a new cluster of three nodes that suffers what the guarantees allow: nodes crash and
-/// freeze, calls time out or are shed, effects fail permanently, and work is interrupted, repeated or late. The nodes have the
-/// mode `async`, as real ones do, unless `application` sets another.
+/// Runs a test with 30 seeds, each on a new three-node cluster, and injects the faults that tumen's guarantees allow.
+/// Nodes crash and freeze, calls time out or are shed, effects fail permanently, and work is interrupted, repeated or
+/// delayed. As in production, the nodes use the mode `async` unless `application` sets another mode.
 ///
 /// `TUMEN_TEST_SEEDS=200` in the environment sets the number of seeds, and `TUMEN_TEST_SEED=7` runs only that one.
 ///
@@ -89,8 +89,9 @@ pub struct Exploration {
 /// ```
 ///
 /// # Panics
-/// When it is awaited, at the first seed in which the test or the application panics, a message becomes a dead letter or keeps
-/// failing, or the [time](Exploration::within) runs out. The message has the seed, and the last faults and lines of the log.
+/// When awaited, it panics at the first seed in which the test or the application panics, a message becomes a dead
+/// letter or keeps failing, or the [time](Exploration::within) runs out. The panic message includes the seed, the last
+/// faults and the last log lines.
 #[doc(alias("buggify", "fuzz", "simulation"))]
 pub fn explore(
     application: impl Fn(Builder) -> Builder + Send + Sync + 'static,
@@ -114,8 +115,9 @@ pub fn explore(
 }
 
 impl Exploration {
-    /// Creates a resource for each seed, such as the stand-in for a database. All nodes share it, it survives their crashes,
-    /// and it replaces the [application's](Builder::provide) of that type. The test reads it with [`ExploredCluster::get`].
+    /// Creates a resource for each seed, such as a mock database. All nodes share the resource, and it survives their
+    /// crashes. It replaces the [application's](Builder::provide) resource of the same type. The test reads it with
+    /// [`ExploredCluster::get`].
     pub fn provide<T: Send + Sync + 'static>(
         mut self,
         create: impl Fn() -> T + Send + Sync + 'static,
@@ -131,7 +133,8 @@ impl Exploration {
         self
     }
 
-    /// Lets the application panic. A panic of the test itself still fails it, but not one of a task that it has spawned.
+    /// Allows the application to panic. A panic in the test itself still fails the test, but a panic in a task that the
+    /// test has spawned does not.
     pub const fn allow_panics(mut self) -> Self {
         self.allows_panics = true;
         self
@@ -159,10 +162,11 @@ impl Exploration {
         self
     }
 
-    /// Sets the virtual time that each seed may take, without what [`TestCluster::advance`] skips. Default 5 minutes.
+    /// Sets the virtual time that each seed may take, excluding the time that [`TestCluster::advance`] skips. Default:
+    /// 5 minutes.
     ///
-    /// A seed also fails if its virtual time stands still for one to two real minutes. `Duration::MAX` turns both limits off, as a
-    /// debugger needs it.
+    /// A seed also fails if its virtual time doesn't advance for one to two real minutes. `Duration::MAX` turns both
+    /// limits off, which you need when you use a debugger.
     pub const fn within(mut self, limit: Duration) -> Self {
         self.within = limit;
         self

@@ -14,7 +14,7 @@ use super::TestCluster;
 use crate::node::Node;
 use crate::testing::injection::{Effect, Injection};
 
-/// A failure that was injected. It continues if this is dropped.
+/// An injected failure. Dropping this value does not end the failure.
 #[derive(Clone, Debug)]
 pub struct Injected(Arc<Rule>);
 
@@ -31,7 +31,8 @@ struct Rule {
 pub(super) type Injections = Arc<Mutex<Vec<Injected>>>;
 
 impl TestCluster {
-    /// Makes handlers and hooks panic, fail, hang or be slow from now on. If several failures hit one run, the oldest counts.
+    /// Makes handlers and hooks panic, fail, hang or run slowly from now on. If several failures match the same run,
+    /// the oldest one applies.
     ///
     /// ```
     /// use tumen::prelude::*;
@@ -88,12 +89,13 @@ impl TestCluster {
 }
 
 impl Injected {
-    /// Ends the failure. Code that hangs continues.
+    /// Ends the failure. Code that was hanging resumes.
     pub fn end(&self) {
         self.0.ended.cancel();
     }
 
-    /// Returns the number of runs that it has hit. Assert that it is not zero: a misspelt kind hits nothing.
+    /// Returns the number of runs that this failure has affected. Assert that it is not zero, because a misspelt kind
+    /// matches nothing.
     pub fn hits(&self) -> u64 {
         self.0.hits.load(Ordering::Relaxed)
     }

@@ -15,7 +15,7 @@ impl TestCluster {
         self.network.freeze(self.node(number).name());
     }
 
-    /// Cuts these nodes off from all others until [`Self::heal`]. Pass the smaller side.
+    /// Partitions the network: isolates these nodes from all others until [`Self::heal`]. Pass the smaller side.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -55,8 +55,8 @@ impl TestCluster {
             .set_conditions(NetworkConditions { latency: latency..latency, ..NetworkConditions::default() });
     }
 
-    /// Limits the bytes per second that each node sends, and that it receives. `None`, the default: no limit. Messages wait
-    /// in the order of their arrival, so a large one delays all others of both nodes.
+    /// Limits the bytes per second that each node sends, and that it receives. The default, `None`, means no limit.
+    /// Messages are queued in order of arrival, so a large message delays all other messages of both nodes.
     pub fn set_bandwidth(&self, bytes_per_second: Option<u64>) {
         self.note(format_args!("set the bandwidth to {bytes_per_second:?} bytes per second"));
         self.network.set_bandwidth(bytes_per_second);

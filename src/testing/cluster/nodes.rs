@@ -16,8 +16,8 @@ impl TestCluster {
         self.note(format_args!("interrupt {work:?} on {number}"));
     }
 
-    /// Ends a node as a power cut does. No hook runs. Its disk keeps what an fsync has covered, and a random part of the
-    /// rest. Tasks that the application spawned continue.
+    /// Crashes a node as a power failure does. No hook runs. The node's disk keeps everything that was fsynced, and a
+    /// random part of the rest. Tasks that the application spawned keep running.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -29,7 +29,7 @@ impl TestCluster {
         self.end_at_once("crash", [number], SimulatedDisk::cut_power).await;
     }
 
-    /// Ends a node as `kill -9` does. No hook runs. Its disk keeps all that the node has written.
+    /// Kills a node as `kill -9` does. No hook runs. The node's disk keeps everything that the node has written.
     pub async fn kill(&self, number: usize) {
         self.end_at_once("kill", [number], end_process).await;
     }
@@ -44,7 +44,7 @@ impl TestCluster {
         self.end_at_once("kill", 0..self.count(), end_process).await;
     }
 
-    /// Stops a node in good order, as SIGTERM does.
+    /// Stops a node gracefully, as SIGTERM does.
     pub async fn stop(&self, number: usize) {
         if let Some(node) = self.end("stop", number) {
             node.stop().await;
@@ -86,7 +86,7 @@ impl TestCluster {
         }
     }
 
-    /// Starts all nodes that have ended, and lets the cluster settle.
+    /// Starts all nodes that are not running, and lets the cluster settle.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};

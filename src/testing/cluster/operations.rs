@@ -12,7 +12,7 @@ use crate::shards::{COUNT_MAX, ShardSet};
 /// Number of nodes by which random operations may enlarge a cluster.
 const GROWTH_MAX: usize = 2;
 
-/// An orderly change of a cluster, for [`TestCluster::operate`]. New nodes run the application of the last
+/// A planned change to a cluster, for [`TestCluster::operate`]. New nodes run the application from the last
 /// [`TestCluster::deploy`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -36,10 +36,12 @@ pub enum Operation {
 }
 
 impl TestCluster {
-    /// [Carries out](Self::operate) an operation that the seed chooses, and returns it. Run it beside the test's clients.
+    /// [Carries out](Self::operate) an operation that the seed chooses, and returns it. Run it concurrently with the
+    /// test's clients.
     ///
-    /// The cluster keeps its first size, or has up to two more nodes. All nodes stop together only if the cluster then
-    /// continues with its data: with disks, or with an arbiter and neither entities nor replicated state.
+    /// The cluster keeps its initial size, or grows by up to two nodes. All nodes stop together only if the cluster
+    /// would keep its data. That is the case with disks, or with an arbiter if the application has neither entities nor
+    /// replicated state.
     ///
     /// ```no_run
     /// # use tumen::testing::TestCluster;
@@ -83,8 +85,8 @@ impl TestCluster {
         }
     }
 
-    /// Stops a node for good: [`Self::restart_all`], deploys and random faults skip it. A running node with a disk first
-    /// leaves the cluster, as with `tumen drain --leave`.
+    /// Stops a node permanently, so that [`Self::restart_all`], deploys and random faults skip it. A running node with
+    /// a disk first leaves the cluster, as with `tumen drain --leave`.
     ///
     /// # Panics
     /// That drain fails.
@@ -118,7 +120,8 @@ impl TestCluster {
         (0..state.members.len()).filter(|number| !state.members[*number].is_removed).collect()
     }
 
-    /// Returns the nodes to which a load balancer would send requests: they are reachable and ready, and don't stop.
+    /// Returns the nodes to which a load balancer would send requests: those that are reachable, ready and not
+    /// stopping.
     pub fn ready_nodes(&self) -> Vec<Node> {
         let mut nodes = self.reachable();
         nodes.retain(|node| node.not_ready().is_none());

@@ -21,9 +21,10 @@ enum Fault {
 }
 
 impl TestCluster {
-    /// Crashes, stops, freezes or cuts off one node for up to 4 s, brings it back, and lets the cluster settle. A node with
-    /// a disk may also be killed, or its disk may stall or, with three replicas or more, be lost. The seed chooses fault,
-    /// node and times. Run it beside the test's clients, in a cluster of at least three nodes.
+    /// Crashes, stops, freezes or isolates one node for up to 4 s, brings it back, and lets the cluster settle. A node
+    /// with a disk may also be killed, or its disk may stall. With three or more replicas, the disk may also be lost.
+    /// The seed chooses the fault, the node and the timing. Run this method concurrently with the test's clients, in a
+    /// cluster of at least three nodes.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};

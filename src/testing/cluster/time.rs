@@ -29,12 +29,13 @@ struct Standstill<'a>(&'a TestCluster);
 impl TestCluster {
     /// Waits as `tokio::time::sleep` does, but skips the heartbeats of an idle cluster, so that a day passes quickly.
     ///
-    /// Reminders, timers, delayed messages, deactivations and the application's own sleeps happen at their times, and a
-    /// periodic one fires for each period. Calls work meanwhile. For leases, elections and failure detection no time passes,
-    /// so nothing fails over.
+    /// Reminders, timers, delayed messages, deactivations and the application's own sleeps all fire at their due times,
+    /// and periodic ones fire once for each period. Calls work in the meantime. No time passes for leases, elections
+    /// and failure detection, so nothing fails over.
     ///
-    /// Heartbeats continue until the cluster has [settled](Self::settle), or for 10 to 30 s after a fault that lasts. While
-    /// they stand still, a drain or a change of settings makes no progress, and a lost node comes no closer to its removal.
+    /// Heartbeats continue until the cluster has [settled](Self::settle), or for 10 to 30 s after a lasting fault.
+    /// While heartbeats are skipped, a drain or a change of settings makes no progress, and the timeout for removing a
+    /// lost node doesn't advance.
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*, tumen::testing::TestCluster};

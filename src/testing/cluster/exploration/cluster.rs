@@ -20,10 +20,11 @@ use crate::testing::cluster::{CHECK_EVERY, Operation, SETTLE_WITHIN, TestCluster
 /// The number from which the client's address follows. No other node reaches it.
 const CLIENT_NUMBER: usize = 50_000;
 
-/// The cluster of one seed of [`explore`](super::explore). It suffers faults from the test's first line on, so each call can fail.
+/// The cluster for one seed of [`explore`](super::explore). Faults are injected from the test's first line on, so any
+/// call can fail.
 ///
-/// It has all methods of a [`TestCluster`]. Call [`Self::end_faults`] before those that cause faults of their own, because the
-/// cluster may not survive two at a time.
+/// It has all the methods of a [`TestCluster`]. Call [`Self::end_faults`] before you call a method that injects another
+/// fault, because the cluster may not survive two faults at a time.
 pub struct ExploredCluster {
     cluster: TestCluster,
     pub(super) saboteur: Arc<Saboteur>,
@@ -136,7 +137,7 @@ impl ExploredCluster {
         self.cluster.operate(operation).await;
     }
 
-    /// As [`TestCluster::random_operation`], in turns as [`Self::operate`].
+    /// Like [`TestCluster::random_operation`], but takes turns with node faults as [`Self::operate`] does.
     ///
     /// # Panics
     /// As [`TestCluster::operate`].
