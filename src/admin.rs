@@ -1,4 +1,4 @@
-//! What an operator does to a running cluster: [`Admin`], and the arguments and results of its methods.
+//! Administration of a running cluster: [`Admin`], and the arguments and results of its methods.
 //!
 //! ```no_run
 //! # async fn retire(node: tumen::Node) -> tumen::Result<()> {

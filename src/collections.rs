@@ -1,5 +1,5 @@
-//! Lists, queues and ordered maps inside an entity. Their items are stored one by one, so a change costs the same however
-//! many there are.
+//! Lists, queues and ordered maps inside an entity. Each item is stored separately, so the cost of a change doesn't
+//! depend on the size of the collection.
 //!
 //! ```
 //! use tumen::collections::{List, Map};
@@ -22,12 +22,13 @@
 //! }
 //! ```
 //!
-//! A collection belongs to its handler's transaction: the handler reads its own writes, and an error rolls them back. It may
-//! be anywhere in the state, and is deleted when the state no longer has it. It can't move into a message, a reply, an item
-//! or another entity. Outside of an entity, as in a unit test, it keeps its items in memory.
+//! A collection is part of its handler's transaction: the handler reads its own writes, and an error rolls them back. A
+//! collection may be anywhere in the entity's state, and is deleted when the state no longer contains it. You can't
+//! move a collection into a message, a reply, an item or another entity. Outside of an entity, such as in a unit test,
+//! a collection keeps its items in memory.
 //!
-//! A [`List`] or a [`Queue`] reads a stored `Vec` or `VecDeque`, and a [`Map`] a stored `BTreeMap` or `HashMap`. The next
-//! handler that succeeds stores the items one by one.
+//! You can change an existing field into a collection. A [`List`] or a [`Queue`] can read a stored `Vec` or `VecDeque`,
+//! and a [`Map`] can read a stored `BTreeMap` or `HashMap`. The next handler that succeeds stores the items separately.
 
 pub(crate) mod binding;
 pub(crate) mod entity_copy;

@@ -379,8 +379,8 @@ impl Config {
         self.listen.0.port != 0 || self.advertise.is_some()
     }
 
-    /// Merges the sources, the stronger over the weaker, adds the defaults, reads the files with secrets, and checks
-    /// everything once.
+    /// Merges the sources in order of precedence, adds the defaults, reads the secret files, and validates everything
+    /// once.
     ///
     /// # Errors
     /// All problems of all sources together. Nothing was started or changed.
@@ -581,9 +581,9 @@ impl Config {
         Effective(self)
     }
 
-    /// Returns the address that other nodes receive for a port that listens at `bound`. It is the configured address, or
-    /// else the address of the port. If the port listens on every address, it is the one from which this machine reaches the
-    /// first seed.
+    /// Returns the address that this node advertises to other nodes for a port that listens at `bound`. This is the
+    /// configured address if there is one, and otherwise the address of the port. If the port listens on every address,
+    /// it is the address from which this machine reaches the first seed.
     pub fn advertised(&self, bound: std::net::SocketAddr) -> Address {
         self.advertise.clone().unwrap_or_else(|| self.reachable(bound))
     }

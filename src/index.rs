@@ -25,26 +25,30 @@
 //! # }
 //! ```
 //!
-//! An index is written in the same transaction as its entity, so a [`Lookup`] that begins after a reply sees that change. [`IndexValues`]
-//! lists what a function may return, and [`Match`] what a lookup may ask for. [`Lookup::query`] also returns a reply of each entity.
-//! Entities without the macro declare an [`Index`].
+//! An index is written in the same transaction as its entity, so a [`Lookup`] that starts after a reply sees that
+//! change. [`IndexValues`] lists what an index function may return, and [`Match`] lists what a lookup may search for.
+//! [`Lookup::query`] also runs a query on each entity that it finds. If you don't use the entity macro, declare an
+//! [`Index`] by hand.
 //!
 //! # The function
 //!
-//! It may take the entity's key as a second parameter, `key: &str`. It must depend on that and the stored state alone: not on the clock,
-//! and not on fields with `#[serde(skip)]`, which have their defaults. A write
-//! fails and changes nothing if the function panics, or exceeds [`VALUES_MAX`] or [`VALUE_LEN_MAX`].
+//! The index function may take the entity's key as a second parameter, `key: &str`. Its result must depend only on the
+//! key and the stored state. It must not depend on the clock, or on fields with `#[serde(skip)]`, which have their
+//! default values. If the function panics, or exceeds [`VALUES_MAX`] or [`VALUE_LEN_MAX`], the write fails and changes
+//! nothing.
 //!
 //! # Deploys
 //!
-//! The cluster builds an index in the background if it is new, or if its body, its return type or its entity's `STATE_VERSION` has changed.
-//! Until all nodes have it and the build has ended, lookups fail with [`Error::IndexNotReady`](crate::Error::IndexNotReady).
+//! The cluster builds an index in the background if the index is new, or if the function's body, its return type or the
+//! entity's `STATE_VERSION` has changed. Until all nodes have the index and the build is complete, lookups fail with
+//! [`Error::IndexNotReady`](crate::Error::IndexNotReady).
 //!
-//! To keep lookups working, add the changed index beside the old one. Declare an edit that changes no value with
-//! `#[index(was(fn …))]`, which has the former method.
+//! To keep lookups working during a change, add the new index alongside the old one. If your edit doesn't change any
+//! indexed value, declare that with `#[index(was(fn …))]`, which contains the previous method.
 //!
-//! tumen can't see changes outside the body, such as those of a helper or of a field's default. Announce them with `#[index(version = 2)]`.
-//! Otherwise only a sample protects lookups, which can miss rare values.
+//! tumen can't see changes outside the function's body, such as a change to a helper function or to a field's default.
+//! Declare such changes with `#[index(version = 2)]`. Otherwise tumen can detect them only by checking a sample, which
+//! can miss rare values.
 
 mod admin;
 mod asking;

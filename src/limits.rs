@@ -1,7 +1,8 @@
-//! Concurrency limits for what is scarce, such as the connections of a pool, shared fairly between tenants.
+//! Concurrency limits for scarce resources, such as the connections of a pool, shared fairly between tenants.
 //!
-//! [`Builder::limit`](crate::Builder::limit) declares a limit, and `#[limit]` names it on a method, an effect or a whole block.
-//! A handler then waits for a permit before it begins, and a call that would get none in time returns `overloaded`.
+//! Declare a limit with [`Builder::limit`](crate::Builder::limit), and apply it with `#[limit]` to a method, an effect
+//! or a whole block. A handler then waits for a permit before it starts. A call that wouldn't get a permit in time
+//! fails with `overloaded`.
 //!
 //! ```
 //! use tumen::limits::Limit;
@@ -44,15 +45,15 @@ impl Limit {
         Self { size: Size { concurrent: permits, per_tenant: None }, tenant_of_key: None }
     }
 
-    /// Lets one tenant hold at most this many permits on each node. So a tenant whose handlers take long leaves some for the
-    /// others. Default: all of them.
+    /// Lets each tenant hold at most this many permits on each node, so that a tenant with slow handlers leaves some
+    /// permits for the others. By default, one tenant may hold all permits.
     pub const fn per_tenant(mut self, permits: u32) -> Self {
         self.size.per_tenant = Some(permits);
         self
     }
 
-    /// Derives the tenant from the key of an entity, the key of a worker's call, or the name of a child, in place of the
-    /// caller's identity. So casts, timers, sent messages and effects have a tenant too.
+    /// Derives the tenant from the key of an entity, the key of a worker's call, or the name of a child, instead of
+    /// from the caller's identity. Casts, timers, sent (durable) messages and effects then have a tenant too.
     ///
     /// ```
     /// # use tumen::limits::Limit;

@@ -58,8 +58,9 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// Type of the reply if the worker does not reject the message.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// `true` if a second execution has no further effect. The node then repeats a call even if the first attempt may have
-    /// been carried out, for example if the node that received it died. Default: `false`.
+    /// Set this to `true` if handling the message twice has the same effect as handling it once. The node then retries
+    /// a call even if the first attempt may have been carried out, for example if the node that received it died.
+    /// Default: `false`.
     const IDEMPOTENT: bool = false;
 
     /// `true` if the key of the call travels with the message, so that a worker can read it with
@@ -70,12 +71,12 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// [`Config::call_deadline`](crate::config::Config).
     const CALL_DEADLINE: Option<Duration> = None;
 
-    /// `true` if a call whose caller has gone is skipped, and the calls of its handler get no more time than that caller has
-    /// left. Default: `false`.
+    /// If `true`, tumen skips a call whose caller has stopped waiting, and the calls that the handler makes get no more
+    /// time than that caller has left. Default: `false`.
     const ENDS_WITH_CALLER: bool = false;
 
-    /// Name of the [concurrency limit](crate::limits) of which its handler needs a permit. Default: `None`. If that limit derives
-    /// its tenants from keys, the message of a worker also needs [`Self::WITH_KEY`].
+    /// Name of the [concurrency limit](crate::limits) from which this message's handler needs a permit. Default:
+    /// `None`. If that limit derives its tenants from keys, a worker's message also needs [`Self::WITH_KEY`].
     const CONCURRENCY_LIMIT: Option<&'static str> = None;
 
     /// `true` if the message is always encoded without field names, regardless of the members' versions.
@@ -88,9 +89,9 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
 
     /// Returns the name by which nodes recognise the type. Default: the path of the type in your code.
     ///
-    /// Crates and modules in the name don't count, so the type can move in a rolling deploy. If you rename the type, return
-    /// its former path here, such as `"shop::Add"`. Types that differ only in their modules are told apart by their paths.
-    /// Two types with one name are refused at the start.
+    /// The crate and module parts of the name are ignored, so you can move the type in a rolling deploy. If you rename
+    /// the type, return its previous path here, such as `"shop::Add"`. Types that differ only in their modules are
+    /// distinguished by their paths. If two types have the same name, the node fails to start.
     fn name() -> &'static str {
         std::any::type_name::<Self>()
     }

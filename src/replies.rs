@@ -16,11 +16,13 @@ use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
 use crate::error::{Error, Result};
 use crate::message::{encode, reply_to};
 
-/// The right to answer one call later, from another handler or from a task. A method of a child or a plain worker takes it as
-/// a parameter. A hand-written handler gets it from [`ChildContext::reply_later`](crate::ChildContext::reply_later).
+/// A handle for replying to one call later, from another handler or from a task. A method of a child or a plain worker
+/// takes it as a parameter. A hand-written handler gets it from
+/// [`ChildContext::reply_later`](crate::ChildContext::reply_later).
 ///
-/// If it is dropped, or the actor's instance ends, the call fails at once with an error that says that it may have been carried
-/// out. After a move, the caller's node repeats a [`Message::IDEMPOTENT`](crate::Message::IDEMPOTENT) call with the next instance.
+/// If the handle is dropped or the actor's instance exits, the call fails immediately, with an error that says the call
+/// may have been carried out. After a move, the caller's node retries a
+/// [`Message::IDEMPOTENT`](crate::Message::IDEMPOTENT) call on the next instance.
 #[must_use = "the call fails if its reply is dropped"]
 pub struct ReplyTo<R> {
     kept: Arc<KeptReply>,
@@ -29,10 +31,11 @@ pub struct ReplyTo<R> {
 }
 
 impl<R> ReplyTo<R> {
-    /// Answers the call, but not before its handler has returned.
+    /// Replies to the call. The reply is not sent before the call's handler has returned.
     ///
-    /// Returns false if the caller doesn't receive the value: it has given up, the node has no lease, the instance has ended
-    /// or was replaced, or the value can't be encoded. After `true` the reply can still be lost on its way.
+    /// Returns false if the caller won't receive the value: the caller has stopped waiting, the node has no lease, the
+    /// instance has exited or was replaced, or the value can't be encoded. Even after `true`, the reply can still be
+    /// lost in transit.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -73,9 +76,9 @@ impl<R> ReplyTo<R> {
         self.kept.send(Err(if maybe_changed { error.after_change() } else { error }))
     }
 
-    /// Returns whether nobody waits: the call's deadline has passed, the instance has ended, or the message was a cast or a
-    /// timer. A caller that drops its call, or whose node has ended, is usually noticed earlier.
-    /// A schedule waits until it is cancelled.
+    /// Returns whether nobody is waiting for the reply, because the call's deadline has passed, the instance has
+    /// exited, or the message was a cast or a timer. If the caller drops its call or its node stops, tumen usually
+    /// notices that before the deadline. A schedule waits until it is cancelled.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -87,7 +90,8 @@ impl<R> ReplyTo<R> {
         self.kept.is_abandoned()
     }
 
-    /// Waits until nobody waits. Use it in a task: it doesn't complete while the call's handler runs.
+    /// Completes once nobody is waiting for the reply. Use it in a task, because it doesn't complete while the call's
+    /// handler is running.
     pub async fn abandoned(&self) {
         self.kept.ended().await;
     }

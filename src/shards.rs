@@ -1,5 +1,5 @@
-//! Sets of shards: a number of children of one kind that divide keys or queues between them. The cluster keeps each set even
-//! over the nodes, and can change its count while it runs.
+//! Shard sets. A shard set is a number of children (supervised actors) of one kind that divide keys or queues between
+//! them. The cluster spreads each set evenly over the nodes, and can resize it while it runs.
 //!
 //! ```no_run
 //! # use tumen::prelude::*;
@@ -37,8 +37,8 @@ pub fn index_of(key: impl AsRef<[u8]>, count: u32) -> Option<u32> {
     Mapping::Ranges.index_of(key, count)
 }
 
-/// The place of one instance in its set, from [`ChildContext::shard`](crate::ChildContext::shard). It never changes, because
-/// a resize ends the instance.
+/// The position of one shard in its set, from [`ChildContext::shard`](crate::ChildContext::shard). It never changes,
+/// because a resize stops the instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shard {
     pub(crate) set: Arc<str>,
@@ -63,7 +63,7 @@ impl Shard {
         self.count
     }
 
-    /// Returns whether [`Node::shard`](crate::Node::shard) leads this key to this shard.
+    /// Returns whether [`Node::shard`](crate::Node::shard) routes this key to this shard.
     pub fn owns(&self, key: impl AsRef<[u8]>) -> bool {
         self.mapping.index_of(key, self.count) == Some(self.index)
     }
@@ -77,16 +77,16 @@ pub struct ShardSet {
     pub name: String,
     /// Kind of its children.
     pub kind: String,
-    /// Number of shards by the last deploy or command. With 0 the set is paused.
+    /// Number of shards, as set by the last deploy or command. 0 means that the set is paused.
     pub count: u32,
-    /// The count on which the builders have agreed last.
+    /// The most recent count that all declaring nodes agreed on.
     pub declared: u32,
     /// The rule by which it divides keys.
     #[serde(default)]
     pub mapping: Mapping,
     /// The count that [`Admin::resume_shards`](crate::Admin::resume_shards) sets. `None`: the set is not paused.
     pub resumes_with: Option<u32>,
-    /// True while instances with the former count are ending.
+    /// True while instances with the previous count are stopping.
     pub is_resizing: bool,
     /// The reason why no shard can run, such as an older node.
     pub waits_for: Option<String>,
@@ -123,13 +123,13 @@ pub struct ShardInfo {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ShardStatus {
-    /// It has no node.
+    /// The shard is not assigned to a node.
     Waiting,
-    /// Its node is starting it.
+    /// The shard's node is starting it.
     Starting,
-    /// It takes messages.
+    /// The shard is handling messages.
     Running,
-    /// Its node is ending it.
+    /// The shard's node is stopping it.
     Stopping,
 }
 

@@ -1,8 +1,9 @@
-//! An arbiter lets a cluster continue without an operator after it has lost the majority of its voters.
+//! An arbiter is an external tie-breaker. It lets a cluster continue without an operator after the cluster has lost the
+//! majority of its voters.
 //!
-//! It is one record in a store outside the cluster. The leader renews the record, and no node serves for longer than a *window*
-//! after the last renewal. A node that sees no renewal for longer than that takes over. So **the cluster pauses while its
-//! arbiter is down**.
+//! The arbiter is one record in a store outside the cluster. The leader renews the record, and no node serves for
+//! longer than a time *window* after the last renewal. A node that sees no renewal for longer than this window takes
+//! over. As a result, **the cluster pauses while its arbiter is down**.
 //!
 //! The setting [`arbiter`](crate::config::Config::arbiter) chooses a Kubernetes Lease or a row in Postgres.
 //! [`Builder::own_arbiter`](crate::Builder::own_arbiter) takes any store that can compare and swap:
@@ -35,7 +36,8 @@
 //! let builder = tumen::Node::builder("shop", "node-1").env().own_arbiter(Store::default());
 //! ```
 //!
-//! With [`Arbiter::copy_store`] such a store also keeps the children when all nodes end, as the built-in ones do.
+//! If you implement [`Arbiter::copy_store`], your store also preserves the children when all nodes stop, as the
+//! built-in stores do.
 
 mod error;
 #[cfg(feature = "kubernetes")]

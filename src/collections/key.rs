@@ -8,7 +8,7 @@
 
 /// A value by which a [`Map`](super::Map) finds a key, such as a `str` for a `String`.
 pub trait AsKey {
-    /// Appends bytes that sort as the keys do, and that are no beginning of another key's bytes.
+    /// Appends bytes that sort in the same order as the keys, and that are never a prefix of another key's bytes.
     fn write_key(&self, into: &mut Vec<u8>);
 }
 
@@ -29,7 +29,8 @@ pub trait AsKey {
 /// }
 /// ```
 pub trait Key: AsKey + Sized {
-    /// Takes what [`AsKey::write_key`] wrote from the beginning of `from`. `None`: it is no key of this type.
+    /// Reads what [`AsKey::write_key`] wrote from the beginning of `from`. Returns `None` if the bytes are not a key of
+    /// this type.
     fn read_key(from: &mut &[u8]) -> Option<Self>;
 }
 

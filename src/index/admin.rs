@@ -30,13 +30,13 @@ pub struct IndexStatus {
     pub partitions: u32,
     /// Number of those that answer lookups.
     pub ready: u32,
-    /// Number of entities that the builds of the other partitions have passed.
+    /// Number of entities that the builds in the other partitions have processed so far.
     pub indexed: u64,
     /// Estimate of the number of all entities in these builds.
     pub entities: u64,
     /// Up to 10 entities at which builds have stopped.
     pub failed: Vec<FailedEntity>,
-    /// The reason why lookups are refused, for people.
+    /// A human-readable reason why lookups are rejected.
     pub reason: Option<String>,
 }
 
@@ -77,15 +77,17 @@ impl IndexStatus {
 
 /// # Indexes
 impl Admin<'_> {
-    /// Returns the state of each [index](crate::index) that this node registers. A partition that is silent for 2 s is not ready.
+    /// Returns the state of each [index](crate::index) that this node registers. A partition that doesn't respond
+    /// within 2 s counts as not ready.
     pub async fn indexes(&self) -> Vec<IndexStatus> {
         let all: Vec<_> =
             self.node.indexes().all().map(|(kind, index)| self.index_status(kind, index)).collect();
         task::join_all(all).await
     }
 
-    /// Compares each [index](crate::index) that this node registers with all states, while writes continue. A partition in which it
-    /// is wrong rebuilds it, and lookups are refused meanwhile.
+    /// Compares each [index](crate::index) that this node registers with the states of all entities, while writes
+    /// continue. If the index is wrong in a partition, that partition rebuilds it, and lookups are rejected in the
+    /// meantime.
     ///
     /// # Errors
     /// A partition did not answer: see [`Node::call`](crate::Node::call).

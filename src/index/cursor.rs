@@ -10,7 +10,8 @@ use crate::error::{Error, Result};
 
 /// The end of a [`Page`](super::Page). It works on any node, until the index's function changes.
 ///
-/// Its text is safe in a URL. It contains the last value and key, and is not encrypted. A forged one can't widen a lookup.
+/// The cursor's text is URL-safe. It contains the last value and key, and is not encrypted. A forged cursor can't widen
+/// a lookup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cursor {
     /// The index's fingerprint.

@@ -17,8 +17,9 @@ use crate::node::{ReplyBody, read_named_reply};
 
 /// A [`Lookup`] with a query that replies `R` or fails with `E`. Await it for a [`QueryPage`], or call [`stream`](Self::stream).
 ///
-/// Each query runs on its entity's primary, without an activation. It runs only if the entity still has the value by which it was
-/// found, so each reply belongs to a state that matches the lookup. Other entities are left out.
+/// Each query runs on its entity's primary, without activating the entity. A query runs only if the entity still has
+/// the value by which it was found, so each reply comes from a state that matches the lookup. Entities that no longer
+/// match are omitted.
 ///
 /// # Errors
 /// As [`Lookup`], and if a query can't run, or the queries of a page outlast the deadline of one call. A query that returns an error or
@@ -33,8 +34,8 @@ pub struct QueryLookup<V, R, E = Error> {
 
 /// The first results of a [`QueryLookup`].
 ///
-/// It has fewer results than the limit, or none, if entities have changed meanwhile or the replies reach
-/// [`REPLIES_LEN_MAX`](super::REPLIES_LEN_MAX). Only `next` shows whether it is the last.
+/// A page can have fewer results than the limit, or none, if entities have changed in the meantime or the replies reach
+/// [`REPLIES_LEN_MAX`](super::REPLIES_LEN_MAX). Only `next` tells you whether this is the last page.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct QueryPage<V, R, E = Error> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct LoadBalance {
     /// The setting `rebalance_by_load` of the node that answers.
     pub is_enabled: bool,
-    /// True if some node is short of room. Otherwise no move by load is proposed.
+    /// True if some node is short of capacity. Otherwise no load-based move is proposed.
     pub is_pressed: bool,
     /// The load of each node that has answered.
     pub nodes: BTreeMap<String, f64>,

@@ -12,7 +12,7 @@ pub struct SetAsideList {
     pub unanswered: Vec<String>,
 }
 
-/// Data that a node stopped using although it had no durable replacement.
+/// Quarantined data: data that a node stopped using although it had no durable replacement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SetAside {

@@ -12,7 +12,7 @@ pub struct ClusterStorage {
     pub nodes: BTreeMap<String, NodeStorage>,
 }
 
-/// What the replicas of one node store, and how much room it has.
+/// What the replicas of one node store, and how much free space the node has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeStorage {
@@ -55,8 +55,8 @@ pub struct ResourceRoom {
     pub limit_bytes: u64,
     /// The part of it that the node doesn't have.
     pub free_bytes: u64,
-    /// The amount by which data may grow until writes are refused.
+    /// The amount by which data may grow before writes are rejected.
     pub room_bytes: u64,
-    /// `true` while writes that need room are refused.
+    /// `true` while writes that need more space are rejected.
     pub full: bool,
 }

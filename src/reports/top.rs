@@ -54,13 +54,14 @@ pub struct ClusterTop {
     pub limits: Vec<TopLimit>,
 }
 
-/// How full one node is. The figures are `None` if it has not answered.
+/// The utilisation of one node. The figures are `None` if the node has not responded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopNode {
     /// The node.
     pub node: NodeName,
-    /// The share of its threads or of its CPU limit that is in use. While the node as a whole refuses work, it is 1 to 2.
+    /// The share of the node's threads or CPU limit that is in use. While the node as a whole is shedding load, the
+    /// value is between 1 and 2.
     pub fullness: Option<f64>,
     /// Messages per second that its actors handle.
     pub per_second: Option<f64>,

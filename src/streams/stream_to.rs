@@ -11,11 +11,11 @@ use tumen_actors::streams::{End, ITEM_LEN_MAX, Sender};
 use crate::error::{Error, Result};
 use crate::message::{EncodeError, encode_named};
 
-/// The right to answer one call with a stream of items. A method takes it as a parameter, and moves it into a task or keeps it
-/// in its actor. See the [module](crate::streams) for an example.
+/// A handle for replying to one call with a stream of items. A method takes it as a parameter, and moves it into a task
+/// or keeps it in its actor. See the [module](crate::streams) for an example.
 ///
-/// Only [`Self::finish`] completes the stream. If this is dropped, or the actor's instance ends, the reader receives
-/// [`Error::StreamCut`].
+/// Only [`Self::finish`] completes the stream. If the handle is dropped or the actor's instance exits, the reader
+/// receives [`Error::StreamCut`].
 #[must_use = "the stream is cut if this is dropped; complete it with `finish()`"]
 pub struct StreamTo<T> {
     sender: Sender,
@@ -44,7 +44,8 @@ impl<T> StreamTo<T> {
         send_encoded(&self.sender, encoded)
     }
 
-    /// Sends an item without waiting, so that a slow reader doesn't block a handler. It cuts a stream with 4 MiB unread.
+    /// Sends an item without waiting, so that a slow reader doesn't block a handler. If the reader is 4 MiB behind, the
+    /// stream is aborted.
     ///
     /// ```no_run
     /// # use tumen::StreamTo;
@@ -76,8 +77,9 @@ impl<T> StreamTo<T> {
     /// ```
     ///
     /// # Errors
-    /// The item exceeds 1 MiB or can't be encoded. No reader has received it, and all streams stay open. But an entity
-    /// that returns this error after a change is rolled back, which cuts the streams in its fields.
+    /// The item exceeds 1 MiB or can't be encoded. No reader has received it, and all streams stay open. However, if an
+    /// entity returns this error after it has changed its state, it is rolled back, which aborts the streams in its
+    /// fields.
     pub fn broadcast(streams: &mut Vec<Self>, item: &T) -> Result<()>
     where
         T: Serialize,
@@ -104,20 +106,21 @@ impl<T> StreamTo<T> {
         fail(&self.sender, error.into(), self.reads_fields)
     }
 
-    /// Returns whether the reader has left, or the stream is cut.
+    /// Returns whether the reader has dropped the stream, or the stream was aborted.
     pub fn is_closed(&self) -> bool {
         !self.sender.is_open()
     }
 
-    /// Completes once the stream has ended for any reason: at once if the reader drops it, and within 5 s if the reader's
-    /// node is lost. The future doesn't borrow `self`, so a task can wait for it while the actor keeps the stream.
+    /// Completes once the stream has ended for any reason. That happens immediately if the reader drops the stream, and
+    /// within 5 s if the reader's node is lost. The future doesn't borrow `self`, so a task can wait for it while the
+    /// actor keeps the stream.
     pub fn closed(&self) -> impl Future<Output = ()> + Send + use<T> {
         self.sender.closed()
     }
 
-    /// Returns a name that no other stream of this instance has. Give it to the stream's task: with a fixed name, the task for
-    /// a second reader would replace that for the first. If a task with this name fails or panics, this stream is cut, and the
-    /// actor continues.
+    /// Returns a name that no other stream of this instance has. Use it as the name of the stream's task, because with
+    /// a fixed name, the task for a second reader would replace the task for the first. If a task with this name fails
+    /// or panics, only this stream is aborted, and the actor keeps running.
     pub fn name(&self) -> String {
         self.sender.task_name()
     }

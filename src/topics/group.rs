@@ -106,8 +106,8 @@ impl Node {
         Ok(Group { node: self.clone(), name: Name::new(name)?, message_type: PhantomData })
     }
 
-    /// Reports the present members of a group as joined, and then each change, until the node stops. A subscriber that is more
-    /// than 256 changes behind receives only the difference to the present members.
+    /// Reports the current members of a group as joined, and then each change, until the node stops. A subscriber that
+    /// falls more than 256 changes behind receives only the difference from the current members.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -269,7 +269,8 @@ impl<M: Message> Group<M> {
         Ok(report)
     }
 
-    /// Like [`Group::cast`], but waits up to `within` for members without room. The others receive the message at once.
+    /// Like [`Group::cast`], but waits up to `within` for members whose queues are full. The other members receive the
+    /// message immediately.
     ///
     /// # Errors
     /// As [`Group::cast`].

@@ -34,7 +34,7 @@ pub struct Presence<T> {
     value_type: PhantomData<fn(T) -> T>,
 }
 
-/// Keeps one entry in a room. The entry leaves when this is dropped, or when its node ends.
+/// A guard that keeps one entry in a room. The entry is removed when the guard is dropped, or when its node stops.
 #[must_use = "the entry leaves its room when this is dropped"]
 pub struct Tracked<T> {
     node: Node,
@@ -96,8 +96,9 @@ impl Node {
 }
 
 impl<T: Serialize + DeserializeOwned> Presence<T> {
-    /// Adds an entry until the result is dropped. Each call adds a new one, so a user with two tabs has two. This node
-    /// lists it immediately, and other nodes before any later call or cast from this one. See also [`Self::await_visible`].
+    /// Adds an entry that stays until you drop the returned guard. Each call adds a new entry, so a user with two
+    /// browser tabs has two entries. This node lists the entry immediately, and other nodes list it before they receive
+    /// any later call or cast from this node. See also [`Self::await_visible`].
     ///
     /// ```no_run
     /// # fn f(room: tumen::topics::Presence<()>) -> tumen::Result<()> {

@@ -141,8 +141,9 @@ impl Access {
         self.target.lookup.as_ref().is_some_and(|lookup| lookup.values.get(part) == Some(&None))
     }
 
-    /// The name of an index, if a lookup that the hook has admitted found this entity and wants to run a query of it. In all
-    /// else the request looks like a call of that query. The query runs only if the entity still matches the lookup.
+    /// The name of an index, if an authorised lookup in that index found this entity and wants to run a query on it. In
+    /// every other respect, the request looks like a call of that query. The query runs only if the entity still
+    /// matches the lookup.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -154,7 +155,8 @@ impl Access {
         self.found_by
     }
 
-    /// The value of a cookie. `None` also if it has different values, because a page of a sibling domain can add one.
+    /// The value of a cookie. Also returns `None` if the request has several different values for the cookie, because a
+    /// page on a sibling domain can add one.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -197,8 +199,8 @@ impl Access {
         &self.node
     }
 
-    /// Names the client, for example by the id of its user. If the hook admits the request, its handler reads this text with
-    /// [`identity`]. Each identity has idempotency keys of its own, so give a retry the same one.
+    /// Sets the client's identity, for example its user id. If the hook allows the request, the handler can read this
+    /// text with [`identity`]. Each identity has its own idempotency keys, so give a retry the same identity.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -255,11 +257,11 @@ impl fmt::Debug for Access {
     }
 }
 
-/// Returns the client for which the running handler or query works, as [the hook](Access::set_identity) or [`with_identity`] has
-/// named it. The calls that a handler awaits pass it on.
+/// Returns the identity of the client on whose behalf the current handler or query runs, as set by [the
+/// hook](Access::set_identity) or [`with_identity`]. The identity propagates through the calls that a handler awaits.
 ///
-/// `None` means unknown, so it must permit nothing. Sent messages, casts, effects, timers and tasks have no identity, nor has a
-/// request that only its token admits.
+/// `None` means that the client is unknown, so don't grant any permission for it. Sent (durable) messages, casts,
+/// effects, timers and tasks have no identity. Neither does a request that was authorised only by its token.
 ///
 /// ```no_run
 /// # use tumen::prelude::*;
@@ -271,8 +273,9 @@ pub fn identity() -> Option<String> {
     call_chain::identity().as_deref().map(str::to_owned)
 }
 
-/// Runs `work` for a client: the handlers that it calls read this [`identity`], and its idempotency keys are that client's own.
-/// It works in routes, middleware, handlers and any other code, and replaces an outer identity. A task that `work` spawns has none.
+/// Runs `work` on behalf of a client. The handlers that `work` calls see this [`identity`], and its idempotency keys
+/// belong to that client. You can use this in routes, middleware, handlers and any other code, and it replaces an outer
+/// identity. A task that `work` spawns has no identity.
 ///
 /// ```no_run
 /// # use tumen::prelude::*;

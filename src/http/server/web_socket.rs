@@ -39,11 +39,11 @@ const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Opens a WebSocket in one of your routes, in place of axum's `WebSocketUpgrade`. It needs the feature `ws`.
 ///
-/// - It refuses pages of other origins, unless [`allow_origins`](crate::Builder::allow_origins) lists them.
+/// - It rejects cross-origin requests, unless [`allow_origins`](crate::Builder::allow_origins) lists the origin.
 /// - The hook of [`authorize`](crate::Builder::authorize) decides on the socket, and again every 30 s. A logout closes it with 1008.
 /// - The handler has the client's [`identity`](crate::http::identity), and its idempotency keys are that client's own.
 /// - It pings the client, and closes the socket of one that doesn't answer.
-/// - A stopping node refuses new sockets, and closes the open ones with 1012, one after the other.
+/// - A stopping node rejects new sockets, and closes the open ones with code 1012, one after the other.
 ///
 /// ```no_run
 /// use tumen::axum::response::Response;
@@ -116,8 +116,8 @@ impl SocketUpgrade {
         self.terms.login.identity.as_deref()
     }
 
-    /// Sets the interval of pings. The client has as long to answer one, or to take a message. The default is
-    /// 20 s, and the range 10 ms to a day.
+    /// Sets the interval between pings. The client has the same time to answer a ping, or to accept a message. The
+    /// default is 20 s, and the range is 10 ms to a day.
     pub fn ping_every(mut self, interval: Duration) -> Self {
         self.terms.ping_every = interval.clamp(Duration::from_millis(10), Duration::from_secs(86_400));
         self
@@ -131,9 +131,9 @@ impl SocketUpgrade {
 
     /// Returns the response that opens the socket, and then runs `handler`.
     ///
-    /// After the socket has closed, a handler that reads in a loop still gets all messages, and has 10 minutes for each. It is
-    /// dropped 5 s after [`Socket::recv`] has returned `None`. A handler that has taken at most one message is dropped 5 s after
-    /// the close, or after 60 s if messages wait for it.
+    /// After the socket has closed, a handler that reads in a loop still receives all remaining messages, and has 10
+    /// minutes for each. The handler is dropped 5 s after [`Socket::recv`] has returned `None`. A handler that has read
+    /// at most one message is dropped 5 s after the close, or after 60 s if messages are still queued for it.
     pub fn on_upgrade<F: Future<Output = ()> + Send + 'static>(
         self,
         handler: impl FnOnce(Socket) -> F + Send + 'static,

@@ -35,9 +35,9 @@ pub struct ReplicaRead<R> {
 impl Node {
     /// Sends a message to the worker that serves `key`, on whichever node it runs, and waits for the reply.
     ///
-    /// The type of the message determines the kind of worker. The node repeats the call within
-    /// [`Config::call_deadline`](crate::config::Config) if the earlier attempt was certainly not carried out, or if a second
-    /// execution does no harm ([`Message::IDEMPOTENT`]).
+    /// The type of the message determines the kind of worker. The node retries the call within
+    /// [`Config::call_deadline`](crate::config::Config) if the previous attempt was certainly not carried out, or if
+    /// the message is safe to handle twice ([`Message::IDEMPOTENT`]).
     ///
     /// # Errors
     /// [`Error::Call`](crate::Error::Call) contains a [`CallError`](crate::CallError), which says what to do next.

@@ -18,21 +18,25 @@ impl Node {
     /// Sends a message to the worker that serves `key`, and does not wait for it. A worker handles this node's casts in order,
     /// and before this node's later calls.
     ///
-    /// After `Ok` this node keeps the message in memory until the worker has handled it, also through moves and restarts.
-    /// A replicated worker applies it once. If a plain worker's node is lost, the casts on their way are repeated only if that
-    /// does no harm ([`Message::IDEMPOTENT`]). Of other casts only one is on its way to another node, unless the kind
-    /// [streams](crate::Worker::STREAM_CASTS). Casts that fail are counted in `tumen_actor_dropped_casts_total`.
+    /// After `Ok`, this node keeps the message in memory until the worker has handled it, even through moves and
+    /// restarts. A replicated worker applies the message once.
+    ///
+    /// If a plain worker's node is lost, casts that were in flight are retried only if they are safe to handle twice
+    /// ([`Message::IDEMPOTENT`]). Other casts are sent to another node one at a time, unless the kind
+    /// [streams](crate::Worker::STREAM_CASTS) its casts. Failed casts are counted in `tumen_actor_dropped_casts_total`.
     ///
     /// # Errors
-    /// The message was not sent. [`Error::Call`] with [`CallError::Overloaded`](crate::CallError::Overloaded): 16,384 casts
-    /// or 32 MiB wait for the worker, or the node's budget for queues has no room; [`Node::cast_within`] waits for room.
-    /// Or the key is invalid, its partition is lost, or the node is not ready.
+    /// The message was not sent. [`Error::Call`] with [`CallError::Overloaded`](crate::CallError::Overloaded): 16,384
+    /// casts or 32 MiB are queued for the worker, or the node's memory budget for queues is used up.
+    /// [`Node::cast_within`] waits for capacity instead. Other errors mean that the key is invalid, its partition is
+    /// lost, or the node is not ready.
     #[expect(clippy::needless_pass_by_value, reason = "a cast takes its message as a call does")]
     pub fn cast<M: Message>(&self, key: impl AsRef<[u8]>, message: M) -> Result<()> {
         cast_by_key(self, key.as_ref(), &message)
     }
 
-    /// Like [`Node::cast`], but waits up to `within` for room. If the future is dropped before it completes, nothing was sent.
+    /// Like [`Node::cast`], but waits up to `within` if the queue is full. If the future is dropped before it
+    /// completes, nothing was sent.
     ///
     /// # Errors
     /// As [`Node::cast`].

@@ -43,10 +43,10 @@ impl Node {
     /// Sends a message to the holder of a name, on whichever node it runs, and does not wait for a reply. The order is the same
     /// as for [`Node::call_name`].
     ///
-    /// After `Ok` the holder handles the message, however long that takes. If a child moves or restarts first, this node sends
-    /// it to the next instance. It is dropped if the holder ends for good or a node is lost, and counted in
-    /// `tumen_actor_dropped_casts_total`. A message that is lost with its mailbox is repeated only if a second execution does no
-    /// harm ([`Message::IDEMPOTENT`]).
+    /// After `Ok`, the receiver handles the message, however long that takes. If a child moves or restarts first, this
+    /// node sends the message to the next instance. If the receiver stops permanently or a node is lost, the message is
+    /// dropped and counted in `tumen_actor_dropped_casts_total`. A message that is lost together with its mailbox is
+    /// retried only if it is safe to handle twice ([`Message::IDEMPOTENT`]).
     ///
     /// # Errors
     /// The message was not sent. [`Error::NotFound`]: the name is not registered. [`Error::Call`] with
@@ -57,8 +57,8 @@ impl Node {
         self.name_client().cast((&Name::new(name)?).into(), message)
     }
 
-    /// Like [`Node::cast_name`], but waits up to `within` for room. It does not wait for the handler. If the future is dropped
-    /// before it completes, nothing was sent.
+    /// Like [`Node::cast_name`], but waits up to `within` if the queue is full. It does not wait for the handler. If
+    /// the future is dropped before it completes, nothing was sent.
     ///
     /// # Errors
     /// As [`Node::cast_name`].
