@@ -83,8 +83,8 @@ impl Display for TypedError {
 }
 
 impl Error {
-    /// Creates a rejection that carries a value to the caller. `name` identifies the value's type, and `status` (400 to
-    /// 599) is for HTTP clients. [`typed_error`](crate::typed_error) generates this call for an enum.
+    /// Creates a rejection that carries a value to the caller. `name` identifies the value's type, and `status`
+    /// (400 to 599) is for HTTP clients. [`typed_error`](crate::typed_error) generates this call for an enum.
     ///
     /// The value is sent as JSON of at most 64 KiB. If the value can't be represented that way, the caller receives
     /// only the error's text.
