@@ -676,7 +676,7 @@ mod tests {
 
     #[test]
     fn each_command_in_an_advice_is_complete() {
-        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands");
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands/health");
         let files = std::fs::read_dir(root.join("doctor")).unwrap().map(|entry| entry.unwrap().path());
         for file in files.chain([root.join("doctor.rs")]).filter(|path| path.is_file()) {
             let source = std::fs::read_to_string(&file).unwrap();

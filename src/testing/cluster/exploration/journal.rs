@@ -17,7 +17,7 @@ use tumen_actors::{task, upkeep};
 
 /// Each sort of line has a list of its own, so that a series of freezes doesn't displace the fault that did the damage.
 const NODE_FAULTS_KEPT: usize = 20;
-const FAULTS_KEPT: usize = 30;
+const FAULTS_KEPT: usize = 60;
 const LOG_LINES_KEPT: usize = 15;
 /// The log's filter without `RUST_LOG`. What each start and each fault causes would displace the application's lines.
 const FILTER: &str = "info,tumen=warn,tumen::builder=error,tumen::node::assembly=error,\
@@ -201,6 +201,13 @@ impl fmt::Display for Journal {
         lines.sort();
 
         writeln!(f, "{}\nThe last faults and lines of the log:", state.title)?;
+        let omitted = state.line_count - lines.len() as u64;
+        if omitted > 0 {
+            writeln!(
+                f,
+                "({omitted} lines are left out, also between those below; RUST_LOG=info prints all)"
+            )?;
+        }
         lines.iter().try_for_each(|(_, line)| writeln!(f, "{line}"))
     }
 }
