@@ -45,7 +45,7 @@ groups:
         for: 0s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.node }} has no space for further data ({{ $labels.code }}). Run tumen storage."
+          summary: "{{ $labels.node }} has no space for further data ({{ $labels.code }}). Run tumen status."
           runbook_url: docs/operations/runbooks.md#tumennodefull
       # Each critical reason that has no rule of its own, also one that a later version adds.
       - alert: TumenCritical
