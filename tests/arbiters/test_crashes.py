@@ -72,10 +72,12 @@ class TwoCrashes(unittest.TestCase):
 
             crashed = time.monotonic()
             for pod in pods:
-                wait_for("a ready pod", lambda: pod.command("ready"))
+                wait_for("a ready pod", lambda pod=pod: pod.command("ready"))
             for child in range(CHILDREN):
-                wait_for("a child", lambda: first.command(f"children echo child-{child} hello"))
-            print(f"\n    all children ran {time.monotonic() - crashed:.1f} s after the second crash", end=" ", flush=True)
+                wait_for("a child", lambda child=child: first.command(f"children echo child-{child} hello"))
+            print(
+                f"\n    all children ran {time.monotonic() - crashed:.1f} s after the second crash", end=" ", flush=True
+            )
         finally:
             for pod in pods:
                 pod.kill()
