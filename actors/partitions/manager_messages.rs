@@ -24,14 +24,14 @@ pub enum PartitionManagerMsg {
         /// Epoch under which they served.
         epoch: Epoch,
     },
-    /// An instance of a [`PartitionWorker`] has started.
+    /// An instance of a [`PartitionWorker`](super::partition_worker::PartitionWorker) has started.
     WorkerStarted {
         /// Actor of the worker.
         actor: ActorId,
         /// Its kind.
         kind: Kind,
     },
-    /// The starts of a [`PartitionWorker`] keep failing. It continues to try.
+    /// The starts of a [`PartitionWorker`](super::partition_worker::PartitionWorker) keep failing. It continues to try.
     WorkerFailsToStart {
         /// Actor of the worker.
         actor: ActorId,
