@@ -126,6 +126,7 @@ pub mod worker;
 
 pub mod names;
 
+pub mod health;
 pub mod http;
 pub mod topics;
 
@@ -140,8 +141,6 @@ pub use axum;
 pub use ractor;
 pub use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
 pub use tumen_core::assignment;
-/// Result of [`Node::health`].
-pub use tumen_core::cluster::health;
 pub use tumen_core::cluster::placement::snapshot::Mode;
 pub use tumen_core::partitions::public_error::CallError;
 #[doc = include_str!("names/macro.md")]

@@ -21,7 +21,7 @@ const ACTORS_ORDER: &str = "task striped actor_port upkeep log_limit subscriptio
                             usage supervision transport cluster alarm tasks streams calls replication partitions entities names topics node";
 
 const SRC_ORDER: &str = "text https address error audit arbiter config telemetry message stored_state collections index_values json \
-                         methods timers logs reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
+                         methods timers logs health reports limits shards node admin cluster partitions supervision tasks replies streams worker kv state \
                          entity index names contexts topics http builder testing old_names prelude __private";
 
 const CORE_ENTITIES_ORDER: &str = "requests handlers messages indexes watches projections effects backup";

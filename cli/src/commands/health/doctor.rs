@@ -161,8 +161,8 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
                 format!("The restore of {} is unfinished: {}.", restore.source, restore.stage.effect());
             (
                 what,
-                "If the restore command has exited, run the same command again, or cancel the restore with `tumen \
-                 restore --abandon`.",
+                "If the restore command has exited, run the same command again, or cancel the restore with \
+                 `tumen restore --abandon`.",
             )
         };
         found.insert(0, Finding::new("restore_unfinished", what, advice));
@@ -329,9 +329,9 @@ pub(crate) fn count(partitions: &[Partition]) -> u32 {
 
 fn loss_finding(lost: &[Partition]) -> Finding {
     let what = format!("Lost: {}. Too few replicas are left to determine the last writes.", name_list(lost));
-    let advice = "Start all nodes that may have the data of these partitions. `tumen partition accept-loss --all \
-        --dry-run` shows what is left. If the other nodes are permanently gone, `tumen partition \
-        accept-loss --all` continues from the best replicas.";
+    let advice = "Start all nodes that may have the data of these partitions. \
+        `tumen partition accept-loss --all --dry-run` shows what is left. If the other nodes are permanently gone, \
+        `tumen partition accept-loss --all` continues from the best replicas.";
     Finding::new("lost", what, advice)
 }
 

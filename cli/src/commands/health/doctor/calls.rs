@@ -91,8 +91,8 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
         Suspect::Kind { .. } | Suspect::KindOnNode { .. } | Suspect::Node(_)
             if explained.iter().all(|path| path.is_to_full_node) =>
         {
-            "These calls go to a node that has no room for writes. Free some space first, and then run `tumen \
-             doctor` again."
+            "These calls go to a node that has no room for writes. Free some space first, and then run \
+             `tumen doctor` again."
         }
         _ if explained.iter().all(|path| path.busy_node.is_some()) => {
             "Busy actors or threads delay these calls. `tumen top` shows them. If their handlers are waiting, \

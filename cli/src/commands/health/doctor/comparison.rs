@@ -114,8 +114,8 @@ pub(super) fn local_problems(survey: &Survey) -> Vec<Finding> {
             };
             let what = format!("A certificate must be replaced {state}: {}.", reason.message);
             let advice = "Renew a node's certificate with `tumen certs issue NAME --force`, and copy both files to \
-                the node. To replace a certificate authority, first create a new one with `tumen certs init \
-                --dir next` and append it to all CA files.";
+                the node. To replace a certificate authority, first create a new one with \
+                `tumen certs init --dir next` and append it to all CA files.";
             found.push(Finding::new(code, what, advice).about(name));
         }
         if *violations > 0 && *name != survey.contacted {
