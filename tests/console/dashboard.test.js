@@ -217,7 +217,7 @@ async function openMadeUp(t, stream) {
     if (url.startsWith("/cluster/top")) return response.end(JSON.stringify(madeUpTop(url)));
     if (url !== "/console/stream") {
       const file = url === "/" ? "/console/index.html" : url;
-      return response.setHeader("content-type", `text/${file.split(".")[1].replace("js", "javascript")}`).end(source(`src/http${file}`));
+      return response.setHeader("content-type", `text/${file.split(".")[1].replace("js", "javascript")}`).end(source(`src/http/health${file}`));
     }
     stream(response);
   });
