@@ -246,7 +246,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
 
 /// A node that has left knows nothing about its former cluster, and all other checks would take it for cut off.
 fn report_departure(message: &str, json: bool) -> Result<ExitCode, CliError> {
-    let advice = "An operator has removed it with `tumen drain --leave`. To check the cluster, pass a member's address to --http.";
+    let advice = "An operator has removed it with `tumen drain NODE --leave`. To check the cluster, pass a member's address to --http.";
     let finding = Finding::new("node_left", format!("Health: {message}."), advice);
     if json {
         print_line(serde_json::json!({ "findings": [finding] }))?;
