@@ -128,10 +128,10 @@ impl Child for TaskChild {
 
 impl Receive<RunIsDue> for TaskChild {
     async fn receive(&mut self, _: RunIsDue, cx: &mut ChildContext<Self>) -> Result<()> {
-        let (TaskFunction::Scheduled(_, function), Some(run)) = (&self.task.function, cx.scheduled_run())
-        else {
-            return Err(Error::rejected("only its schedule runs this task"));
-        };
+        let unscheduled = || Error::rejected("only its schedule runs this task");
+        let TaskFunction::Scheduled(_, function) = &self.task.function else { return Err(unscheduled()) };
+        let run = cx.scheduled_run().ok_or_else(unscheduled)?;
+
         let function = Arc::clone(function);
         let watchdog = self.task.progress_within.map(Watchdog::new);
         let context = TaskContext::new(cx, watchdog.clone(), run.clone());

@@ -125,7 +125,8 @@ impl HandlerRun {
         let Self { mut instance, stored, mut trigger, runs_twice } = self;
         instance.scope().outgoing.incarnation = stored.as_ref().and_then(collection_of);
         instance.scope().outgoing.origins = stored.as_ref().and_then(origin::collection_of);
-        if let (Trigger::Reminder(_), Some(stored)) = (&trigger, &stored) {
+        let is_reminder = matches!(trigger, Trigger::Reminder(_));
+        if let Some(stored) = stored.as_ref().filter(|_| is_reminder) {
             // Boxed, because each handler's future would otherwise have room for it.
             Box::pin(instance.scope().load_origin(stored)).await.map_err(CallError::from)?;
         }

@@ -31,10 +31,9 @@ impl EntityScope {
 
     /// Gives the handler of this entity's first reminder the origin that was stored with the reminder, if there is one.
     pub(crate) async fn load_origin(&mut self, stored: &EntityRecord) -> Result<(), TableError> {
+        let Some(collection) = self.outgoing.origins else { return Ok(()) };
         let reminders = stored.reminders();
-        let (Some(collection), Some(fired)) = (self.outgoing.origins, reminders.first()) else {
-            return Ok(());
-        };
+        let Some(fired) = reminders.first() else { return Ok(()) };
 
         let name = fired.name.clone();
         let item = self.table.fetch(move |table| table.item(collection, name.as_bytes())).await?;

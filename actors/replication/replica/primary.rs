@@ -551,7 +551,10 @@ impl PrimaryState {
     ) -> Result<bool, CallError> {
         self.key_time(now);
         let next = LogPosition::new(fence.epoch, self.log_end() + 1);
-        let (Some(rows), false) = (&mut self.rows, self.is_closed) else { return Err(CallError::NotReady) };
+        if self.is_closed {
+            return Err(CallError::NotReady);
+        }
+        let rows = self.rows.as_mut().ok_or(CallError::NotReady)?;
 
         let entries = match order {
             KeyOrder::Clear(_) => rows.clearing_keys(),
@@ -572,7 +575,10 @@ impl PrimaryState {
     ) -> Result<(), CallError> {
         self.key_time(now);
         let next = LogPosition::new(fence.epoch, self.log_end() + 1);
-        let (Some(rows), false) = (&mut self.rows, self.is_closed) else { return Err(CallError::NotReady) };
+        if self.is_closed {
+            return Err(CallError::NotReady);
+        }
+        let rows = self.rows.as_mut().ok_or(CallError::NotReady)?;
 
         let deleted = rows.forgetting(owners);
         let written = rows.restoring(keys, next, self.key_retention)?;

@@ -87,7 +87,7 @@ impl Views {
             if let Some(rejected) = rejected {
                 notes.insert(0, format!("each run is rejected: {rejected}"));
             }
-            if let (None, Some((key, error))) = (failing, last_failure) {
+            if let Some((key, error)) = last_failure.filter(|_| failing.is_none()) {
                 let name = FailingWork::name_of(work.as_str(), &kind, &method);
                 notes.push(format!("the {name} has failed in the last 5 minutes, for {key:?}: {error}"));
             }
