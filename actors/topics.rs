@@ -105,14 +105,14 @@ struct Inner {
 /// Delivery counts of a message, as confirmed by the subscribed nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PublishAcks {
-    /// Number of subscribers on this node that received it.
+    /// Number of subscribers on this node that received the message.
     pub local: usize,
-    /// Number of subscribers on other nodes that received it, by these nodes' answers.
+    /// Number of subscribers on other nodes that received the message, as reported by those nodes.
     pub remote: usize,
-    /// Number of other nodes that answered.
+    /// Number of other nodes that responded.
     pub nodes: usize,
-    /// Subscribed nodes, as far as this node knows, that did not answer in time. Their subscribers may have received the
-    /// message.
+    /// The nodes that are known to have subscribers but did not respond in time. Their subscribers may have
+    /// received the message.
     pub silent: Vec<NodeBoot>,
 }
 

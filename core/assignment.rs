@@ -1,4 +1,4 @@
-//! Assignment: computes the next layout of partitions from the members and the previous layout.
+//! Partition assignment: computes the next layout of partitions from the members and the previous layout.
 //!
 //! ```text
 //!   candidates ─┐                     ┌─▶ check        rejects an illegal layout, also of a user's strategy
@@ -37,7 +37,7 @@ pub use rotation::Rotation;
 /// Maximum number of replicas of a partition.
 pub const REPLICATION_MAX: u32 = 64;
 
-/// Strategy that places partitions on nodes. Implement it to use your own.
+/// A strategy that places partitions on nodes. Implement this trait for a custom strategy.
 ///
 /// ```
 /// use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
@@ -63,22 +63,24 @@ pub trait Strategy: Send + Sync {
     /// Name of the strategy in the configuration.
     fn name(&self) -> &str;
 
-    /// Computes the next layout. It must be a pure function of `problem`, because two leaders have to get the same
-    /// result. The caller passes the layout through [`check`](fn@check) before it takes effect.
+    /// Computes the next layout. The result must be a pure function of `problem`, because two leaders must
+    /// compute the same layout. The caller validates the layout with [`check`](fn@check) before the layout
+    /// takes effect.
     ///
     /// # Errors
     /// The problem is invalid, or the strategy finds no placement.
     fn assign(&self, problem: &Problem<'_>) -> Result<Layout, AssignError>;
 }
 
-/// A node that may hold replicas.
+/// A node that may host replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
     /// The node's name.
     pub name: NodeName,
-    /// Its failure domain. A node without one is a failure domain of its own.
+    /// The node's failure domain. A node without a zone is a failure domain of its own.
     pub zone: Option<Zone>,
-    /// Weight relative to the other nodes. Zero: the node holds no replicas, and existing ones move away.
+    /// The node's weight relative to the other nodes. A node of weight zero gets no replicas, and its
+    /// existing replicas move away.
     pub weight: u32,
 }
 
@@ -92,24 +94,25 @@ impl Candidate {
 /// Input of a strategy.
 #[derive(Clone, Copy, Debug)]
 pub struct Problem<'a> {
-    /// Members that may hold replicas, in any order and without duplicate names.
+    /// The members that may host replicas, in any order and without duplicate names.
     pub nodes: &'a [Candidate],
     /// Number of partitions, 0 to [`PARTITIONS_MAX`].
     pub partitions: u32,
-    /// Wanted number of replicas of each partition, 1 to [`REPLICATION_MAX`]. With fewer nodes there are fewer
-    /// replicas.
+    /// The desired number of replicas of each partition, from 1 to [`REPLICATION_MAX`]. If there are fewer
+    /// nodes, there are fewer replicas.
     pub replication: u32,
     /// The previously committed layout. It may contain nodes that are gone, and have another number of partitions.
     pub previous: Option<&'a Layout>,
-    /// An older layout whose nodes may still have most of the data. They are preferred if all else is equal.
+    /// An earlier layout, whose nodes may still have most of the data. Those nodes are preferred if all else
+    /// is equal.
     pub ghosts: Option<&'a Layout>,
-    /// The replicas that have the complete state of each partition. Without it, all replicas in `previous` count as in
-    /// sync.
+    /// The replicas that have the complete state of each partition. If this is `None`, all replicas in
+    /// `previous` count as in sync.
     pub in_sync: Option<&'a Layout>,
     /// Nodes that keep their replicas but cannot be primary: they are away, or lost and not yet replaced.
     pub copies_only: &'a [NodeName],
-    /// True if only a member with the complete state may become primary, as long as there is one. The balance of
-    /// primaries then waits until new replicas have caught up.
+    /// True if only a member with the complete state may become the primary, as long as there is such a
+    /// member. Primaries are then rebalanced only after new replicas have caught up.
     pub warm_only: bool,
 }
 
@@ -128,14 +131,14 @@ impl<'a> Problem<'a> {
         }
     }
 
-    /// Same problem with a previous layout.
+    /// Returns the same problem with a previous layout.
     #[must_use]
     pub const fn after(mut self, previous: &'a Layout) -> Self {
         self.previous = Some(previous);
         self
     }
 
-    /// Candidates that may hold replicas, sorted by name.
+    /// Returns the candidates that may host replicas, sorted by name.
     ///
     /// # Errors
     /// A setting is outside of its limits, or two candidates have the same name.
@@ -155,15 +158,15 @@ impl<'a> Problem<'a> {
         Ok(nodes)
     }
 
-    /// Actual number of replicas of each partition: the wanted number, but at most one on each node with a weight above
-    /// zero.
+    /// The actual number of replicas of each partition. This is the desired number, limited to one replica on
+    /// each node with a weight above zero.
     pub fn copies(&self) -> u32 {
         let live = self.nodes.iter().filter(|node| node.weight > 0).count();
         self.replication.min(u32::try_from(live).unwrap_or(u32::MAX))
     }
 }
 
-/// Reason why no layout was computed. The present layout stays in force.
+/// Why no layout was computed. The current layout stays in effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AssignError {
     /// Too many partitions.
@@ -175,7 +178,7 @@ pub enum AssignError {
     /// Two candidates have the same name.
     #[error("node {0} is listed twice; nothing was changed")]
     Twice(NodeName),
-    /// A user's strategy found no placement.
+    /// A custom strategy found no placement.
     #[error("the strategy returned no placement: {0}; nothing was changed")]
     Refused(String),
 }

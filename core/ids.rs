@@ -65,7 +65,8 @@ macro_rules! name {
         pub struct $type(Arc<str>);
 
         impl $type {
-            /// Checks the name and creates it: 1 to [`NAME_LEN_MAX`] bytes of letters, digits and `._-@:`.
+            /// Validates and creates the name. A name has 1 to [`NAME_LEN_MAX`] bytes, and consists of
+            /// letters, digits and `._-@:`.
             pub fn new(name: &str) -> Result<Self, NameError> {
                 check_name($what, name)?;
                 Ok(Self(name.into()))
@@ -89,12 +90,13 @@ macro_rules! name {
 }
 
 name! {
-    /// Name of a node, which survives restarts. Names are ordered by their bytes, so `node-10 < node-2`.
+    /// The name of a node, which stays the same across restarts. Names are ordered by their bytes, so
+    /// `node-10 < node-2`.
     NodeName, "node name"
 }
 
 name! {
-    /// Kind of a worker. It selects the worker of a partition that receives a message.
+    /// An actor type. The kind selects which worker of a partition receives a message.
     Kind, "worker kind"
 }
 
@@ -116,7 +118,7 @@ macro_rules! number {
         pub struct $type(pub u64);
 
         impl $type {
-            /// Value before the first one.
+            /// The initial value, which precedes the first real value.
             pub const ZERO: Self = Self(0);
 
             /// The next value.
@@ -141,17 +143,18 @@ macro_rules! number {
 }
 
 number! {
-    /// Id of one run of a node's process, new at each start. Later boots have larger ids as long as the clock does not
-    /// go back.
+    /// The id of one run of a node's process, often called an incarnation. Each start creates a new id. Later
+    /// boots have larger ids, as long as the clock does not go backwards.
     Boot
 }
 number! {
-    /// Version of a committed snapshot. It rises by one with each snapshot and is never reset.
+    /// The version of a committed snapshot (partition assignment). It increases by one with each snapshot,
+    /// and is never reset.
     Version
 }
 number! {
-    /// Epoch of a partition. It rises by one each time the partition's primary changes. Zero: the partition never had a
-    /// primary.
+    /// The epoch of a partition. It increases by one each time the partition's primary changes. Zero means
+    /// that the partition has never had a primary.
     Epoch
 }
 number! {
@@ -160,8 +163,8 @@ number! {
     Revision
 }
 number! {
-    /// Generation of a cluster. It rises only if an operator forces a cluster to continue after the permanent loss of a
-    /// majority of its voters.
+    /// The generation of a cluster. It increases only if an operator forces the cluster to continue after a
+    /// majority of its voters is permanently lost.
     Generation
 }
 number! {
@@ -169,7 +172,8 @@ number! {
     Term
 }
 number! {
-    /// Version of the cluster's own configuration. It rises by one with each change and is never reset.
+    /// The version of the cluster-wide configuration. It increases by one with each change, and is never
+    /// reset.
     ConfigVersion
 }
 number! {
@@ -178,7 +182,7 @@ number! {
     Life
 }
 
-/// Random identity of a cluster, assigned when the cluster is founded. It distinguishes two clusters with the same
+/// The random id that a cluster gets when it is bootstrapped. The id distinguishes two clusters with the same
 /// name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -190,12 +194,13 @@ impl fmt::Display for ClusterId {
     }
 }
 
-/// One boot of one node. Sessions, leases, releases and the role of a primary belong to a boot.
+/// One run of one node's process. Sessions, leases, partition releases and the role of primary belong to a
+/// boot, so they don't survive a restart.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeBoot {
     /// The node's name.
     pub node: NodeName,
-    /// The boot of its process.
+    /// The id of this run of the node's process.
     pub boot: Boot,
 }
 
@@ -212,14 +217,14 @@ impl fmt::Display for NodeBoot {
     }
 }
 
-/// Group of partitions that share number, replication, mode and partitioner.
+/// A group of partitions, which has its own number of partitions, replication factor, mode and partitioner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum GroupId {
-    /// The user's partitions.
+    /// The user partitions, which run your workers and entities.
     #[default]
     Users,
-    /// tumen's own partitions: the directories of names, children and singletons.
+    /// tumen's own partitions: the name directories, which record names, children and singletons.
     Names,
 }
 
@@ -236,14 +241,14 @@ impl GroupId {
 /// One partition of one group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionId {
-    /// The group that it belongs to.
+    /// The group to which the partition belongs.
     pub group: GroupId,
     /// Index in the group, from 0.
     pub index: u32,
 }
 
 impl PartitionId {
-    /// The user's partition with this index.
+    /// The user partition with this index.
     pub const fn user(index: u32) -> Self {
         Self { group: GroupId::Users, index }
     }
@@ -286,15 +291,16 @@ impl fmt::Display for Zone {
     }
 }
 
-/// Position in a partition's log: the epoch of the primary that wrote the entry, and the entry's sequence number.
+/// A position in a partition's log: the epoch of the primary that wrote the entry, and the entry's sequence
+/// number.
 ///
-/// Positions are ordered by epoch first. If two entries have the same sequence number, the one of the newer epoch
-/// replaced the other.
+/// Positions are ordered by epoch first. If two entries have the same sequence number, the entry from the
+/// newer epoch has replaced the other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct LogPosition {
     /// Epoch of the primary that wrote the entry.
     pub epoch: Epoch,
-    /// Sequence number of the entry, from 1. Zero: before the first entry.
+    /// The entry's sequence number, starting at 1. Zero is the position before the first entry.
     pub sequence: u64,
 }
 

@@ -29,14 +29,14 @@ const DIGITS_MIN: usize = 5;
 /// Maximum length of a bad key in an error message, in bytes.
 const SHOWN_MAX: usize = 32;
 
-/// Mapping of keys to partitions. It is fixed as long as the group exists.
+/// How keys are mapped to partitions. The mapping cannot change after the partitions have been created.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Partitioner {
     /// By the XXH3-64 hash of the key's bytes.
     #[default]
     Hash,
-    /// By ranges of the whole numbers `low..=high`, for example for a matchmaking queue.
+    /// By ranges of the integers `low..=high`, for example for a matchmaking queue.
     Range {
         /// The smallest key.
         low: u64,
@@ -48,7 +48,7 @@ pub enum Partitioner {
 /// Reason why a key has no partition. Nothing changed; use another key.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum KeyError {
-    /// The group is partitioned by ranges, and the key is not a whole number in decimal digits.
+    /// The group is partitioned by ranges, and the key is not an integer in decimal digits.
     #[error("key {0:?} is not a whole number of at most 64 bits, which a range partitioner requires")]
     InvalidRank(String),
     /// The number is outside of all ranges.
@@ -78,8 +78,8 @@ pub struct UnknownPartition {
     pub last: String,
 }
 
-/// Reason why the number of partitions and the partitioner do not fit together. Nothing was started; change the setting
-/// in the message.
+/// Why the number of partitions and the partitioner are incompatible. Nothing was started. Change the setting
+/// that the error message mentions.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PartitionerError {
     /// Too few or too many partitions.
@@ -219,7 +219,7 @@ impl Partitioner {
         })
     }
 
-    /// The partitions of another mapping that can have keys of the partition with this index.
+    /// Returns the partitions of another mapping that may share keys with the partition that has this index.
     pub fn overlap(&self, index: u32, partitions: u32, other: &Self, others: u32) -> Range<u32> {
         match (self, other) {
             (Self::Hash, Self::Hash) => {
@@ -237,8 +237,8 @@ impl Partitioner {
         }
     }
 
-    /// The partitions of the next lower and the next higher numbers. Hash partitions have none, because neighbouring
-    /// keys lie in arbitrary partitions.
+    /// Returns the partitions with the next lower and the next higher numbers. Hash partitions have no
+    /// neighbours, because consecutive keys map to arbitrary partitions.
     pub fn adjacent(&self, index: u32, partitions: u32) -> Neighbours {
         match self {
             Self::Hash => Neighbours::default(),

@@ -35,7 +35,7 @@ use crate::backoff::Backoff;
 pub use crate::cluster::health::actor_problems::Trouble;
 use crate::time::Moment;
 
-/// Condition for the restart of a child that stopped.
+/// When a child is restarted after it has stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Restart {

@@ -139,7 +139,7 @@ impl<K, V> Default for History<K, V> {
     }
 }
 
-/// Summary of a history that one order explains.
+/// A summary of a history that passed the check: one order of the operations explains all replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HistorySummary {
     /// Number of keys.
@@ -148,11 +148,11 @@ pub struct HistorySummary {
     pub operations: usize,
     /// Number of operations without a reply.
     pub unanswered: usize,
-    /// Effort of the search, in partial orders.
+    /// The effort of the search, as the number of partial orders that it examined.
     pub effort: u64,
 }
 
-/// Reason why a history counts as not explained.
+/// Why a history failed the check: no order of the operations was found that explains the replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation<K, V> {
     /// The key.

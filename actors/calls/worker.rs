@@ -30,7 +30,7 @@ use crate::tasks::Tasks;
 /// The node and the partition where a worker runs, with its fencing token.
 #[derive(Clone, Debug)]
 pub struct WorkerInfo {
-    /// Fencing token of this run of the worker: its right to write.
+    /// The fencing token of this instance of the worker, which represents its right to write.
     pub fence: Fence,
     /// The partition's readable name, such as `partition-3` or `p-00500-00999`.
     pub partition_name: Arc<str>,

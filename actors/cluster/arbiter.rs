@@ -7,32 +7,38 @@ use std::pin::Pin;
 /// Number of records for the parts of a copy.
 pub const PART_PLACES: usize = 4;
 
-/// A store for one small text, which it replaces atomically. Each cluster needs a record of its own.
+/// An external tie-breaker: a store that keeps one small text, the *record*, and replaces it atomically. Each
+/// cluster needs its own record.
 ///
-/// The node sets the time limits: it drops a future that takes too long, and calls again. The calls run on the application's
-/// runtime, and may overlap.
+/// Your implementation needs no timeouts. If a call takes too long, the node drops the future and calls
+/// again. The calls run on the application's runtime, and may overlap.
 pub trait Arbiter: Send + Sync + 'static {
-    /// Returns the record as the last successful swap left it, never from a cache or a replica. `None`: there is no record.
+    /// Returns the record as the last successful swap wrote it, or `None` if there is no record. Never read
+    /// the record from a cache or a replica.
     fn read(&self) -> Answer<'_, Option<Record>>;
 
-    /// As [`Self::read`], but the text may end after 64 bytes. A node checks with this that its copy is still stored.
+    /// Like [`Self::read`], but may truncate the text after 64 bytes. A node calls this method to check that
+    /// its copy of the children is still stored.
     fn read_start(&self) -> Answer<'_, Option<Record>> {
         self.read()
     }
 
-    /// Stores `text` if the record has the version `expected`. With `None` it creates the record, if there is none.
+    /// Stores `text` if the record's version is `expected`. If `expected` is `None`, creates the record
+    /// unless it already exists.
     ///
-    /// Returns `false` if the condition did not hold. After an error the text may or may not be stored.
+    /// Returns `false` if that condition was not met. After an error, the text may or may not have been
+    /// stored.
     fn compare_and_swap<'a>(&'a self, expected: Option<&'a str>, text: &'a str) -> Answer<'a, bool>;
 
-    /// Returns a second record, in which the cluster keeps a copy of its children, saved state, schedules, metadata and
-    /// configuration. By default there is none, and these end with the last node.
+    /// Returns a second record, in which the cluster keeps a copy of its children (supervised actors), saved
+    /// state, schedules, metadata and configuration. By default there is no second record, and this data is
+    /// lost together with the last node.
     fn copy_store(&self) -> Option<CopyStore> {
         None
     }
 }
 
-/// The place for the copy of a cluster's children. See [`Arbiter::copy_store`].
+/// The records in which an arbiter stores the copy of a cluster's children. See [`Arbiter::copy_store`].
 pub struct CopyStore {
     /// The first record, followed by those for parts.
     pub(crate) records: Vec<Box<dyn Arbiter>>,
@@ -40,14 +46,17 @@ pub struct CopyStore {
 }
 
 impl CopyStore {
-    /// Takes another record of the same store, for one line of up to `len_max` bytes of ASCII. Its calls must not delay those
-    /// for the first record. The first 64 bytes of a text are unique, so they will do as its version.
+    /// Creates the store from another record in the arbiter's backend. The record must be able to store one
+    /// line of up to `len_max` bytes of ASCII, and calls for it must not delay calls for the arbiter's main
+    /// record.
+    ///
+    /// The first 64 bytes of each text are unique, so you can use them as the record's version.
     pub fn new(store: impl Arbiter, len_max: usize) -> Self {
         Self { records: vec![Box::new(store)], len_max }
     }
 
-    /// Adds four more such records, which `open` returns for the numbers 1 to 4. With them a change writes only a small
-    /// part of the copy.
+    /// Adds four more records of the same type, which `open` returns for the numbers 1 to 4. With these
+    /// records, a change rewrites only a small part of the copy.
     #[must_use]
     pub fn with_parts<A: Arbiter>(mut self, mut open: impl FnMut(usize) -> A) -> Self {
         self.records.truncate(1);
@@ -64,16 +73,19 @@ impl fmt::Debug for CopyStore {
     }
 }
 
-/// The answer of an [`Arbiter`]: `Box::pin(async move { … })`. The error appears in logs and health, so it must contain no secret.
+/// The future that a method of [`Arbiter`] returns. Create it with `Box::pin(async move { … })`. The error
+/// appears in logs and health reports, so it must not contain secrets.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, Box<dyn Error + Send + Sync>>> + Send + 'a>>;
 
-/// The content of an [`Arbiter`].
+/// The record that an [`Arbiter`] stores.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Record {
-    /// The text of the last swap. tumen never writes the same text twice, except an empty one to erase a copy.
+    /// The text that the last swap wrote. tumen never writes the same text twice, except for the empty text
+    /// that erases a copy.
     pub text: String,
-    /// Identifies that swap. No other text may ever have this version, not even after a deletion. The text itself will do.
+    /// Identifies the last swap. No other text may ever have this version, even after the record was deleted.
+    /// You can use the text itself as the version.
     pub version: String,
 }
 

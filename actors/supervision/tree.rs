@@ -25,35 +25,39 @@ pub enum TreeRole {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TreeEntry {
-    /// Its role, or that of the group's actors.
+    /// The actor's role. For a group, the role of its actors.
     pub role: TreeRole,
-    /// Its kind. Empty for tumen's own actors, linked actors and tasks.
+    /// The actor's kind. Empty for tumen's own actors, linked actors and tasks.
     pub kind: String,
-    /// Its name, or a worker's partition. Empty for the group of a kind.
+    /// The actor's name, or a worker's partition. Empty for a group.
     pub name: String,
-    /// Number of a group's actors, or the count of a set. `None`: this is no group.
+    /// The number of actors in a group, or of shards in a set. `None` if the entry is not a group.
     pub actors: Option<u64>,
-    /// The child that owns this child, or the entity that has spawned this task.
+    /// The parent of this child, or the entity that spawned this task.
     pub owner: Option<String>,
-    /// The node of a child in the tree of owners or of shards, if it has one now.
+    /// The node on which the child currently runs, if any. Set in the tree of parents and children, and in
+    /// the tree of shards.
     pub node: Option<String>,
-    /// Number of messages in its mailbox, or in all of the group. `None`: it does not run, or tumen does not count them.
+    /// Number of messages in the actor's mailbox, or in all mailboxes of the group. `None` if the actor is
+    /// not running, or tumen does not count its messages.
     pub mailbox: Option<u64>,
-    /// The handler or hook that has run longest, or why not all shards of a set run, for people.
+    /// A human-readable description of the longest-running handler or hook. For a set, the reason why some
+    /// shards are not running.
     pub handling: Option<String>,
-    /// Time for which that handler or a task has run, in milliseconds.
+    /// How long that handler or the task has been running, in milliseconds.
     pub handling_ms: Option<u64>,
-    /// Number of its restarts on this node. For a child, those on any node since this node has started. A move is none.
+    /// Number of the actor's restarts on this node. For a child, this counts the restarts on any node since
+    /// this node started. A move does not count as a restart.
     pub restarts: u64,
-    /// Its last error.
+    /// The actor's last error.
     pub last_error: Option<String>,
-    /// What is wrong with it now.
+    /// The actor's current problem, if any.
     pub trouble: Option<Trouble>,
-    /// Number of troubled actors in this entry and below it.
+    /// Number of actors with a problem, in this entry and below it.
     pub troubled: u64,
-    /// The entries below it. In a group the troubled ones come first.
+    /// The entries below this entry. In a group, the actors with a problem come first.
     pub below: Vec<TreeEntry>,
-    /// Number of entries that are left out of `below`.
+    /// Number of entries that were omitted from `below`.
     pub omitted: u64,
 }
 
@@ -97,8 +101,9 @@ pub struct TreeQuery {
     pub node: Option<String>,
     /// Only actors of this kind.
     pub kind: Option<String>,
-    /// Only actors whose name contains this text, and the children whose owner has this name.
+    /// Only actors whose name contains this text, and children whose parent has this name.
     pub name: Option<String>,
-    /// Number of actors of each kind that a node lists. Default 5. A node lists at most 5,000 in all.
+    /// Maximum number of actors of each kind that a node lists. The default is 5. A node lists at most 5,000
+    /// actors in total.
     pub limit: Option<usize>,
 }

@@ -9,9 +9,10 @@ use crate::supervision::Failure;
 /// Number of checks within the limit. Time is counted in checks, so a pause without a lease or a frozen process costs only one.
 const CHECKS: u32 = 8;
 
-/// Restarts the owner of a task that reports no progress for too long. Cheap to clone.
+/// Restarts the actor that spawned a task if the task reports no progress for too long. Cheap to clone.
 ///
-/// Pass it to `cx.spawn_watched`, and call [`Self::progress`] from the task's loop. Use one watchdog for each task.
+/// Pass the watchdog to `cx.spawn_watched`, and call [`Self::progress`] from the task's loop. Use a separate
+/// watchdog for each task.
 #[derive(Clone, Debug)]
 pub struct Watchdog {
     limit: Duration,
@@ -20,20 +21,22 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Creates a watchdog whose task fails after `limit` without progress, or up to an eighth of that time later. Time in
-    /// which tumen pauses the task doesn't count.
+    /// Creates a watchdog that fails its task after `limit` without progress. Detection can take up to an
+    /// eighth of `limit` longer. Time during which tumen pauses the task doesn't count.
     pub fn new(limit: Duration) -> Self {
         Self { limit, is_endless: false, has_progress: Arc::default() }
     }
 
-    /// Declares that the task runs until its owner stops. If it returns `Ok` earlier, that is a failure too.
+    /// Declares that the task must run until its actor stops. If the task returns `Ok` earlier, that also
+    /// counts as a failure.
     #[must_use]
     pub const fn endless(mut self) -> Self {
         self.is_endless = true;
         self
     }
 
-    /// Reports that the task has done some work, or has checked that there is none. It costs one atomic write.
+    /// Reports that the task has done some work, or has checked that there is no work to do. This call costs
+    /// one atomic write.
     pub fn progress(&self) {
         self.has_progress.store(true, Ordering::Relaxed);
     }

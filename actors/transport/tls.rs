@@ -41,14 +41,15 @@ pub(super) const TLS_REQUIRED: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 116];
 /// Maximum length of a PEM file, in bytes.
 const FILE_LEN_MAX: u64 = 1 << 20;
 
-/// Use of TLS by a node that has a certificate. A running cluster passes through all three, one rolling restart each.
+/// How a node that has a certificate uses TLS. To enable TLS in a running cluster, go through all three modes
+/// in order, with one rolling restart for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TlsMode {
-    /// The node connects without TLS, and accepts both.
+    /// The node connects without TLS, and accepts connections with or without TLS.
     Accept,
-    /// The node connects with TLS, and accepts both.
+    /// The node connects with TLS, and accepts connections with or without TLS.
     Prefer,
-    /// The node connects with TLS, and accepts nothing else.
+    /// The node connects with TLS, and accepts only TLS connections.
     Require,
 }
 

@@ -37,7 +37,8 @@ use crate::assignment::{AssignError, Layout, Problem, Strategy};
 /// Number of chains above which computing the layout again is faster than further searches.
 const CHAINS_MAX: u64 = 32;
 
-/// The default strategy.
+/// The default strategy. It gives each node its share by weight to within one replica, spreads replicas
+/// across zones, and moves as few replicas as possible.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Balanced;
 

@@ -27,10 +27,10 @@ pub struct Certificate {
     pub lower_bound: u64,
     /// Number of partitions that had a primary and get another one.
     pub primary_changes: u64,
-    /// Lower bound for `primary_changes` among all layouts with equally balanced primaries. It cannot always be reached
-    /// together with `lower_bound`.
+    /// A lower bound for `primary_changes` among all layouts with equally balanced primaries. A layout cannot
+    /// always reach both this bound and `lower_bound`.
     pub primary_bound: u64,
-    /// Number of partitions that had replicas and get a primary without one.
+    /// Number of partitions that had replicas, and whose new primary is a node without one of those replicas.
     pub cold_primaries: u64,
     /// Difference between the largest and the smallest number of primaries, among nodes that may be primary.
     pub imbalance_primaries: u32,
@@ -44,7 +44,8 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// True if every node holds its share, zones are apart, and no unnecessary replica was moved.
+    /// True if every node has its share, replicas are spread across zones, and no replica was moved
+    /// unnecessarily.
     pub const fn is_minimal(&self) -> bool {
         self.off_share == 0 && self.zone_violations == 0 && self.moved == self.lower_bound
     }

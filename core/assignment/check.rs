@@ -3,7 +3,7 @@
 use crate::assignment::{Layout, Problem};
 use crate::ids::NodeName;
 
-/// Reason why a layout is rejected. Nothing was committed, and the present layout stays in force.
+/// Why a layout was rejected. Nothing was committed, and the current layout stays in effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Illegal {
     /// The number of partitions is wrong.

@@ -34,7 +34,7 @@ pub enum LayoutError {
     /// The node names are not sorted, or one is duplicated.
     #[error("the layout's nodes are not sorted and unique")]
     Nodes,
-    /// The ends of the rows do not rise, or do not match the number of replicas.
+    /// The end offsets of the rows are not in ascending order, or do not match the number of replicas.
     #[error("the layout's rows do not fit its replicas")]
     Rows,
     /// A replica is on a node that is not in the list.

@@ -10,7 +10,7 @@ use crate::assignment::live_nodes::{LiveNodes, UNCAPPED_ZONE};
 use crate::assignment::{AssignError, Layout, Problem, Strategy};
 use crate::random::mix;
 
-/// Highest random weight, with weights and zones.
+/// Rendezvous hashing (highest random weight), with support for weights and zones.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Rendezvous;
 

@@ -24,33 +24,35 @@ use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::Snapshot;
 
-/// What health reports about the arbiter.
+/// A problem that the health check reports about the arbiter, the cluster's external tie-breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ArbiterConcern {
-    /// This node could not read or write the record.
+    /// This node could not read or write the arbiter's record.
     Failing,
-    /// Not all nodes have the arbiter, so none takes over.
+    /// Some nodes are not configured with the arbiter, so no node can take over.
     Off,
-    /// The record was deleted lately, or replaced by an older one.
+    /// The record was recently deleted, or replaced by an earlier one.
     WentBack,
-    /// This node waits until it may serve or take over.
+    /// This node is waiting until it is allowed to serve or to take over.
     Waiting,
-    /// The cluster has lately continued without some of its replicas.
+    /// The cluster recently continued without some of its replicas.
     TakenOver,
-    /// This node reaches a majority, but serves nothing until the record is renewed.
+    /// This node can reach a majority, but serves nothing until the record is renewed.
     Paused,
-    /// The copy of the children nears the arbiter's limit.
+    /// The copy of the children is close to the arbiter's size limit.
     CopyLarge,
-    /// The arbiter's copy of the children lacks changes, because it is too large or its store fails.
+    /// Changes are missing from the arbiter's copy of the children, because the copy is too large or its
+    /// store is failing.
     CopyBehind,
-    /// Entities or replicated state are only in the memory of one node, so even its orderly restart loses them.
+    /// Entities or replicated state exist only in the memory of one node, so even a graceful restart of that
+    /// node loses them.
     DataAtRisk,
 }
 
 impl ArbiterConcern {
-    /// Its name for programs.
+    /// The machine-readable code of the health reason.
     pub const fn code(self) -> &'static str {
         match self {
             Self::Failing => "arbiter_failing",

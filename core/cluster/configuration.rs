@@ -81,17 +81,17 @@ pub enum Invalid {
     OtherType(String),
 }
 
-/// Condition on the present value under which a write is carried out.
+/// The condition that a key's current value must meet for a write to be applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum ExpectedVersion {
-    /// Any value, or none.
+    /// No condition: the key may have any value, or none.
     #[default]
     Anything,
-    /// No value.
+    /// The key must have no value.
     Nothing,
-    /// Any value.
+    /// The key must have a value.
     Something,
-    /// The value that this change wrote.
+    /// The key must still have the value that was written with this version.
     Version(ConfigVersion),
 }
 

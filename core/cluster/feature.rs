@@ -155,7 +155,8 @@ impl Feature {
 }
 
 impl Snapshot {
-    /// Returns whether every member has this feature. Only then may data be written that relies on it.
+    /// Returns whether every member supports this feature. Data that relies on the feature may be written
+    /// only then.
     pub fn all_have(&self, feature: Feature) -> bool {
         self.members.iter().all(|member| member.info.has(feature))
     }

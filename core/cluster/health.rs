@@ -48,9 +48,11 @@ use crate::time::Moment;
 /// Settings of the health monitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Interval between two checks. Default 10 s. A problem that can come and go must last for three quarters of it.
+    /// The interval between two health checks. The default is 10 s. A transient problem is reported only
+    /// after it has lasted for three quarters of this interval.
     pub interval: Duration,
-    /// Time for which primaries or replicas must be uneven before that is a reason, because moves take time. Default 60 s.
+    /// How long primaries or replicas must be unbalanced before the health check reports it, because moves
+    /// take time. The default is 60 s.
     pub uneven_after: Duration,
 }
 
@@ -71,27 +73,27 @@ impl Config {
 /// Longest pause between two checks while a reason is about to count, or to stop counting.
 const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// Input of one check: the facts that one node knows.
+/// The input of one health check: the facts that one node knows.
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
     /// Time of the check.
     pub now: Moment,
     /// Name and boot id of the checking node.
     pub me: &'a NodeBoot,
-    /// The newest snapshot that it knows, if any.
+    /// The newest snapshot that the node knows, if any.
     pub plan: Option<&'a Snapshot>,
-    /// True if it knows the leader.
+    /// True if the node knows the leader.
     pub led: bool,
-    /// True if it holds a lease, or has been without one for less time than an election takes; see
+    /// True if the node has a lease, or has been without one for less time than an election takes. See
     /// [`LeaseWatch`](crate::cluster::membership::local_view::LeaseWatch).
     pub leased: bool,
-    /// The boots that it has a session with, and its own.
+    /// The boots (runs of a node's process) to which the node is connected, and its own boot.
     pub reached: &'a BTreeSet<NodeBoot>,
     /// The lost partitions, each with its epoch.
     pub lost: &'a BTreeMap<PartitionId, Epoch>,
-    /// Reports of primaries about their partitions, if they differ from the snapshot.
+    /// The primaries' reports about those partitions whose state differs from the snapshot.
     pub told: &'a BTreeMap<PartitionId, Told>,
-    /// Maximum number of entries that may wait for other replicas.
+    /// Maximum number of log entries that may be waiting for other replicas.
     pub lag_limit: u64,
 }
 
@@ -107,24 +109,26 @@ impl<'a> Seen<'a> {
 pub struct NodeHealth {
     /// Name and boot id of the member.
     pub id: NodeBoot,
-    /// Its status. It is critical if the member is lost, or if it is the checking node and has no lease.
+    /// The member's health. It is critical if the member is lost, or if the member is the checking node and
+    /// has no lease.
     pub status: Status,
-    /// Its committed status.
+    /// The member's committed membership status.
     pub membership: Membership,
-    /// The reasons why it is not healthy.
+    /// The reasons why the member is not healthy.
     pub reasons: Vec<Reason>,
-    /// Number of partitions that it is primary of.
+    /// Number of partitions for which the member is the primary.
     pub primaries: u64,
-    /// Number of its other replicas.
+    /// Number of other replicas on the member.
     pub replicas: u64,
 }
 
-/// Result of one check.
+/// The result of one health check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assessment {
     /// Status of the worst reason.
     pub status: Status,
-    /// The reasons that count. An outage of the arbiter comes first, failing calls come last, and the others are sorted by kind.
+    /// The active reasons. An arbiter outage comes first, and failing calls come last. The other reasons are
+    /// sorted by type.
     pub reasons: Vec<Reason>,
     /// Version of the checked snapshot. Zero if none is known.
     pub version: Version,
@@ -134,12 +138,12 @@ pub struct Assessment {
     pub partitions: Vec<PartitionHealth>,
     /// Balance of each group.
     pub balance: Vec<(GroupId, Balance)>,
-    /// Maximum number of entries that may wait for other replicas.
+    /// Maximum number of log entries that may be waiting for other replicas.
     pub lag_limit: u64,
 }
 
 impl Assessment {
-    /// Status of the worst reason on this subject.
+    /// The status of the worst reason about this subject.
     pub fn status_of(&self, about: About) -> Status {
         let reasons = self.reasons.iter().filter(|reason| reason.about() == about);
         reasons.map(Reason::status).max().unwrap_or_default()
@@ -157,7 +161,8 @@ impl Assessment {
         tally
     }
 
-    /// Number of a group's in-sync replicas on present nodes, and the wanted number.
+    /// Returns the number of a group's in-sync replicas on available nodes, and the desired number of
+    /// replicas.
     pub fn replicas(&self, group: GroupId) -> (u64, u64) {
         let counts = |one: &PartitionHealth| (u64::from(one.healthy), u64::from(one.total));
         let add = |(healthy, total): (u64, u64), one: &PartitionHealth| {
@@ -185,7 +190,7 @@ struct HealthFinding {
 /// Identifies the snapshot that a balance belongs to.
 type SnapshotKey = (ClusterId, u64);
 
-/// Assesses what one node knows, one check after the other.
+/// Runs successive health checks on the facts that one node knows.
 #[derive(Clone, Debug)]
 pub struct Monitor {
     config: Config,
@@ -213,17 +218,18 @@ impl Monitor {
         }
     }
 
-    /// Sets whether primaries are [pinned](super::placement::pins). The users' partitions are uneven on purpose then.
+    /// Sets whether any primaries are [pinned](super::placement::pins). If so, the user partitions are
+    /// unbalanced on purpose.
     pub const fn set_pinned_primaries(&mut self, has_any: bool) {
         self.has_pinned_primaries = has_any;
     }
 
-    /// Runs one check. Returns the present state, and the changes since the last check.
+    /// Runs one check. Returns the current health, and the changes since the previous check.
     pub fn look(&mut self, seen: &Seen<'_>) -> (Arc<Assessment>, Vec<Change>) {
         self.look_with(seen, &[])
     }
 
-    /// As [`Self::look`], with reasons that other components have found.
+    /// Like [`Self::look`], but includes the reasons that other components have reported.
     pub fn look_with(&mut self, seen: &Seen<'_>, reported: &[Reason]) -> (Arc<Assessment>, Vec<Change>) {
         self.forget_departed(seen);
         let partitions = partitions::partition_health(seen);

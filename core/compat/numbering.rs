@@ -53,7 +53,7 @@ pub enum UnknownNumbering {
 }
 
 impl Snapshot {
-    /// Returns whether every member takes the numbers of kinds from its cluster, and reads kinds by name.
+    /// Returns whether every member uses the cluster's numbering of kinds, and reads kinds by name.
     pub fn reads_kind_names(&self) -> bool {
         self.all_have(Feature::KindNames)
     }

@@ -320,7 +320,7 @@ impl Origin {
 }
 
 impl Snapshot {
-    /// Progress of the switch of formats.
+    /// The progress of the cluster's switch to the newer data format.
     pub fn switch_stage(&self) -> SwitchStage {
         let recorded = self.members.first().and_then(|first| first.info.value(FORMAT));
         let stages = [SwitchStage::Closed, SwitchStage::Done];

@@ -30,33 +30,35 @@ const PREFERRED: char = 'p';
 const ZONE: char = 'z';
 const STRATEGY: char = 's';
 
-/// Specification of a child that is to run under a name.
+/// The specification of a child: a supervised actor that the cluster runs under a name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Spec {
-    /// Kind by which a node finds the registered factory.
+    /// The child's kind (its actor type), by which a node finds the registered factory.
     pub kind: Kind,
     /// Arguments for the factory.
     pub args: Bytes,
-    /// Restart policy after the child ended.
+    /// Whether the child is restarted after it exits.
     pub restart: Restart,
-    /// Maximum number of restarts within `window`, counted over all nodes. The directory releases the name at the next
-    /// failure. Exactly 5 in 30 s is stored if the user set nothing, and means no limit. If the user set these values, the
-    /// window is one nanosecond longer.
+    /// Maximum number of restarts within `window`, counted across all nodes. At the next failure, the
+    /// registry frees the child's name.
+    ///
+    /// The values of exactly 5 restarts in 30 s mean that no limit was set, so restarts are unlimited. If you
+    /// set those same values explicitly, the stored window is one nanosecond longer.
     pub restarts_max: u32,
     /// Time window for `restarts_max`. Default 30 s.
     pub window: Duration,
-    /// Placement that selects the child's node. It also holds the child's labels: read it with [`Self::strategy`] and
-    /// [`Self::needs`].
+    /// The placement that selects the child's node. This field also encodes the labels that the child needs,
+    /// so read it with [`Self::strategy`] and [`Self::needs`].
     pub placing: PlacementStrategy,
 }
 
 impl Spec {
-    /// The labels and the zone that the child asks of its node.
+    /// The labels and the zone that the child requires or prefers on its node.
     pub fn needs(&self) -> Needs {
         read_placing(&self.placing).map_or(Needs::NONE, |(needs, _)| needs)
     }
 
-    /// The placement that selects among the nodes that fit the child's [needs](Self::needs).
+    /// The placement that selects among the nodes that meet the child's [needs](Self::needs).
     pub fn strategy(&self) -> PlacementStrategy {
         read_placing(&self.placing).map_or_else(|| self.placing.clone(), |(_, strategy)| strategy)
     }

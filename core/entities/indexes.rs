@@ -21,11 +21,13 @@ use super::messages::MARKS;
 use crate::table::{CollectionId, Row};
 use crate::wire::StableHasher;
 
-/// Maximum length of a value in an index, in bytes. A number or a `bool` takes 9, a time 13, and a text or a variant 3 more than its length.
+/// Maximum length of a value in an index, in bytes. A number or a `bool` takes 9 bytes, and a timestamp
+/// takes 13. A string or an enum variant takes 3 bytes more than its length.
 pub const VALUE_LEN_MAX: usize = 512;
-/// Maximum number of values that one entity has in one index.
+/// Maximum number of values that one entity can have in one index.
 pub const VALUES_MAX: usize = 64;
-/// Maximum number of indexes of one kind. With the other limits, it keeps the rows of a write within one log entry.
+/// Maximum number of indexes for one kind of entity. Together with the other limits, this ensures that the
+/// rows of a write fit into one log entry.
 pub const INDEXES_MAX: usize = 16;
 /// Key of the stamp.
 pub const STAMP: &[u8] = b"index.stamp";

@@ -15,10 +15,10 @@ pub const NAME_LEN_MAX: usize = 1024;
 /// Maximum length of a name that is stored inline, in bytes. With this limit a [`Name`] takes three words.
 const SHORT_LEN_MAX: usize = 22;
 
-/// A name: 1 to [`NAME_LEN_MAX`] bytes, often text. Names are ordered by their bytes and cheap to clone.
+/// A name in the registry: 1 to [`NAME_LEN_MAX`] bytes, which are often text. Names are ordered by their
+/// bytes, and are cheap to clone.
 ///
-/// Directories and each node's table of names compare names all the time. Short names are therefore stored inline,
-/// without a pointer to follow.
+/// The registry compares names very often, so short names are stored inline to avoid following a pointer.
 #[derive(Clone)]
 pub struct Name(Bytes);
 

@@ -25,9 +25,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::names::registry::claim::FencingToken;
 use crate::time::Moment;
 
-/// Maximum number of messages that wait on one node for the next actor under one name.
+/// Maximum number of messages that one node queues for one name, while it waits for the next actor with that
+/// name.
 pub const WAITING_MAX: usize = 4096;
-/// Maximum size of these messages in bytes. One message of the maximum length fits if no other waits.
+/// Maximum total size in bytes of the messages that one node queues for one name. A message of the maximum
+/// length fits if the queue is otherwise empty.
 pub const WAITING_BYTES_MAX: usize = 8 << 20;
 
 /// Permit for a message that was sent. Return it with [`MessageQueue::complete`] or [`MessageQueue::requeue`].

@@ -6,16 +6,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Epoch, Generation, PartitionId};
 
-/// Fencing token of a partition's primary. The fences of one partition are ordered, and the greater one always wins.
+/// The fencing token of a partition's primary. The fences of one partition are ordered, and the greater fence
+/// always wins.
 ///
-/// Send the fence to systems outside of tumen too. A system that remembers the greatest fence it saw, and rejects
-/// lesser ones, is safe from a primary that was suspended while another node replaced it. (See Burrows' sequencers in
-/// Chubby, 2006, and Kleppmann's fencing tokens.)
+/// Send the fence with your writes to systems outside of tumen. Such a system should remember the greatest
+/// fence that it has seen, and reject smaller ones. It is then safe from a stale primary that was suspended
+/// while another node replaced it. (See Burrows' sequencers in Chubby, 2006, and Kleppmann's fencing tokens.)
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Fence {
-    /// Generation of the cluster. It rises only if an operator forces the cluster to continue without a quorum.
+    /// The cluster's generation. It increases only if an operator forces the cluster to continue without a
+    /// quorum.
     pub generation: Generation,
-    /// Epoch of the partition. It rises each time the primary changes.
+    /// The partition's epoch. It increases each time the primary changes.
     pub epoch: Epoch,
     /// The partition. Fences of different partitions cannot be compared.
     pub partition: PartitionId,

@@ -6,12 +6,13 @@ use super::session::keys::KeyConflict;
 use crate::compat::{doubt, failure};
 use crate::ids::Version;
 
-/// Reason why a call has no reply. Each error states the next step, and whether anything may have changed.
+/// Why a call returned no reply. Each error states what to do next, and whether anything may have changed.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 // With a tag of one byte, each result that may hold this error is copied in unaligned pieces, which stalls the processor.
 #[repr(u64)]
 pub enum CallError {
-    /// The caller's snapshot is older than the receiver's. Nothing changed. Wait for `version`, then retry.
+    /// The caller's snapshot (its partition assignment) is older than the receiver's. Nothing changed. Wait
+    /// until the caller has `version`, then retry.
     #[error("the caller's snapshot is out of date, version {version} is current; nothing changed; retry")]
     Stale {
         /// Version of the receiver's snapshot.
@@ -32,7 +33,8 @@ pub enum CallError {
         /// True if the worker may have processed the call.
         changed: bool,
     },
-    /// A queue is full, or too long for the deadline. Nothing changed; retry later, or at a lower rate.
+    /// A queue is full, or is too long for the call to meet its deadline. Nothing changed. Retry later, or
+    /// send fewer calls per second.
     #[error(
         "overloaded: a queue is full, or too long for the deadline; nothing changed; retry later (for casts to a remote \
          worker, see `stream_casts`)"
@@ -65,8 +67,10 @@ impl CallError {
         matches!(self, Self::Stale { .. } | Self::NotReady | Self::Fenced { changed: false })
     }
 
-    /// True if the call may have changed something. For a rejection, that is known only to the error that the call has returned
-    /// and to its clones, not to one that you build from its text or deserialize.
+    /// True if the call may have changed something.
+    ///
+    /// For a rejection, only the error that the call returned and its clones carry this information. An error
+    /// that you deserialize, or build from the rejection's text, does not.
     pub const fn maybe_changed(&self) -> bool {
         match self {
             Self::Rejected(text) => doubt::is_in(text),
@@ -77,7 +81,7 @@ impl CallError {
         }
     }
 
-    /// Name of the error for programs, as in the HTTP API.
+    /// The error's machine-readable code, as used in the HTTP API.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::Stale { .. } => "stale",

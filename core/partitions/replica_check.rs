@@ -1,4 +1,5 @@
-//! Comparison of a partition's replicas: the hashes of their states are compared at the same position of the log.
+//! Checks that a partition's replicas are identical, by comparing the hashes of their states at the same log
+//! position.
 //!
 //! ```text
 //!  all replicas pause ─▶ the furthest position that one of them applied ─▶ all apply up to there ─▶ hashes ─▶ verdicts
@@ -19,40 +20,41 @@ use crate::sorting::SharedSort;
 pub enum Found {
     /// XXH3-64 of its state at the position.
     Hash(u64),
-    /// The replica did not reach the position in time. Its present position.
+    /// The replica did not reach the position in time. The value is its current position.
     Behind(LogPosition),
-    /// The replica had already passed the position before the request. Its present position. Compare again.
+    /// The replica had already passed the position before the request. The value is its current position. Run
+    /// the comparison again.
     Passed(LogPosition),
     /// The node has no replica, or its state cannot be serialised.
     Missing,
 }
 
-/// Result of the comparison of a replica with the primary's.
+/// The result of comparing a replica with the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// The state at the same position is the same.
+    /// The replica has the same state as the primary at the same log position.
     Equal,
-    /// The state at the same position is different, so one of the two replicas is wrong.
+    /// The replica's state differs from the primary's at the same log position, so one of the two is wrong.
     Differs,
-    /// The replica was not at the position in time. Its contents are unknown.
+    /// The replica did not reach the position in time. Its contents are unknown.
     Behind,
     /// The node has no replica that can be compared.
     Missing,
-    /// The node did not answer.
+    /// The node did not respond.
     Unreachable,
 }
 
 /// One replica in a report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// Its node.
+    /// The replica's node.
     pub node: NodeName,
     /// Result of the comparison.
     pub verdict: Verdict,
     /// Position of the replica, if known.
     pub position: Option<LogPosition>,
-    /// Hash of its state at the position of the primary's hash.
+    /// The hash of the replica's state, at the position at which the primary computed its own hash.
     pub hash: Option<u64>,
 }
 
@@ -65,28 +67,29 @@ pub struct PartitionReport {
     pub primary: NodeName,
     /// Position of the comparison.
     pub position: LogPosition,
-    /// XXH3-64 of the primary's own state at the position. `None`: the hash could not be computed, and nothing was
-    /// compared.
+    /// The XXH3-64 hash of the primary's own state at the position. `None` if the hash could not be computed,
+    /// so nothing was compared.
     pub hash: Option<u64>,
     /// The other replicas, by node.
     pub copies: Vec<CopyReport>,
 }
 
-/// Result of the comparison for all partitions that one node leads.
+/// The result of the comparison for all partitions whose primary is one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The partitions, in order.
     pub partitions: Vec<PartitionReport>,
 }
 
-/// Selects the position of the comparison: the furthest one. All its entries are certainly committed, and no replica
-/// has to go back.
+/// Selects the position for the comparison, which is the furthest one. All entries up to that position are
+/// known to be committed, and no replica has to go back.
 pub fn pick_position(positions: impl IntoIterator<Item = LogPosition>) -> Option<LogPosition> {
     positions.into_iter().max()
 }
 
 impl CopyReport {
-    /// Compares the state of a replica with the primary's hash at `at`. `None` in `found`: the node did not answer.
+    /// Compares the state of a replica with the primary's hash at `at`. `found` is `None` if the node did not
+    /// respond.
     pub fn of(node: NodeName, at: LogPosition, primary: Option<u64>, found: Option<Found>) -> Self {
         let (verdict, position, hash) = match found {
             Some(Found::Hash(hash)) if primary == Some(hash) => (Verdict::Equal, Some(at), Some(hash)),
@@ -109,7 +112,7 @@ impl PartitionReport {
         self.hash.is_some() && self.copies.iter().all(|copy| copy.verdict == Verdict::Equal)
     }
 
-    /// True if a replica has another state than the primary at the same position.
+    /// True if a replica's state differs from the primary's at the same position.
     pub fn differs(&self) -> bool {
         self.copies.iter().any(|copy| copy.verdict == Verdict::Differs)
     }

@@ -364,7 +364,8 @@ impl Account {
     }
 }
 
-/// Statistics of all partitions that a node has served. After merging, those of a cluster.
+/// Request statistics for all partitions that a node has served. Merge the statistics of all nodes to get
+/// those of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RequestStats {
     accounts: BTreeMap<PartitionId, Account>,
@@ -386,7 +387,8 @@ impl RequestStats {
         self.accounts.iter().map(|(partition, account)| (*partition, account))
     }
 
-    /// The worker of a partition or its node crashed. The outcome of its open requests stays unknown.
+    /// Records that a partition's worker or its node has crashed. The outcome of the requests in flight
+    /// remains unknown.
     pub fn handle_crash(&mut self, partition: PartitionId) {
         if let Some(account) = self.accounts.get_mut(&partition) {
             account.counts.write_off();
@@ -407,12 +409,12 @@ impl RequestStats {
         total
     }
 
-    /// True if no request was lost or ended twice.
+    /// True if no request was lost or completed twice.
     pub fn is_balanced(&self) -> bool {
         self.accounts.values().all(Account::is_balanced)
     }
 
-    /// True if every accepted request has ended exactly once.
+    /// True if every accepted request has completed exactly once.
     pub fn is_closed(&self) -> bool {
         self.is_balanced() && self.total().open() == 0
     }

@@ -25,7 +25,7 @@ pub enum RouteError {
     /// The key is longer than [`KEY_LEN_MAX`].
     #[error("a key has at most {KEY_LEN_MAX} bytes, this one has {0}")]
     KeyTooLong(usize),
-    /// The partition has no primary at present.
+    /// The partition currently has no primary.
     #[error("{0} has no primary at present")]
     NoPrimary(PartitionId),
 }

@@ -9,14 +9,14 @@ use crate::ids::name::Name;
 use crate::ids::{Kind, PartitionId};
 use crate::partitions::request::MessageId;
 
-/// The way in which the runtime runs a piece of the application's code.
+/// The role in which the runtime runs a piece of your application's code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Role {
     /// The worker of a partition.
     Worker,
-    /// A child.
+    /// A child: a supervised actor, which the cluster places and restarts.
     Child,
     /// A singleton.
     Singleton,
@@ -29,7 +29,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Its name, for people and programs.
+    /// The role's name, as used in both text and machine-readable output.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Worker => "worker",

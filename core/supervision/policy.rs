@@ -7,8 +7,11 @@ const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// Shorter pauses count as this one, so that an actor that always fails cannot occupy a thread.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// How the runtime restarts, stops and watches the actors of one kind. A kind sets it as its constant `SUPERVISION`, such as
-/// `Supervision::new().restart_after(Duration::from_secs(30))`. Pauses and time limits above a year count as a year.
+/// How the runtime restarts, stops and monitors the actors of one kind (actor type).
+///
+/// Set the policy in the kind's constant `SUPERVISION`, for example to
+/// `Supervision::new().restart_after(Duration::from_secs(30))`. Delays and timeouts longer than a year are
+/// capped at one year.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Supervision {
     first_pause: Duration,
@@ -25,7 +28,7 @@ pub struct Supervision {
 }
 
 impl Supervision {
-    /// After an instance has run for this time, its next failure has the first pause again.
+    /// Once an instance has run for this long, the restart backoff is reset to the first delay.
     pub const STABLE_AFTER: Duration = Duration::from_secs(30);
 
     /// Returns the default policy.
@@ -45,8 +48,10 @@ impl Supervision {
         }
     }
 
-    /// Sets the pauses before restarts. They double with each failure in a row. Default 20 ms to 5 s. `first` is raised to
-    /// 1 ms, and `longest` to `first`.
+    /// Sets the backoff before restarts. The delay starts at `first`, and doubles with each consecutive
+    /// failure up to `longest`. The default is 20 ms to 5 s.
+    ///
+    /// A `first` below 1 ms is raised to 1 ms, and a `longest` below `first` is raised to `first`.
     #[must_use]
     pub const fn pauses(mut self, first: Duration, longest: Duration) -> Self {
         self.first_pause = bounded(first, PAUSE_MIN);
@@ -54,16 +59,18 @@ impl Supervision {
         self
     }
 
-    /// Sets the time after which a start has failed. Default 20 s.
+    /// Sets the timeout after which a start counts as failed. The default is 20 s.
     #[must_use]
     pub const fn start_within(mut self, limit: Duration) -> Self {
         self.start_limit = bounded(limit, Duration::ZERO);
         self
     }
 
-    /// Sets how many children of the kind start at a time on one node, at least 1. By default there is no limit. Children with
-    /// waiting calls go first, and the wait doesn't count against [`Self::start_within`]. A start that waits for another child
-    /// lends it its place. Workers and entities ignore this.
+    /// Sets how many children of this kind may start concurrently on one node. The minimum is 1, and by
+    /// default there is no limit. Workers and entities ignore this setting.
+    ///
+    /// Children that have calls waiting for them start first. Time in the queue doesn't count against
+    /// [`Self::start_within`]. If a starting child waits for another child, it lends its slot to that child.
     ///
     /// ```
     /// # use tumen_core::supervision::Supervision;
@@ -75,17 +82,23 @@ impl Supervision {
         self
     }
 
-    /// Keeps the kind's children where they run when the nodes are rebalanced, by an operator or by `rebalance_children_after`.
-    /// They still leave a node that stops or is drained, and each set of shards stays even. Workers and entities ignore this.
+    /// Keeps the children of this kind on their nodes when the cluster is rebalanced, whether by an operator
+    /// or by `rebalance_children_after`.
+    ///
+    /// The children still move off a node that stops or is drained, and each set of shards is still spread
+    /// evenly. Workers and entities ignore this setting.
     #[must_use]
     pub const fn never_rebalanced(mut self) -> Self {
         self.is_rebalanced = false;
         self
     }
 
-    /// Deletes the saved state and the schedules that a child of the kind has left, this long after it was given up, failed its
-    /// first start or ended with its owner. That includes those of the children that it owned. By default they stay for the next
-    /// child with that name. Shards, workers and entities ignore this.
+    /// Sets how long the cluster keeps the saved state and the schedules of a child that is gone. The period
+    /// begins when the child exceeds its restart limit, fails its first start, or stops together with its
+    /// parent. The cluster then deletes this data, and also the data of the child's own children.
+    ///
+    /// By default, the data is kept for the next child with the same name. Shards, workers and entities
+    /// ignore this setting.
     ///
     /// ```
     /// # use {std::time::Duration, tumen_core::supervision::Supervision};
@@ -97,8 +110,8 @@ impl Supervision {
         self
     }
 
-    /// Sets the time that a running handler has to return once a stop is wanted, as OTP's `shutdown` does. Each stop hook
-    /// has the same time again. Default 8 s.
+    /// Sets how long a running handler may take to return once the actor has been asked to stop, like
+    /// `shutdown` in OTP. Each stop hook gets the same time again. The default is 8 s.
     ///
     /// ```
     /// # use {std::time::Duration, tumen_core::supervision::Supervision};
@@ -110,8 +123,8 @@ impl Supervision {
         self
     }
 
-    /// Sets the time after which log, health and metrics report a handler or hook that has not returned. It keeps running.
-    /// Default 10 s.
+    /// Sets the time after which a handler or hook that has not returned is reported as stuck in the log, the
+    /// health check and the metrics. The handler keeps running. The default is 10 s.
     ///
     /// ```
     /// # use {std::time::Duration, tumen_core::supervision::Supervision};
@@ -123,8 +136,8 @@ impl Supervision {
         self
     }
 
-    /// Sets the time after which a handler is dropped at its present `await`, and its actor restarts. By default there is no
-    /// such limit.
+    /// Sets a timeout for handlers. When it expires, the handler is cancelled at its current `await`, and the
+    /// actor restarts. By default there is no timeout.
     ///
     /// ```
     /// # use {std::time::Duration, tumen_core::supervision::Supervision};
@@ -136,9 +149,12 @@ impl Supervision {
         self
     }
 
-    /// Sets the time without a lease after which the kind's handlers, tasks and effects are dropped at their present `await`, so
-    /// that they free their connections and locks. Their actor restarts with the next lease. The default is 5 s, or the node's
-    /// `silence_grace` plus 2 s if that is longer. The node checks twice a second.
+    /// Sets how long this kind's handlers, tasks and effects stay paused while their node has no lease. After
+    /// that time, they are cancelled at their current `await`, so that they free their connections and locks.
+    /// Their actor restarts when the node has a lease again.
+    ///
+    /// The default is 5 s, or the node's `silence_grace` plus 2 s if that is longer. The node checks this
+    /// limit twice per second.
     ///
     /// ```
     /// # use {std::time::Duration, tumen_core::supervision::Supervision};
@@ -150,16 +166,20 @@ impl Supervision {
         self
     }
 
-    /// Lets linked tasks and ractor actors continue without a lease, until the node learns that their owner is replaced. A node
-    /// that is cut off then runs them beside their successors, so they must send the fencing token with each write.
+    /// Lets linked tasks and ractor actors keep running while their node has no lease, until the node learns
+    /// that the actor that spawned them has been replaced.
+    ///
+    /// On an isolated node, they then run concurrently with their successors on another node. They must
+    /// therefore send the fencing token with each write.
     #[must_use]
     pub const fn run_until_replaced(mut self) -> Self {
         self.runs_without_lease = true;
         self
     }
 
-    /// Returns the pause after this number of failures in a row, counted from 1. `random` takes up to half of it off, so
-    /// that actors that failed together do not start together.
+    /// Returns the restart delay after this number of consecutive failures, counted from 1. `random` adds
+    /// jitter by shortening the delay by up to half, so that actors that failed together do not restart
+    /// together.
     pub const fn pause(&self, failures: u32, random: u64) -> Duration {
         let factor = 2_u64.saturating_pow(failures.saturating_sub(1));
         let grown = (self.first_pause.as_nanos() as u64).saturating_mul(factor);
@@ -168,57 +188,57 @@ impl Supervision {
         Duration::from_nanos(full - random % (full / 2))
     }
 
-    /// The first of the [pauses](Self::pauses).
+    /// The first restart delay, as set with [`pauses`](Self::pauses).
     pub const fn first_pause(&self) -> Duration {
         self.first_pause
     }
 
-    /// The longest of the [pauses](Self::pauses).
+    /// The longest restart delay, as set with [`pauses`](Self::pauses).
     pub const fn longest_pause(&self) -> Duration {
         self.longest_pause
     }
 
-    /// The time of [`Self::start_within`].
+    /// The timeout that was set with [`Self::start_within`], or its default.
     pub const fn start_limit(&self) -> Duration {
         self.start_limit
     }
 
-    /// The number of [`Self::starts_max`], if it is set.
+    /// The limit that was set with [`Self::starts_max`], if any.
     pub const fn concurrent_starts(&self) -> Option<u32> {
         self.starts_limit
     }
 
-    /// False after [`Self::never_rebalanced`].
+    /// Returns `false` if [`Self::never_rebalanced`] was called.
     pub const fn is_rebalanced(&self) -> bool {
         self.is_rebalanced
     }
 
-    /// The time of [`Self::keep_state_for`], if it is set.
+    /// The period that was set with [`Self::keep_state_for`], if any.
     pub const fn state_retention(&self) -> Option<Duration> {
         self.state_retention
     }
 
-    /// The time of [`Self::stop_within`].
+    /// The timeout that was set with [`Self::stop_within`], or its default.
     pub const fn stop_limit(&self) -> Duration {
         self.stop_limit
     }
 
-    /// The time of [`Self::stuck_after`].
+    /// The threshold that was set with [`Self::stuck_after`], or its default.
     pub const fn stuck_limit(&self) -> Duration {
         self.stuck_limit
     }
 
-    /// The time of [`Self::drop_paused_after`], if it is set.
+    /// The timeout that was set with [`Self::drop_paused_after`], if any.
     pub const fn paused_limit(&self) -> Option<Duration> {
         self.paused_limit
     }
 
-    /// True after [`Self::run_until_replaced`].
+    /// Returns `true` if [`Self::run_until_replaced`] was called.
     pub const fn runs_without_lease(&self) -> bool {
         self.runs_without_lease
     }
 
-    /// The time of [`Self::restart_after`], if it is set.
+    /// The timeout that was set with [`Self::restart_after`], if any.
     pub const fn handler_limit(&self) -> Option<Duration> {
         self.handler_limit
     }

@@ -30,12 +30,13 @@ pub type Event = crate::cluster::topics::Event<Arc<Message>>;
 pub struct PublishReport {
     /// Subscribers on this node. Each of them has the message in its queue.
     pub local: usize,
-    /// Subscribers on other nodes to which the message is on its way, according to their latest announcements.
+    /// Subscribers on other nodes to which the message is in flight, according to those nodes' latest
+    /// announcements.
     pub remote: usize,
-    /// Number of those nodes.
+    /// Number of other nodes to which the message is in flight.
     pub nodes: usize,
-    /// Subscribers on other nodes that do not receive the message, because the queue of their node is full. They
-    /// receive [`Event::Missed`](crate::cluster::topics::Event::Missed).
+    /// Subscribers on other nodes that will not receive the message, because the queue for their node is
+    /// full. They receive [`Event::Missed`](crate::cluster::topics::Event::Missed) instead.
     pub lost: usize,
 }
 
@@ -67,7 +68,7 @@ pub enum Effect {
     },
 }
 
-/// Summary of a topic, as one node knows it.
+/// A summary of a topic, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicInfo {
     /// Name of the topic.
@@ -76,7 +77,7 @@ pub struct TopicInfo {
     pub local: usize,
     /// Number of subscribers on each other node, according to their latest announcements.
     pub remote: Vec<(NodeName, u32)>,
-    /// Nodes with a current value, as far as this node knows, sorted.
+    /// The nodes that are known to have a retained value for the topic, sorted.
     pub retained_by: Vec<NodeName>,
 }
 

@@ -24,9 +24,10 @@ use crate::calls::kept_reply::KeptReply;
 use crate::supervision::{Failure, StopSignal};
 use crate::tasks::Tasks;
 
-/// Default for the maximum duration of a child's start.
+/// The default timeout for the start of a child.
 pub const START_WITHIN: Duration = Supervision::new().start_limit();
-/// Default for the time that a stopping child has for its handler, and again for each hook.
+/// The default time that a stopping child gets to finish its running handler. Each stop hook gets the same
+/// time again.
 pub const STOP_WITHIN: Duration = Supervision::new().stop_limit();
 
 /// Name of a child in logs, metrics and health. A singleton is a child that is always restarted.

@@ -56,11 +56,12 @@ impl fmt::Debug for Resolver {
     }
 }
 
-/// An actor lost a name, because another actor took it while its node was cut off.
+/// An actor has lost a name, because another actor registered the name while the first actor's node was
+/// isolated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NameLost {
     /// The name.
     pub name: Name,
-    /// The new holder. `None`: no actor holds the name at present.
+    /// The new holder, or `None` if no actor currently holds the name.
     pub to: Option<ActorAddress>,
 }

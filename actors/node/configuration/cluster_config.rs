@@ -82,16 +82,17 @@ pub(crate) struct ClusterConfig {
     unacked_writes: Mutex<UnackedWrites>,
 }
 
-/// Why a write returned no version.
+/// Why a write to the cluster's configuration returned no version.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigFailure {
     /// The key or the value is invalid. Nothing was sent.
     #[error("{0}; nothing was changed")]
     Invalid(#[from] Invalid),
-    /// The voters refused the write. Nothing changed.
+    /// The voters rejected the write. Nothing changed.
     #[error(transparent)]
     Refused(#[from] Refused),
-    /// `NoQuorum`: nothing changed. `Timeout`: the write may have been applied, or may still be applied later.
+    /// The request failed. After `NoQuorum`, nothing changed. After `Timeout`, the write may have been
+    /// applied, or may still be applied later.
     #[error(transparent)]
     Call(#[from] request::PublicCallError),
     /// The write was applied, and the change has not reached this node yet.
@@ -99,17 +100,18 @@ pub enum ConfigFailure {
     NotVisible(ConfigVersion),
 }
 
-/// Report about a write on the topic `control`. It has no effect on the write.
+/// A progress report about a configuration write, published on the topic `control`. The report does not
+/// affect the write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ConfigWriteStep {
-    /// The publisher requests that the voters commit a write.
+    /// The publishing node has asked the voters to commit a write.
     Requested {
         /// Id of the write.
         id: u64,
         /// Key that is written.
         key: Key,
     },
-    /// The publisher is a voter, and has applied the write.
+    /// The publishing node is a voter, and has applied the write.
     Acked {
         /// Id of the write.
         id: u64,
@@ -119,7 +121,7 @@ pub enum ConfigWriteStep {
 }
 
 impl ConfigWriteStep {
-    /// Decodes a message of the topic. `None`: it is not such a report.
+    /// Decodes a message from the topic `control`. Returns `None` if the message is not such a report.
     pub fn read(message: &Message) -> Option<Self> {
         codec::decode(&message.body, transport::CONTROL_LEN_MAX).ok()
     }

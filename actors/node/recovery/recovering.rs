@@ -48,20 +48,21 @@ const SERVES_WITHIN: Duration = Duration::from_secs(15);
 /// Interval between checks that it serves.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
-/// The remains of a cluster, as seen by the node that would continue it alone.
+/// What is left of a cluster that has lost its majority, as seen by the node that would recover it alone.
 #[derive(Clone, Debug)]
 pub struct Survey {
-    /// The generation that would end.
+    /// The cluster's current generation, which the recovery would replace.
     pub lineage: Lineage,
-    /// The newest snapshot that the node has.
+    /// The newest snapshot (committed partition assignment) that the node has.
     pub plan: Arc<Snapshot>,
-    /// The members that cannot be reached. They must be stopped, and remain so until the recovery is over.
+    /// The unreachable members. You must stop them, and keep them stopped until the recovery is complete.
     pub missing: BTreeSet<NodeName>,
-    /// The other nodes that can be reached. They drop their data and join.
+    /// The other reachable nodes. They discard their data and join the recovered cluster.
     pub reachable: BTreeSet<NodeName>,
-    /// The remains of each replicated partition.
+    /// What is left of each replicated partition.
     pub remains: Vec<Remains>,
-    /// Another reachable node that would keep more data. The recovery should start there.
+    /// Another reachable node from which a recovery would preserve more data. If this is set, recover from
+    /// that node instead.
     pub better: Option<NodeName>,
     /// True if the node has the cluster configuration. Otherwise the next generation starts with an empty one.
     pub knows_configuration: bool,
@@ -72,17 +73,17 @@ pub struct Survey {
 pub struct Recovered {
     /// The new generation.
     pub lineage: Lineage,
-    /// Version of its first snapshot.
+    /// The version of the new generation's first snapshot.
     pub version: Version,
 }
 
-/// Why a cluster was not recovered. Nothing changed, except where a variant mentions a change.
+/// Why a cluster was not recovered. Nothing changed, unless the variant mentions a change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotRecovered {
-    /// The node is not cut off, or has not been for long enough.
+    /// The node is not isolated, or has not been isolated for long enough.
     #[error("no recovery is needed: {0}; nothing was changed")]
     NotNeeded(String),
-    /// The node has no data with which the cluster could continue.
+    /// The node has no data from which the cluster could be recovered.
     #[error("this node cannot continue the cluster: {0}; nothing was changed")]
     Unable(String),
     /// The operator has not confirmed that all of these nodes are stopped.
@@ -91,7 +92,7 @@ pub enum NotRecovered {
         listed(.0)
     )]
     Unconfirmed(BTreeSet<NodeName>),
-    /// Nodes that were confirmed as stopped can be reached, or are no members.
+    /// These nodes were confirmed as stopped, but they are reachable or are not members.
     #[error("{} answered or is not a member, so it cannot be confirmed as stopped; nothing was changed", listed(.0))]
     NotStopped(BTreeSet<NodeName>),
     /// Another node has newer or less damaged replicas.
@@ -102,13 +103,13 @@ pub enum NotRecovered {
     Better {
         /// The other node.
         node: NodeName,
-        /// Number of partitions of which a reachable node has newer data.
+        /// Number of partitions for which a reachable node has newer data.
         partitions: usize,
     },
-    /// The next generation has begun, and this node does not serve in it yet.
+    /// The next generation has begun, but this node is not serving in it yet.
     #[error("the new generation has begun, but this node does not serve in it yet: see its log and /ready")]
     Slow,
-    /// The Raft store could not be replaced. This node ends.
+    /// The Raft store could not be replaced. This node shuts down.
     #[error(
         "the recovery failed: {0}; this node ends, start it again and look at `tumen status` before you repeat it"
     )]

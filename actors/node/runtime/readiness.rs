@@ -11,57 +11,60 @@ use super::Runtime;
 use crate::node::placement::placement_reports;
 use crate::node::recovery::recovering;
 
-/// Why a node does not serve yet. The node keeps trying by itself.
+/// Why a node is not ready to serve. The node keeps trying automatically.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
-    /// The node has no snapshot.
+    /// The node has not received a snapshot (the committed partition assignment) yet.
     #[error("this node has no snapshot yet: {0}")]
     NoPlan(String),
-    /// The newest snapshot does not list this boot.
+    /// The newest snapshot does not list this boot, that is, this run of the node's process.
     #[error("this boot is not a member yet: {0}")]
     NotMember(String),
-    /// The node has no lease.
+    /// The node has no lease, so it is not allowed to serve.
     #[error("this node has no lease: {0}")]
     NoLease(String),
     /// The node has not received the cluster's configuration yet.
     #[error("this node has not received the cluster configuration yet")]
     NoConfiguration,
-    /// The node should vote, and does not yet. Until it does, the cluster may not survive the loss of another node.
+    /// The node should be a voter, but is not one yet. Until it becomes a voter, the cluster may not survive
+    /// the loss of another node.
     #[error("this node does not vote yet")]
     NotVoting,
-    /// Some of the node's partitions do not run yet.
+    /// Some of the node's partitions are not running yet.
     #[error(
         "{running} of {wanted} partitions are running{}",
         .failing.as_ref().map(|why| format!(": {why}")).unwrap_or_default()
     )]
     Starting {
-        /// Number of partitions that run.
+        /// Number of partitions that are running.
         running: usize,
-        /// Number of partitions that should run.
+        /// Number of partitions that should be running.
         wanted: usize,
-        /// Error of a worker that failed to start, if one did.
+        /// The error of a worker that failed to start, if any.
         failing: Option<String>,
     },
-    /// Another version of the application wrote replicas on this node.
+    /// This program cannot read some replicas on this node, because another version of the application wrote
+    /// them.
     #[error(
         "{count} replicas on this node cannot be read by this program, such as that of {partition}: {why}. Their \
          data is kept; start the version of the application that wrote them, or one that reads both \
          (docs/guide/new-versions.md)"
     )]
     Unreadable {
-        /// Number of these replicas.
+        /// Number of unreadable replicas.
         count: usize,
-        /// The partition of one of them.
+        /// The partition of one unreadable replica.
         partition: PartitionId,
-        /// The reason why that one cannot be read, with the worker's kind and the field.
+        /// Why that replica cannot be read, including the worker's kind and the field.
         why: String,
     },
-    /// The node catches up after its start or an absence. Until it has, some data may not survive the loss of another node.
+    /// The node is catching up after its start or an absence. Until it has caught up, some data may not
+    /// survive the loss of another node.
     #[error("{whole} of {all} partitions with a replica here are complete, see `tumen partitions --moves`")]
     Copying {
-        /// Number of partitions with a replica here that are complete.
+        /// Number of partitions whose replica on this node is complete.
         whole: usize,
-        /// Number of partitions with a replica here.
+        /// Number of partitions that have a replica on this node.
         all: usize,
     },
     /// The node is stopping.

@@ -7,17 +7,19 @@ use tumen_core::partitions::identity::{KeyDigest, KeyLenError};
 
 use crate::call_chain;
 
-/// Options of a call.
+/// Options for a call.
 #[derive(Clone, Copy, Debug)]
 pub struct CallOptions {
-    /// Maximum wait of the caller, over all tries together. Default 5 s.
+    /// The caller's timeout, for all attempts together. The default is 5 s.
     pub within: Duration,
-    /// True if the message may be handled twice without harm. Then the router also sends it again after a try that may
-    /// have been handled, for example if the node died. The router always repeats messages to replicated workers,
-    /// because these recognise a repetition and apply it once.
+    /// True if it is safe to handle the message twice. The router then also retries after an attempt that may
+    /// have been handled, for example if the receiving node died.
+    ///
+    /// The router always retries messages to replicated workers, because those workers detect duplicates and
+    /// apply each message once.
     pub idempotent: bool,
-    /// Key by which a replicated worker detects duplicates, from whichever node they come. Without a key it still
-    /// detects the repetitions that this node's router sends.
+    /// The key by which a replicated worker detects duplicates, whichever node sends them. Without a key, the
+    /// worker still detects retries by this node's router.
     pub idempotency_key: Option<IdempotencyKey>,
 }
 
@@ -35,9 +37,13 @@ impl CallOptions {
     }
 }
 
-/// A name that the sender chooses for one message. The worker applies messages with the same key once and returns the
-/// first reply to each of them. It remembers a key for at least an hour. A different message with the same key is
-/// refused. A key belongs to one entity, or to one kind of worker and one key of a call: others may use it too.
+/// A unique id that the sender chooses for one message, so that the message is safe to retry.
+///
+/// The worker applies messages with the same key only once, and returns the first reply for each duplicate.
+/// It remembers a key for at least an hour. A different message with the same key is rejected.
+///
+/// An idempotency key is scoped to one entity, or to one kind of worker and one routing key. Calls to other
+/// receivers may use the same idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 // Stored as bytes, because the alignment of a `u128` would enlarge the future of every call.
 pub struct IdempotencyKey([u8; 16]);

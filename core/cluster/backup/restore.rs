@@ -63,13 +63,13 @@ pub struct Restore {
 pub enum Stage {
     /// Records are being written. No handler, hook, timer or reminder runs, and no child starts.
     Data,
-    /// All records are written, and the children of the backup start. Timers and reminders still wait, because they may
-    /// need these children.
+    /// All records have been written, and the children from the backup are starting. Timers and reminders are
+    /// still paused, because they may need these children.
     Children,
 }
 
 impl Stage {
-    /// What waits in this stage, for people.
+    /// A human-readable description of what is paused in this stage.
     pub const fn effect(self) -> &'static str {
         match self {
             Self::Data => "calls are refused, and nothing runs",

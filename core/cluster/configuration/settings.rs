@@ -20,7 +20,7 @@ pub const REPLICATION_MAX: u32 = 16;
 /// One setting of a running cluster, with its new value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterSetting {
-    /// Guarantee of an acknowledged write.
+    /// The guarantee for an acknowledged write.
     Mode(Mode),
     /// Number of replicas of each partition, the primary included: 1 to [`REPLICATION_MAX`].
     Replication(u32),
@@ -34,7 +34,7 @@ pub enum InvalidSetting {
     /// No setting has this name.
     #[error("unknown setting {0:?}: expected lease, min-replicas, mode, replication or strategy")]
     Unknown(String),
-    /// The setting is fixed when a cluster is founded.
+    /// The setting is fixed when a cluster is bootstrapped.
     #[error(
         "{0} is fixed when a cluster is founded: found another cluster with the wanted value, and transfer the data \
          with `tumen backup` and `tumen restore`"
@@ -47,13 +47,13 @@ pub enum InvalidSetting {
         setting: String,
         /// The requested value.
         value: String,
-        /// Reason why it is invalid.
+        /// Why the value is invalid.
         why: String,
     },
 }
 
 impl ClusterSetting {
-    /// Parses a setting from its name and its value, both as people write them.
+    /// Parses a setting from its name and its value, both in the form in which an operator types them.
     ///
     /// # Errors
     /// The setting is unknown or cannot be changed, or the value is invalid for it.
@@ -71,7 +71,7 @@ impl ClusterSetting {
         setting.validate().map(|()| setting)
     }
 
-    /// Checks the value. It accepts any name of a strategy, because only the leader knows which strategies exist.
+    /// Checks the value. Any strategy name is accepted, because only the leader knows which strategies exist.
     ///
     /// # Errors
     /// The value is invalid.
@@ -103,7 +103,7 @@ impl ClusterSetting {
         }
     }
 
-    /// Returns a group's settings with this one applied. The names' partitions follow only the mode.
+    /// Returns a group's settings with this setting applied. Only the mode applies to the name directories.
     #[must_use]
     pub fn applied(&self, group: GroupId, spec: &GroupSpec) -> GroupSpec {
         let mut spec = spec.clone();
@@ -194,12 +194,12 @@ pub struct Difference {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DifferenceKind {
-    /// The value is fixed when the cluster is founded, so the node cannot take part.
+    /// The value was fixed when the cluster was bootstrapped, so the node cannot participate.
     Fixed,
-    /// The node's operator expects more than the cluster guarantees: acknowledged writes survive fewer failures than
-    /// expected.
+    /// The node was configured for a stronger guarantee than the cluster provides. Acknowledged writes
+    /// survive fewer failures than the operator expects.
     Stronger,
-    /// The current value guarantees as much or more.
+    /// The current value provides an equal or stronger guarantee.
     Harmless,
 }
 

@@ -153,12 +153,13 @@ pub struct AcceptLossOutcome {
     pub version: Version,
     /// The partition.
     pub partition: PartitionId,
-    /// Its new epoch.
+    /// The partition's new epoch.
     pub epoch: Epoch,
-    /// The replicas that the partition continues with, each with the position of its last entry. If empty, the partition
-    /// restarts empty.
+    /// The replicas with which the partition continues, each with the position of its last log entry. If
+    /// there are none, the partition restarts empty.
     pub survivors: Vec<(ReplicaId, LogPosition)>,
-    /// Replicas that were in sync and are not any longer. Entries that only they hold are abandoned.
+    /// The replicas that were in sync before, and no longer are. Log entries that only these replicas have
+    /// are discarded.
     pub given_up: Vec<ReplicaId>,
 }
 

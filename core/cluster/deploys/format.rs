@@ -27,15 +27,15 @@ pub enum Format {
     Positional = 1,
     /// Format 2: values have field names.
     Named = 2,
-    /// Format 3, after the switch: data is stored as rows of tables.
+    /// Format 3, after the cluster has switched formats: data is stored as rows in tables.
     Tables = 3,
 }
 
 impl Format {
-    /// The newest format of this build.
+    /// The newest format that this build supports.
     pub const NEWEST: Self = Self::Tables;
 
-    /// The number that people, JSON and metrics use.
+    /// The format's number, as shown in messages, JSON and metrics.
     pub const fn number(self) -> u32 {
         self as u32
     }
@@ -67,8 +67,8 @@ impl SwitchStage {
 }
 
 impl Snapshot {
-    /// Returns whether the cluster has switched to [`Format::Tables`]. If so, it has in every later snapshot, and all
-    /// members have [`Feature::Tables`].
+    /// Returns whether the cluster has switched to [`Format::Tables`]. If so, every later snapshot has that
+    /// format too, and all members support [`Feature::Tables`].
     pub fn has_tables(&self) -> bool {
         self.switch_stage() == SwitchStage::Done
     }
@@ -78,7 +78,7 @@ impl Snapshot {
         if self.has_tables() { Format::Tables } else { format_of(self) }
     }
 
-    /// The members that lack a feature, whatever their status.
+    /// The members that don't support a feature, whatever their status.
     pub fn members_without(&self, feature: Feature) -> Vec<NodeName> {
         let older = self.members.iter().filter(|member| !member.info.has(feature));
         older.map(|member| member.name().clone()).collect()

@@ -161,16 +161,17 @@ impl KnownKinds {
 }
 
 impl Snapshot {
-    /// Returns whether the users' partitions have to keep replicated state from now on, because a member brings the first
-    /// replicated kind. An older version without such a kind wouldn't open its partitions.
+    /// Returns whether the user partitions must keep replicated state from now on, because a member has
+    /// registered the first replicated kind. An older version without such a kind wouldn't open its
+    /// partitions.
     pub fn gets_replicated_state(&self) -> bool {
         !self.users().spec.replicated
             && self.members.iter().any(|member| member.info.shows(Mark::Replicates))
             && self.reads_kind_names()
     }
 
-    /// Returns whether a partition has a log. Older versions keep one for their replicated kinds even if the group's
-    /// settings don't provide for it.
+    /// Returns whether a partition has a log. Older versions keep a log for their replicated kinds even if
+    /// the group's settings don't require one.
     pub fn has_log(&self, partition: PartitionId, numbering: Option<&Numbering>) -> bool {
         partition.group != GroupId::Users
             || self.users().spec.replicated
@@ -178,7 +179,7 @@ impl Snapshot {
             || self.assignment(partition).is_some_and(|assignment| !assignment.members.is_empty())
     }
 
-    /// Returns the reason why a replicated kind with this mode of its own must not run in the users' partitions yet.
+    /// Returns why a replicated kind that declares this mode must not run in the user partitions yet.
     pub fn kind_obstacle(
         &self,
         numbering: &Numbering,

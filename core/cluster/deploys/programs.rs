@@ -92,17 +92,18 @@ fn holders(members: &[Member]) -> impl Iterator<Item = &NodeInfo> {
 }
 
 impl Snapshot {
-    /// The members that aren't callers.
+    /// The members that aren't caller-only nodes.
     pub fn servers(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !member.info.is_caller())
     }
 
-    /// Returns whether a member that can hold partitions has this kind.
+    /// Returns whether any member that can host partitions has registered this kind.
     pub fn runs(&self, kind: PartitionKind<'_>) -> bool {
         holders(&self.members).any(|node| node.runs(kind))
     }
 
-    /// Returns whether a member has no replica of the users' partitions because it could run nothing in them.
+    /// Returns whether a member gets no replicas of the user partitions, because it has no kind that could
+    /// run in them.
     pub fn leaves_out(&self, member: &Member) -> bool {
         let index = self.member_index(member.name().as_str());
         member.info.runs_nothing()
@@ -113,7 +114,8 @@ impl Snapshot {
             })
     }
 
-    /// Returns which calls fail because a member lacks a kind. `None`: other members serve all of them.
+    /// Describes the calls that fail because a member hasn't registered a kind. Returns `None` if other
+    /// members serve all of those calls.
     pub fn calls_failing_without(&self, member: &Member, kind: PartitionKind<'_>) -> Option<String> {
         let users = self.users();
         let primaries = users.assignments.iter().filter_map(|assignment| self.primary(assignment));

@@ -38,7 +38,8 @@ impl NodeInfo {
 }
 
 impl Snapshot {
-    /// The oldest release among the members, whatever their status. Without members, it is this build's.
+    /// The oldest release that any member runs, whatever its status. If there are no members, returns the
+    /// release of this build.
     pub fn oldest_release(&self) -> Release {
         self.members.iter().map(|member| member.info.release()).min().unwrap_or(LAST_FEATURES[0].0)
     }

@@ -13,33 +13,34 @@ pub enum Trouble {
     Blocking,
     /// A handler or hook has not returned within its kind's `stuck_after`.
     Stuck,
-    /// Actors of its kind fail again and again.
+    /// Actors of this kind fail repeatedly.
     KeepsFailing,
-    /// Its mailbox is full, or calls expire in it.
+    /// The actor's mailbox is full, or calls expire in the mailbox.
     Overloaded,
-    /// Its start fails, and is tried again.
+    /// The actor fails to start, and the start is being retried.
     FailsToStart,
-    /// It has exceeded its limit of restarts, and does not run.
+    /// The actor has exceeded its restart limit, and is no longer running.
     GivenUp,
-    /// A node that should run it has not registered its kind.
+    /// A node that should run the actor has not registered the actor's kind.
     LacksKind,
-    /// Its code was running at several crashes of a process.
+    /// The actor's code was running during several process crashes.
     CrashesNode,
-    /// It is the singleton of a builder, and no member declares it any more.
+    /// The actor is a singleton that was declared on a builder, and no member declares it any more.
     Undeclared,
-    /// It requires labels, and no node that could run it has them.
+    /// The actor requires labels, and no node that could run the actor has them.
     WaitsForNode,
-    /// An escalation or a replacement has deleted its saved state or schedules.
+    /// The actor's saved state or schedules were deleted, because a failure was escalated or the actor was
+    /// replaced.
     StateDropped,
 }
 
 impl Trouble {
-    /// Its name for programs.
+    /// The machine-readable name of the problem.
     pub fn as_str(self) -> &'static str {
         self.code().trim_start_matches("actor_")
     }
 
-    /// The code of its reason of health.
+    /// The code of the corresponding health reason.
     pub const fn code(self) -> &'static str {
         match self {
             Self::Blocking => "actor_blocking",

@@ -16,18 +16,21 @@ const BALANCED_STRATEGY: &str = "balanced";
 /// Balance of one group of partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balance {
-    /// Minimum number of primaries that have to move before every node leads its share of the partitions that it holds.
+    /// Minimum number of primaries that must move for every node to be the primary of a fair share of the
+    /// partitions that it hosts.
     pub primary_moves: u64,
     /// Minimum number of replicas that have to move before every node has its share.
     pub copy_moves: u64,
-    /// Difference between the most and the fewest primaries on a node. Different weights make it large by necessity.
+    /// The difference between the largest and the smallest number of primaries on a node. It is necessarily
+    /// large if the nodes' weights differ.
     pub imbalance_primaries: u32,
-    /// Difference between the most and the fewest replicas on a node. Different weights and zones make it large by
-    /// necessity.
+    /// The difference between the largest and the smallest number of replicas on a node. It is necessarily
+    /// large if weights and zones differ.
     pub imbalance_copies: u32,
     /// Number of partitions with more replicas in one zone than necessary.
     pub zone_violations: u32,
-    /// True if the strategy guarantees balance, so that an uneven distribution is a reason.
+    /// True if the placement strategy guarantees balance. Only then does the health check report an
+    /// imbalance.
     pub judged: bool,
 }
 

@@ -9,26 +9,27 @@ use super::{Assessment, NodeHealth, Reason, Status};
 use crate::ids::NodeName;
 use crate::sorting::CollectOrdered;
 
-/// A health status that became better or worse. A change of numbers alone is no change.
+/// A health status that has improved or worsened. No change is reported if only the numbers in a reason have
+/// changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Change {
-    /// Change of the whole cluster.
+    /// The health of the whole cluster has changed.
     Cluster {
-        /// The former status. `None` at the first check.
+        /// The previous status, or `None` at the first check.
         from: Option<Status>,
         /// The new status.
         to: Status,
-        /// Reasons that count from now on.
+        /// The reasons that have become active.
         raised: Vec<Reason>,
-        /// Reasons that no longer count, with their last numbers.
+        /// The reasons that have cleared, with their last numbers.
         cleared: Vec<Reason>,
     },
-    /// Change of one member.
+    /// The health of one member has changed.
     Node {
         /// The member.
         node: NodeName,
-        /// The former status.
+        /// The previous status.
         from: Status,
         /// The new status. `None` if the node is no longer a member.
         to: Option<Status>,

@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Stage {
-    /// The disk refuses reads. They are retried.
+    /// Reads from the disk fail, and are being retried.
     ReadErrors,
-    /// The rows are being fetched, or the files written again.
+    /// The node is fetching the rows, or rewriting the files.
     Repairing,
-    /// Only nodes that can't provide them now may have the rows.
+    /// The only nodes that may have the rows can't currently provide them.
     Waiting,
     /// No replica can read the rows.
     Lost,
 }
 
 impl Stage {
-    /// The code of its health reason.
+    /// The code of the corresponding health reason.
     pub const fn code(self) -> &'static str {
         match self {
             Self::ReadErrors => "disk_unreadable",
@@ -28,7 +28,7 @@ impl Stage {
         }
     }
 
-    /// What a node at this stage does or has, for people.
+    /// A human-readable description of a node at this stage. In a sentence, it follows the node's name.
     pub const fn predicate(self) -> &'static str {
         match self {
             Self::ReadErrors => "gets errors from its disk when it reads table files",

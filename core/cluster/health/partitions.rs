@@ -19,11 +19,11 @@ pub struct Told {
     pub epoch: Epoch,
     /// State of the partition.
     pub state: State,
-    /// Number of in-sync replicas on present nodes.
+    /// Number of in-sync replicas on available nodes.
     pub here: u32,
-    /// Lag of the slowest present replica, in entries.
+    /// The lag of the slowest available replica, in log entries.
     pub behind: u64,
-    /// Number of entries that fewer replicas have than the write quorum needs.
+    /// Number of log entries that have not reached the write quorum yet.
     pub waiting: u64,
 }
 
@@ -47,8 +47,9 @@ impl Told {
         }
     }
 
-    /// Returns the report of a primary whose program can't read the partition. Older versions take the partition for one
-    /// that opens. The mark is a waiting entry, which no opening partition has.
+    /// Returns the report of a primary whose program can't read the partition. Older versions interpret this
+    /// report as a partition that is opening. Newer versions recognise it by a waiting log entry, which an
+    /// opening partition never has.
     #[must_use]
     pub const fn unserved(self) -> Self {
         Self { state: State::Opening, here: 0, waiting: 1, ..self }
@@ -71,22 +72,22 @@ impl Told {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Standing {
-    /// It is served.
+    /// The partition is being served.
     Serving,
-    /// It is moving to another primary.
+    /// The partition is moving to another primary.
     Releasing,
-    /// Its primary waits for other replicas before it serves.
+    /// The primary is waiting for other replicas before it starts serving.
     Opening,
-    /// It is served, but too few replicas are present for a write.
+    /// The partition is being served, but too few replicas are available to accept writes.
     Stalled,
-    /// No node is left to be its primary.
+    /// No node is left to be the partition's primary.
     Unserved,
     /// Too few replicas are left to determine what was written.
     Lost,
 }
 
 impl Standing {
-    /// Its name, for people and programs.
+    /// The state's name, as used in both text and machine-readable output.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Serving => "serving",
@@ -104,22 +105,22 @@ impl Standing {
 pub struct PartitionHealth {
     /// The partition.
     pub id: PartitionId,
-    /// Its state.
+    /// The partition's state.
     pub standing: Standing,
-    /// Wanted number of replicas.
+    /// The desired number of replicas.
     pub total: u32,
-    /// Number of them that are planned on present nodes.
+    /// Number of replicas that are assigned to available nodes.
     pub planned: u32,
-    /// Number of them that are in sync on present nodes.
+    /// Number of in-sync replicas on available nodes.
     pub healthy: u32,
-    /// Lag of the slowest present replica in entries, as last reported by its primary.
+    /// The lag of the slowest available replica in log entries, as last reported by the primary.
     pub behind: u64,
-    /// Number of entries that fewer replicas have than a write needs, as last reported by its primary.
+    /// Number of log entries that have not reached the write quorum yet, as last reported by the primary.
     pub waiting: u64,
 }
 
 impl PartitionHealth {
-    /// Its status at this check.
+    /// The partition's health status in this check.
     pub const fn status(&self) -> Status {
         match self.standing {
             Standing::Lost | Standing::Unserved | Standing::Stalled => Status::Critical,

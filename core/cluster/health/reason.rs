@@ -19,21 +19,21 @@ const LINKS_NAMED_MAX: usize = 8;
 /// report, and is shorter than the default deadline of a call.
 const BLOCKED_FOR_MAX: Duration = Duration::from_secs(2);
 
-/// Health status. The worse of two is the greater.
+/// A health status. Statuses are ordered by severity, so a worse status compares as greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Nothing is missing.
+    /// No problem was found.
     #[default]
     Healthy,
-    /// Everything is served, but something is missing: the next failure may be one too many.
+    /// Everything is being served, but something is missing, so the next failure may cause an outage.
     Degraded,
-    /// A part is not served, or soon will not be.
+    /// Some part of the cluster is not being served, or soon will not be.
     Critical,
 }
 
 impl Status {
-    /// Its name, for people and programs.
+    /// The status's name, as used in both text and machine-readable output.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Healthy => "healthy",
@@ -52,9 +52,9 @@ impl fmt::Display for Status {
 /// Subject of a reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum About {
-    /// The members, this node among them.
+    /// The members, including this node.
     Nodes,
-    /// Partitions, and the number of their present replicas.
+    /// Partitions, and the number of their available replicas.
     Partitions,
     /// Lag of replicas.
     Lag,
@@ -67,7 +67,7 @@ pub enum About {
 pub struct Troubled {
     /// Number of partitions.
     pub partitions: u64,
-    /// The first of them, or the worst one if they differ.
+    /// The first of these partitions, or the worst one if they differ.
     pub first: PartitionId,
 }
 
@@ -76,9 +76,9 @@ pub struct Troubled {
 pub struct Lag {
     /// The partitions.
     pub troubled: Troubled,
-    /// The largest lag, in entries.
+    /// The largest lag, in log entries.
     pub entries: u64,
-    /// Lag at which writes are refused, in entries.
+    /// The lag at which writes are rejected, in log entries.
     pub limit: u64,
 }
 
@@ -105,188 +105,195 @@ impl fmt::Display for CutLink {
     }
 }
 
-/// A member that has failed repeatedly, and gets no primaries for a while.
+/// A member has failed repeatedly, so the leader assigns it no primaries for a while.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PausedFailback {
     /// The member.
     pub node: NodeName,
-    /// Number of its failures in a row.
+    /// Number of consecutive failures.
     pub failures: u32,
-    /// Time until it gets its share again, unless it fails again.
+    /// Seconds until the member gets its share of the primaries back, unless it fails again.
     pub seconds_left: u64,
 }
 
-/// One reason why the cluster, as a node knows it, is not healthy.
+/// One reason why the cluster is not healthy, as seen by one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum Reason {
-    /// This node knows no snapshot: it has not joined a cluster yet, or its cluster does not have enough nodes yet.
+    /// This node has no snapshot (committed partition assignment). Either the node has not joined a cluster
+    /// yet, or its cluster does not have enough nodes yet.
     NoPlan,
-    /// This boot is not a member of the newest snapshot that it knows.
+    /// The newest snapshot that this node knows does not list this boot, that is, this run of the node's
+    /// process.
     NotMember,
-    /// This node knows no leader. Without one, no new snapshot is made.
+    /// This node knows of no leader. Without a leader, the partition assignment cannot change.
     NoLeader,
-    /// This node has no lease, because it does not reach a majority of the voters. Its partitions are not served.
+    /// This node has no lease, because it cannot reach a majority of the voters. Its partitions are not being
+    /// served.
     NoLease,
-    /// A member vanished.
+    /// A member has disappeared without a graceful shutdown.
     NodeLost {
         /// The member.
         node: NodeName,
     },
-    /// A member stopped in good order and is expected back.
+    /// A member has shut down gracefully, and is expected to return.
     NodeAway {
         /// The member.
         node: NodeName,
     },
-    /// A member that counts as up has no session with this node.
+    /// The cluster considers a member to be up, but this node has no connection to it.
     NodeUnreachable {
         /// The member.
         node: NodeName,
     },
-    /// Members that run cannot connect to each other, and other nodes relay their messages.
+    /// Running members cannot connect to each other, so other nodes relay their messages.
     LinkCut {
         /// The links, sorted.
         links: Vec<CutLink>,
     },
-    /// A new boot of a member runs, and the leader has not admitted it yet.
+    /// A member has restarted, and the leader has not admitted the new process yet.
     NodeRestarted {
         /// The member.
         node: NodeName,
     },
-    /// A member has failed repeatedly, and gets no primaries for a while.
+    /// A member has failed repeatedly, so the leader assigns it no primaries for a while.
     FailbackPaused(PausedFailback),
-    /// A majority of the voters answers too slowly for the lease.
+    /// A majority of the voters responds so slowly that leases may expire.
     VotersSlow {
-        /// Time until a majority has answered, in milliseconds.
+        /// The time until a majority has responded, in milliseconds.
         round_trip_ms: u64,
-        /// The longest time that the lease allows, in milliseconds.
+        /// The longest response time that the lease allows, in milliseconds.
         limit_ms: u64,
     },
     /// Too few replicas of these partitions are left to determine what was written.
     PartitionsLost(Troubled),
     /// No node is left to be primary of these partitions.
     PartitionsUnserved(Troubled),
-    /// The primaries of these partitions are present, but too few other replicas are for a write.
+    /// The primaries of these partitions are available, but too few other replicas are available to accept
+    /// writes.
     PartitionsStalled(Troubled),
-    /// The primaries of these partitions wait for other replicas before they serve.
+    /// The primaries of these partitions are waiting for other replicas before they start serving.
     PartitionsOpening(Troubled),
-    /// These partitions have fewer replicas on present nodes than wanted.
+    /// These partitions have fewer replicas on available nodes than they should have.
     CopiesMissing {
         /// The partitions.
         troubled: Troubled,
-        /// Number of missing replicas of these partitions together.
+        /// The total number of replicas that these partitions are missing.
         copies: u64,
-        /// Number of wanted replicas of all partitions together.
+        /// The total number of replicas that all partitions should have.
         wanted: u64,
     },
-    /// Replicas of these partitions are planned on present nodes, but not in sync yet.
+    /// Replicas of these partitions are assigned to available nodes, but are not in sync yet.
     CopiesJoining {
         /// The partitions.
         troubled: Troubled,
         /// Number of replicas of these partitions that are not in sync yet.
         copies: u64,
-        /// Number of wanted replicas of all partitions together.
+        /// The total number of replicas that all partitions should have.
         wanted: u64,
     },
-    /// A replica lags by at least half of the limit.
+    /// A replica's lag has reached at least half of the limit.
     CopiesBehind(Lag),
-    /// The number of entries that wait for other replicas has reached its limit, so writes are refused as overloaded.
+    /// Too many log entries are waiting for other replicas, so writes are rejected as overloaded.
     WritesRefused(Lag),
-    /// Nodes lead more or fewer partitions than their share.
+    /// Some nodes are the primary of more or fewer partitions than their fair share.
     PrimariesUneven {
         /// Minimum number of partitions that have to change their primary before the distribution is even.
         moves: u64,
     },
-    /// Nodes have more or fewer replicas than their share.
+    /// Some nodes have more or fewer replicas than their fair share.
     CopiesUneven {
         /// Minimum number of replicas that have to move before the distribution is even.
         moves: u64,
     },
-    /// Replicas of one partition are in one zone, although there is another zone.
+    /// Replicas of the same partition share a zone, although another zone is available.
     ZonesShared {
         /// Number of such partitions.
         partitions: u64,
     },
-    /// These partitions have no room for another idempotency key, and refuse calls with a new one.
+    /// These partitions have reached their limit of idempotency keys, and reject calls with a new key.
     KeysFull(Troubled),
-    /// A restore has begun, and has neither ended nor been abandoned.
+    /// A restore has begun, and has neither completed nor been abandoned.
     RestoreUnfinished {
-        /// Its progress.
+        /// The restore's progress.
         stage: restore::Stage,
-        /// Place of the backup.
+        /// The location of the backup.
         source: String,
     },
     /// A restore was abandoned, and no operator has accepted that yet.
     RestoreAbandoned {
-        /// What it has not written.
+        /// A description of the data that was not restored.
         missing: String,
     },
     /// The primaries can't read the stored states of these entities, so calls to them fail.
     EntitiesUnreadable {
         /// Number of such entities.
         entities: u64,
-        /// Their kinds, sorted.
+        /// The kinds of these entities, sorted.
         kinds: Vec<String>,
     },
-    /// This node's certificate, or one that signs it, expires soon.
+    /// This node's certificate, or a certificate that signs it, expires soon.
     CertificateExpires {
-        /// The certificate and its end, for people.
+        /// A human-readable description of the certificate and its expiry time.
         what: String,
-        /// The end, in seconds since 1970.
+        /// The expiry time, in seconds since 1970.
         expires_at: u64,
     },
-    /// This node's certificate, or one that signs it, has expired.
+    /// This node's certificate, or a certificate that signs it, has expired.
     CertificateExpired {
-        /// The certificate and its end, for people.
+        /// A human-readable description of the certificate and its expiry time.
         what: String,
-        /// The end, in seconds since 1970.
+        /// The expiry time, in seconds since 1970.
         expires_at: u64,
     },
-    /// A write to a member's disk does not end, or did not a short time ago.
+    /// A write to a member's disk is hanging, or hung recently.
     DiskStalled {
         /// The member.
         node: NodeName,
-        /// Condition of its disk.
+        /// The condition of the disk.
         stall: Stall,
         /// True if the voters, or the replicas of a partition, have too few working disks left.
         blocks_writes: bool,
     },
-    /// A message that an entity has sent has waited for long, or a backlog refuses further ones.
+    /// A message that an entity sent has been waiting for a long time, or a full backlog rejects further
+    /// messages.
     MessagesStuck {
-        /// Number of waiting messages on the nodes that report this.
+        /// Number of waiting messages on the nodes that report this problem.
         messages: u64,
-        /// Age of the oldest.
+        /// The age of the oldest message.
         seconds: u64,
         /// Number of backlogs that are full.
         full: u64,
     },
-    /// Nobody took these messages. They stay until an operator retries or drops them.
+    /// No handler accepted these messages. They are kept until an operator retries or drops them.
     DeadLetters {
-        /// Their number.
+        /// Number of dead letters.
         letters: u64,
     },
-    /// A member's disk or memory is full, or almost.
+    /// A member's disk or memory is full or almost full.
     ShortOfRoom {
         /// The member.
         node: NodeName,
-        /// What it lacks.
+        /// The resource that is running out.
         resource: Resource,
-        /// True if its partitions refuse writes that need room.
+        /// True if the member's partitions reject writes that need more space.
         is_full: bool,
-        /// Number of bytes by which its data may still grow.
+        /// Number of bytes by which the member's data may still grow.
         room: u64,
-        /// Number of bytes that it may use.
+        /// Number of bytes that the member may use.
         limit: u64,
     },
-    /// These partitions acknowledge writes that only one replica has, although more replicas are wanted.
+    /// These partitions acknowledge writes that only one replica has, although they should have more
+    /// replicas.
     SingleReplica(Troubled),
-    /// These partitions opened from what their disks kept in a power cut, and may lack their last acknowledged writes.
+    /// These partitions were reopened from their disks after a power failure, so their last acknowledged
+    /// writes may be missing.
     WritesMaybeLost {
         /// The partitions, sorted.
         partitions: Vec<PartitionId>,
     },
-    /// Table files of a member are damaged, or its disk refuses to read them.
+    /// A member's table files are damaged, or reading them from the disk fails.
     TablesDamaged {
         /// The member.
         node: NodeName,
@@ -294,34 +301,35 @@ pub enum Reason {
         stage: damage::Stage,
         /// The partitions.
         troubled: Troubled,
-        /// The ranges or the errors of the first partitions, for people.
+        /// Human-readable descriptions of the damaged ranges or the errors, for the first few partitions.
         details: Vec<String>,
-        /// True if a primary lacks rows that it can't fetch.
+        /// True if a primary is missing rows that it can't fetch from another replica.
         fails_requests: bool,
     },
-    /// A member is full, and its partitions continue without its replicas.
+    /// A member's disk or memory is full, and its partitions continue without that member's replicas.
     FullAndLeftOut {
         /// The member.
         node: NodeName,
-        /// What it lacks.
+        /// The resource that is full.
         resource: Resource,
-        /// Number of bytes that it may use.
+        /// Number of bytes that the member may use.
         limit: u64,
     },
-    /// A replicated worker in these partitions has data that its version doesn't know, and refuses changes sooner or later.
+    /// A replicated worker in these partitions has data that the running version doesn't understand. The
+    /// worker rejects changes, either now or later.
     UnknownData(Troubled),
-    /// Actors of the application hang, fail or do not run.
+    /// Some of the application's actors are hanging, failing or not running.
     #[non_exhaustive]
     ActorsTroubled {
         /// The member that reports them.
         node: NodeName,
         /// What is wrong with them.
         trouble: Trouble,
-        /// Their number.
+        /// Number of affected actors.
         actors: u64,
-        /// Age of the oldest trouble.
+        /// The age of the oldest problem.
         seconds: u64,
-        /// One actor of each of the first kinds, with its message or error, for people.
+        /// Human-readable examples: one actor for each of the first few kinds, with its message or error.
         details: Vec<String>,
     },
     /// A member's disk is slow, which delays elections and failovers.
@@ -331,78 +339,79 @@ pub enum Reason {
         /// Time that a durable write usually takes, in milliseconds.
         write_ms: u64,
     },
-    /// A member has no lease, and keeps what lives in its memory for a grace.
+    /// A member has lost its lease, but keeps its in-memory actors for a grace period.
     NodeSilent {
         /// The member.
         node: NodeName,
     },
-    /// The arbiter fails, holds this node back, or has let the cluster continue after a loss.
+    /// The arbiter (the external tie-breaker) is failing, prevents this node from serving, or has allowed the
+    /// cluster to continue after a loss.
     Arbiter {
-        /// Which of these.
+        /// The type of problem.
         concern: ArbiterConcern,
-        /// Cause and consequence, for people.
+        /// A human-readable description of the cause and the consequence.
         details: String,
     },
-    /// Indexes are being built or can't be built, so they refuse lookups.
+    /// Indexes are being built or can't be built, so lookups in them are rejected.
     IndexesNotReady {
-        /// Their kinds of entity, sorted.
+        /// The kinds of entity that have these indexes, sorted.
         kinds: Vec<String>,
     },
-    /// This node's HTTP port refuses streams or all requests, because too many of its connections are in use.
+    /// This node's HTTP port rejects streams or all requests, because too many connections are in use.
     HttpConnectionsFull {
-        /// Number of connections that it allows.
+        /// The maximum number of connections.
         limit: u64,
     },
-    /// A lasting share of some node's calls fails, whatever the cause.
+    /// A share of some node's calls keeps failing, whatever the cause.
     CallsFailing {
-        /// Number of recent calls that failed, or are about to.
+        /// Number of recent calls that failed, or are about to fail.
         failed: u64,
         /// Number of recent calls to the same kinds on the same nodes.
         calls: u64,
-        /// Caller and receiver with the most failures, for people.
+        /// A human-readable description of the caller and the receiver with the most failures.
         worst: String,
     },
-    /// A name directory has used most of its names or metadata keys.
+    /// A name directory (a shard of the registry) has used most of its capacity for names or metadata keys.
     DirectoryLow {
-        /// The used part of the fuller limit.
+        /// The utilisation of whichever capacity is closer to its limit.
         percent: u64,
     },
-    /// The changes of a member's partitions have not reached a projection for long.
+    /// Changes in a member's partitions have been waiting for a projection for a long time.
     ProjectionStuck {
-        /// Its kind and function, such as `cart.sales`.
+        /// The projection's kind and function, such as `cart.sales`.
         name: String,
         /// The member.
         node: NodeName,
-        /// Time for which they have waited.
+        /// How long the changes have been waiting.
         seconds: u64,
-        /// True if that member lacks the projection, and another has it.
+        /// True if this member doesn't have the projection, although another member has it.
         is_missing: bool,
     },
     /// Schedules, timers, tasks, effects, projections or sent messages keep failing without a success, or actors keep restarting.
     #[non_exhaustive]
     WorkFailing {
-        /// Number of failures since the last successes.
+        /// Number of failures since the work last succeeded.
         failures: u64,
-        /// Time since the first of them.
+        /// The time since the first of these failures.
         seconds: u64,
-        /// The first works, each with a key and its last error, for people.
+        /// Human-readable examples of the failing work, each with a key and the last error.
         details: Vec<String>,
     },
-    /// A member's wall clock differs from those of most others.
+    /// A member's wall clock differs from the clocks of most other members.
     ClockSkewed {
         /// The member.
         node: NodeName,
-        /// The difference.
+        /// The difference between the clocks.
         seconds: u64,
-        /// True if its clock shows a later time.
+        /// True if the member's clock is ahead of the others.
         is_ahead: bool,
     },
-    /// An operator has removed this node from the cluster, and its process still runs.
+    /// An operator has removed this node from the cluster, but its process is still running.
     NodeLeft,
 }
 
 impl Reason {
-    /// Its name for programs.
+    /// The reason's machine-readable code, such as `node_lost`.
     pub const fn code(&self) -> &'static str {
         match self {
             Self::NoPlan => "no_plan",
@@ -461,8 +470,8 @@ impl Reason {
         }
     }
 
-    /// Status of the cluster because of this reason. A lost node itself is worse off than the cluster, which continues
-    /// without it.
+    /// The status that this reason gives the cluster. A lost node's own status is worse than the cluster's,
+    /// because the cluster continues without that node.
     pub const fn status(&self) -> Status {
         match self {
             Self::NoLease
@@ -480,7 +489,7 @@ impl Reason {
         }
     }
 
-    /// Its subject.
+    /// The subject of this reason.
     pub const fn about(&self) -> About {
         match self {
             Self::NoPlan
@@ -534,7 +543,7 @@ impl Reason {
         }
     }
 
-    /// The node that it concerns, if any.
+    /// The node that this reason concerns, if any.
     pub const fn node(&self) -> Option<&NodeName> {
         match self {
             Self::DiskStalled { node, .. }
@@ -555,7 +564,7 @@ impl Reason {
         }
     }
 
-    /// The partition that it names, if it names one.
+    /// The partition that this reason mentions, if any.
     pub const fn partition(&self) -> Option<PartitionId> {
         match self {
             Self::PartitionsLost(troubled)
@@ -575,7 +584,7 @@ impl Reason {
         }
     }
 
-    /// Its numbers by name.
+    /// The reason's numbers, each with its name.
     pub fn numbers(&self) -> Vec<(&'static str, u64)> {
         match self {
             Self::PartitionsLost(troubled)

@@ -6,11 +6,11 @@ use super::member::{NodeInfo, Zone};
 use crate::cluster::feature::Feature;
 use crate::ids::NodeName;
 
-/// The labels of a node, sorted and without repetitions.
+/// The labels of a node, sorted and without duplicates.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Labels(pub(crate) Vec<String>);
 
-/// Why labels are refused.
+/// Why labels were rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidLabels {
@@ -23,24 +23,25 @@ pub enum InvalidLabels {
         /// The label.
         label: String,
     },
-    /// There are too many.
+    /// There are too many labels.
     #[error("there are {count} labels, and the limit is {}", Labels::COUNT_MAX)]
     TooMany {
-        /// Their number.
+        /// Number of labels.
         count: usize,
     },
 }
 
 impl Labels {
-    /// Maximum number of labels of a node. Gossip limits the size of a node's description.
+    /// Maximum number of labels on a node. The limit exists because a node's description must fit into a
+    /// gossip message.
     pub const COUNT_MAX: usize = 16;
     /// Maximum length of a label, in bytes.
     pub const LEN_MAX: usize = 32;
 
-    /// Checks the labels.
+    /// Validates the labels.
     ///
     /// # Errors
-    /// One is malformed, or there are too many.
+    /// A label is malformed, or there are too many labels.
     pub fn new(mut labels: Vec<String>) -> Result<Self, InvalidLabels> {
         let is_malformed = |label: &&String| label.len() > Self::LEN_MAX || NodeName::new(label).is_err();
         if let Some(label) = labels.iter().find(is_malformed) {
@@ -55,7 +56,7 @@ impl Labels {
         Ok(Self(labels))
     }
 
-    /// Returns whether this label is among them. Case matters.
+    /// Returns whether the node has this label. Labels are case-sensitive.
     pub fn contains(&self, label: &str) -> bool {
         self.0.iter().any(|it| it == label)
     }
@@ -72,12 +73,12 @@ impl fmt::Display for Labels {
     }
 }
 
-/// The labels and the zone of a node, as a placement sees them.
+/// The labels and the zone of a node, which a placement can use to choose a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeTraits {
-    /// Its labels.
+    /// The node's labels.
     pub labels: Labels,
-    /// Its zone, if it has one.
+    /// The node's zone, if it has one.
     pub zone: Option<Zone>,
     /// True if the node's version knows no labels.
     pub(crate) is_older: bool,

@@ -76,7 +76,7 @@ impl Status {
     }
 }
 
-/// One member of the committed list.
+/// One node in the cluster's committed list of members.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Member {
     /// The node's description of itself.

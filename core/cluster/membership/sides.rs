@@ -20,19 +20,19 @@ use crate::cluster::membership::member::Status;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{ClusterId, Generation, NodeBoot, NodeName};
 
-/// The priority while nodes cannot reach each other. All nodes of a cluster have the same.
+/// What the cluster does during a network partition. All nodes of a cluster have the same policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SplitPolicy {
-    /// Nothing exists twice: a side without a majority of the voters pauses.
+    /// A side without a majority of the voters pauses, so nothing ever runs twice.
     #[default]
     Majority,
-    /// All sides continue. Names that exist twice afterwards are merged one by one.
+    /// All sides continue. When the sides reconnect, names that exist twice are merged one by one.
     Available,
 }
 
 impl SplitPolicy {
-    /// Returns whether each side of a split continues.
+    /// Returns whether every side of a network partition continues.
     pub const fn is_available(self) -> bool {
         matches!(self, Self::Available)
     }

@@ -25,7 +25,7 @@ pub(crate) enum Presence {
 }
 
 impl Snapshot {
-    /// Returns whether a member is in its grace.
+    /// Returns whether a member is silent: it has no lease, but its grace period has not expired yet.
     pub fn is_silent(&self, member: &Member) -> bool {
         // An older leader never removes a mark.
         member.presence() == Presence::Silent && self.all_have(Feature::Grace)

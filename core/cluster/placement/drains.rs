@@ -63,22 +63,22 @@ pub enum NodeOrderError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Stage {
-    /// The node is not drained.
+    /// The node is not being drained.
     None,
-    /// The node hands over what others can take.
+    /// The node is handing over everything that other nodes can take.
     Draining,
-    /// The node has nothing left that others could take. It stays a member, and votes.
+    /// The node has nothing left that other nodes could take. It remains a member, and still votes.
     Drained,
-    /// The node hands over everything, and then stops being a member.
+    /// The node is handing over everything, and will then leave the cluster.
     Leaving,
     /// The node is no longer a member.
     Left,
-    /// Its process is ending.
+    /// The node's process is shutting down.
     Stopping,
 }
 
 impl Stage {
-    /// Its name, for people and programs.
+    /// The stage's name, as used in both text and machine-readable output.
     pub const fn name(self) -> &'static str {
         match self {
             Self::None => "none",
@@ -99,19 +99,20 @@ pub struct Progress {
     pub stage: Stage,
     /// True if the node leaves the cluster once it has nothing left.
     pub leaves: bool,
-    /// Number of partitions that it is primary of and another node can take over.
+    /// Number of the node's primaries that another node can take over.
     pub primaries: u32,
-    /// Number of its other replicas that another node can hold instead.
+    /// Number of the node's other replicas that can move to another node.
     pub replicas: u32,
-    /// Number of its replicas that stay, because no other node could hold them.
+    /// Number of the node's replicas that stay, because no other node can host them.
     pub staying: u32,
-    /// Number of primaries and replicas that it had to hand over when the drain was ordered. `None` if it is unknown.
+    /// Number of primaries and replicas that the node had to hand over when the drain was requested, or
+    /// `None` if that number is unknown.
     pub had: Option<u32>,
-    /// Number of its children and singletons that do not run on another node yet.
+    /// Number of the node's children and singletons that are not running on another node yet.
     pub children: u32,
-    /// Number of its children and singletons that no other node can run.
+    /// Number of the node's children and singletons that no other node can run.
     pub children_staying: u32,
-    /// The first children for which the drain waits, each with the reason.
+    /// The first few children for which the drain is waiting, each with the reason.
     pub waits_for: Vec<String>,
     /// The partitions whose replica has to move.
     moving: BTreeSet<PartitionId>,
@@ -120,8 +121,8 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Computes a node's progress from this snapshot and this configuration. `None` if it is not a member and did not leave
-    /// lately.
+    /// Computes a node's progress from this snapshot and configuration. Returns `None` if the node is not a
+    /// member and did not leave recently.
     pub fn of(snapshot: &Snapshot, configuration: &Configuration, node: &NodeName) -> Option<Self> {
         let departures = Departures::of(configuration);
         let Some(member) = snapshot.member(node.as_str()) else {

@@ -16,16 +16,17 @@ use crate::ids::{
 use crate::partitioner::Partitioner;
 use crate::time::UnixMillis;
 
-/// Guarantee of an acknowledged write. The cluster has one default.
+/// What is guaranteed when a write is acknowledged. Each cluster has one default mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// The primary has the write. Writes that it has not yet sent to a replica are lost with it.
+    /// The primary has applied the write. If the primary is lost, so are the writes that it has not yet sent
+    /// to a replica.
     #[default]
     Async,
-    /// A majority of the replicas has the write, the primary included.
+    /// A majority of the replicas, including the primary, has the write.
     Sync,
-    /// A majority of the replicas has the write in its log, on disk if the node has one.
+    /// A majority of the replicas has logged the write. Each replica whose node has a disk has persisted it.
     Strong,
 }
 
@@ -57,33 +58,35 @@ impl std::str::FromStr for Mode {
 pub struct GroupSpec {
     /// Number of partitions. Fixed when the group is created.
     pub partitions: u32,
-    /// Wanted number of replicas of each partition, the primary included.
+    /// The desired number of replicas of each partition, including the primary.
     pub replication: u32,
-    /// Name of the strategy that places them.
+    /// The name of the strategy that places the replicas.
     pub strategy: String,
-    /// Guarantee of an acknowledged write.
+    /// The guarantee for an acknowledged write.
     pub mode: Mode,
     /// Mapping of keys to partitions. Fixed when the group is created.
     pub partitioner: Partitioner,
-    /// True if its workers keep replicated state. Then only an in-sync replica becomes primary as long as one is left, and a
-    /// partition moves after its state was copied.
+    /// True if the group's workers keep replicated state. In that case, only an in-sync replica can become
+    /// the primary as long as one is left, and a partition moves only after its state has been transferred.
     pub replicated: bool,
 }
 
-/// One partition's part of the snapshot.
+/// The replicas and the epoch of one partition in a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Assignment {
-    /// Incremented each time the partition gets a new primary, or its primary starts again. Zero if it never had one.
+    /// Incremented each time the partition gets a new primary, or its primary restarts. Zero if the partition
+    /// has never had a primary.
     pub epoch: Epoch,
-    /// Number of changes of the in-sync replicas in this epoch.
+    /// How often the set of in-sync replicas has changed in this epoch.
     pub revision: Revision,
-    /// Indices into [`Snapshot::members`] of the planned replicas, the primary first. If the first one may not serve, the
-    /// partition has no primary at present, because all its replicas are away or lost.
+    /// The assigned replicas as indices into [`Snapshot::members`], with the primary first. If the first
+    /// member may not serve, the partition currently has no primary, because all its replicas are away or
+    /// lost.
     pub copies: Vec<u32>,
     /// The in-sync replicas, sorted. With `epoch`, `revision` and `high` they form the partition's committed [`Record`].
     /// Empty if the partition never opened.
     pub members: Vec<ReplicaId>,
-    /// Largest number of in-sync replicas that it had.
+    /// The largest number of in-sync replicas that the partition has had.
     pub high: u32,
 }
 
@@ -93,7 +96,7 @@ impl Assignment {
         Record { epoch: self.epoch, revision: self.revision, members: self.members.clone(), high: self.high }
     }
 
-    /// Returns whether this node holds an in-sync replica.
+    /// Returns whether this node has an in-sync replica.
     pub fn is_in_sync(&self, node: &NodeName) -> bool {
         self.members.iter().any(|replica| replica.node == *node)
     }
@@ -110,30 +113,34 @@ pub struct GroupPlan {
     pub assignments: Vec<Assignment>,
 }
 
-/// One committed snapshot. The next one has the next version. Between two versions, steps change only the in-sync replicas.
+/// A committed partition assignment: the cluster's members, and the nodes that host each partition.
+///
+/// Each new snapshot has the next version. Between two versions, smaller updates called *steps* change only
+/// the in-sync replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     /// Random id, which differs between clusters of the same name.
     pub cluster: ClusterId,
     /// The cluster's name.
     pub name: ClusterName,
-    /// Raised when the cluster continues without a quorum, for example on an operator's request.
+    /// Increases when the cluster continues without a quorum, for example at an operator's request.
     pub generation: Generation,
     /// Incremented with each snapshot.
     pub version: Version,
-    /// Number of steps since the cluster was founded. Of two states of one version, the one with more steps is newer.
+    /// Number of steps since the cluster was bootstrapped. If two snapshots have the same version, the one
+    /// with more steps is newer.
     pub steps: u64,
-    /// Term of the leader that computed it.
+    /// The Raft term of the leader that computed the snapshot.
     pub term: Term,
-    /// The leader that computed it.
+    /// The leader that computed the snapshot.
     pub leader: NodeName,
     /// The members, sorted by name, without duplicates.
     pub members: Vec<Member>,
-    /// The groups, sorted by id. The users' group always exists.
+    /// The groups of partitions, sorted by id. The group of the user partitions always exists.
     pub groups: Vec<GroupPlan>,
-    /// Time of its computation. Fencing tokens are derived from it.
+    /// When the snapshot was computed. Fencing tokens are derived from this timestamp.
     pub computed_at: UnixMillis,
-    /// XXH3-64 hash of all fields above. Two nodes with the same hash hold the same snapshot.
+    /// The XXH3-64 hash of all fields above. Two nodes with the same hash have the same snapshot.
     pub hash: u64,
 }
 
@@ -180,17 +187,17 @@ pub enum Invalid {
 }
 
 impl Snapshot {
-    /// Position in the order of all states of all snapshots.
+    /// Returns the version and the number of steps, which together order all snapshots.
     pub const fn order(&self) -> (Version, u64) {
         (self.version, self.steps)
     }
 
-    /// The time of the next snapshot. It rises even if the leader's clock is behind.
+    /// Returns the timestamp for the next snapshot. Timestamps increase even if the leader's clock is behind.
     pub fn next_time(&self, now: UnixMillis) -> UnixMillis {
         now.max(UnixMillis(self.computed_at.0.saturating_add(1)))
     }
 
-    /// Returns whether this boot of a node is a member.
+    /// Returns whether this boot (one run of a node's process) is a member.
     pub fn names(&self, boot: &NodeBoot) -> bool {
         self.member(boot.node.as_str()).is_some_and(|member| member.id() == boot)
     }
@@ -210,7 +217,7 @@ impl Snapshot {
         self.groups.iter().find(|group| group.id == id)
     }
 
-    /// The users' partitions.
+    /// The group of the user partitions.
     ///
     /// # Panics
     /// Never for a snapshot that passed [`Self::validate`].
@@ -218,7 +225,7 @@ impl Snapshot {
         self.group(GroupId::Users).expect("a valid snapshot has the users' group")
     }
 
-    /// One partition's part of the snapshot.
+    /// The assignment of one partition.
     pub fn assignment(&self, partition: PartitionId) -> Option<&Assignment> {
         self.group(partition.group)?.assignments.get(partition.index as usize)
     }
@@ -245,7 +252,8 @@ impl Snapshot {
         Ok(next)
     }
 
-    /// Name of a partition. The partitioner names users' partitions, for example `partition-3` or `p-00500-00999`.
+    /// The name of a partition. The partitioner provides the names of user partitions, such as `partition-3`
+    /// or `p-00500-00999`.
     pub fn name_of(&self, partition: PartitionId) -> String {
         match (partition.group, self.group(partition.group)) {
             (GroupId::Users, Some(group)) => {
@@ -260,19 +268,20 @@ impl Snapshot {
         self.assignment(partition).map(|assignment| assignment.epoch)
     }
 
-    /// The primary of an assignment: the member with its first replica, if that member may serve.
+    /// The primary of an assignment: the member that has the first replica, provided that this member may
+    /// serve.
     pub fn primary(&self, assignment: &Assignment) -> Option<&Member> {
         let first = assignment.copies.first().map(|at| &self.members[*at as usize]);
         first.filter(|member| member.status.may_serve())
     }
 
-    /// The boot that is primary of `partition`, and its epoch.
+    /// The boot that is the primary of `partition`, and the partition's epoch.
     pub fn primary_of(&self, partition: PartitionId) -> Option<(&NodeBoot, Epoch)> {
         let assignment = self.assignment(partition)?;
         Some((self.primary(assignment)?.id(), assignment.epoch))
     }
 
-    /// The members that hold the other replicas of an assignment, in order.
+    /// The members that have the other replicas of an assignment, in order.
     pub fn replicas<'a>(&'a self, assignment: &'a Assignment) -> impl Iterator<Item = &'a Member> {
         let primary = usize::from(self.primary(assignment).is_some());
         assignment.copies.iter().skip(primary).map(|at| &self.members[*at as usize])
@@ -341,7 +350,7 @@ impl Snapshot {
         hash.finish()
     }
 
-    /// Checks that the snapshot is consistent in itself.
+    /// Checks that the snapshot is internally consistent.
     pub fn validate(&self) -> Result<(), Invalid> {
         if !self.members.windows(2).all(|pair| pair[0].name() < pair[1].name()) {
             return Err(Invalid::Nodes);
@@ -376,8 +385,9 @@ impl Snapshot {
         Some(())
     }
 
-    /// Checks that the snapshot may follow `previous`. It must have the next version. The epoch of a partition must rise by
-    /// one if its primary is another node or another boot, and may rise by one if the primary stays.
+    /// Checks that the snapshot is a valid successor of `previous`. The snapshot must have the next version.
+    /// A partition's epoch must increase by one if its primary is another node or another boot, and may
+    /// increase by one if the primary is unchanged.
     pub fn validate_after(&self, previous: &Self) -> Result<(), Invalid> {
         let refuse = |why: String| Err(Invalid::Follows(why));
         if (self.cluster, self.generation) != (previous.cluster, previous.generation) {

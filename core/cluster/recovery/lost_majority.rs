@@ -39,24 +39,24 @@ use crate::time::UnixMillis;
 /// before two logs could have different entries under one number.
 pub const LEAP: u64 = 1_000_000;
 
-/// The cluster and generation that a node belongs to, or has data of.
+/// The cluster and the generation to which a node or its data belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Lineage {
     /// The cluster.
     pub cluster: ClusterId,
-    /// Its generation.
+    /// The cluster's generation.
     pub generation: Generation,
 }
 
 impl Lineage {
-    /// Returns whether `other` is a later generation of the same cluster. A node of this one then stops serving and joins
-    /// the later one.
+    /// Returns whether `other` is a later generation of the same cluster. If so, a node of this generation
+    /// stops serving and joins the later generation.
     pub fn is_succeeded_by(&self, other: &Self) -> bool {
         self.cluster == other.cluster && self.generation < other.generation
     }
 
-    /// Number of times that the cluster was recovered. The other half of the generation distinguishes two recoveries of one
-    /// generation.
+    /// How often the cluster has been recovered. This count is one half of the generation's number. The other
+    /// half distinguishes two recoveries from the same generation.
     pub const fn recoveries(&self) -> u64 {
         self.generation.0 >> 32
     }

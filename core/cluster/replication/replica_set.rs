@@ -18,12 +18,12 @@ pub use self::report::{CopyReport, CopyState, Report, State};
 pub use self::seal_progress::{LossNotAccepted, SealProgress};
 use crate::ids::{Epoch, Life, NodeName, Revision};
 
-/// One replica of a partition: a node together with the id of the stored bytes.
+/// One replica of a partition: a node, together with the id of the data that the node stores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReplicaId {
-    /// The node that stores it.
+    /// The node that stores the replica.
     pub node: NodeName,
-    /// Store id, which is new whenever the stored bytes may have been lost.
+    /// The store id, which changes whenever the stored data may have been lost.
     pub life: Life,
 }
 

@@ -2,13 +2,13 @@
 
 use std::collections::VecDeque;
 
-/// Policy for a subscriber that is slower than its topics.
+/// What happens when a subscriber is too slow and its queue overflows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Overflow {
     /// The oldest item is dropped and counted. The subscriber receives the number of missed items.
     #[default]
     DropOldest,
-    /// The queue closes. The subscriber receives the remaining items, and then the end.
+    /// The queue closes. The subscriber receives the remaining items, followed by the end of the stream.
     Close,
 }
 

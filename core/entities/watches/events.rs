@@ -30,7 +30,8 @@ pub const QUERY_FOR_WATCH: MessageId = MessageId(0x656e_7469_7479_0021);
 /// Beginning of the id of each collection of events.
 const PREFIX: [u8; 6] = *b"events";
 
-/// Identity of an event among those of its entity. Its text, such as `17-9f3c01aa`, is the id of a server-sent event.
+/// Identifies an event among the events of one entity. The text form, such as `17-9f3c01aa`, is used as the
+/// id of a server-sent event.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct EventId {
     number: u64,
@@ -38,10 +39,10 @@ pub struct EventId {
 }
 
 impl EventId {
-    /// The place before an entity's first event.
+    /// The position before an entity's first event.
     pub const START: Self = Self { number: 0, tag: 0 };
 
-    /// Counts an entity's events from 1 on.
+    /// The event's sequence number. An entity's first event has the number 1.
     pub const fn number(self) -> u64 {
         self.number
     }
@@ -78,7 +79,7 @@ impl fmt::Display for EventId {
     }
 }
 
-/// A text is no [`EventId`].
+/// The error for a string that is not a valid [`EventId`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected the id of an event, such as 17-9f3c01aa, or 0 for the beginning")]
 pub struct EventIdError;

@@ -5,17 +5,18 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::membership::labels::{InvalidLabels, Labels, NodeTraits};
 use crate::ids::NodeName;
 
-/// The labels and the zone that a child asks of its node. They are also fields of a child in the HTTP interface.
+/// The labels and the zone that a child requires or prefers on its node. The HTTP API shows the same fields
+/// for each child.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Needs {
     /// The child runs only on a node with all these labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub requires: Vec<String>,
-    /// It prefers a node with these labels.
+    /// The child prefers a node with these labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prefers: Vec<String>,
-    /// It prefers a node in this zone.
+    /// The child prefers a node in this zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub prefers_zone: Option<String>,
 }
@@ -38,7 +39,7 @@ impl Needs {
     /// The needs of a child that runs on any node.
     pub const NONE: Self = Self { requires: Vec::new(), prefers: Vec::new(), prefers_zone: None };
 
-    /// Returns whether the child asks for nothing.
+    /// Returns whether the child has no requirements and no preferences.
     pub fn is_empty(&self) -> bool {
         *self == Self::NONE
     }

@@ -14,23 +14,25 @@ use crate::ids::{NameError, NodeBoot, PlacementName};
 use crate::names::name::Name;
 use crate::wire::StableHasher;
 
-/// Placement that selects a child's node. Its text form is one word, such as `least_loaded` or the name of a user's
-/// placement.
+/// How the cluster selects a node for a child. The text form is one word, such as `least_loaded` or the name
+/// of a custom placement.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum PlacementStrategy {
-    /// Selects by name: the same node as long as the nodes are the same, with children spread evenly.
+    /// Selects a node based on the child's name, and spreads children evenly. A name maps to the same node as
+    /// long as the set of nodes is unchanged.
     #[default]
     Uniform,
-    /// As `Uniform`. A child also moves when nodes join or leave and another node wins its name. Other children stay on
-    /// their nodes.
+    /// Like `Uniform`, but a running child also moves if its name maps to another node after nodes have
+    /// joined or left. Other children stay on their nodes.
     UniformActive,
-    /// As `Uniform`, but only while more than half of all members are available.
+    /// Like `Uniform`, but selects a node only while more than half of all members are available.
     UniformQuorum,
     /// Selects the node with the fewest children relative to its weight.
     LeastLoaded,
-    /// Selects a pseudo-random node, seeded by the number of the start.
+    /// Selects a pseudo-random node, using the start's number as the seed.
     Random,
-    /// Uses the user's placement with this name, on the node that leads the directory of the child's name.
+    /// Uses the custom placement with this name. The placement runs on the primary of the name directory (the
+    /// shard of the registry) that has the child's name.
     Own(PlacementName),
 }
 
@@ -87,10 +89,10 @@ impl<'de> Deserialize<'de> for PlacementStrategy {
 pub struct Candidate<'a> {
     /// The node and its boot.
     pub node: &'a NodeBoot,
-    /// Weight relative to the other nodes. A node of weight zero is a candidate only for kinds that no other member
-    /// has, and then has the weight 1 here.
+    /// The node's weight relative to the other nodes. A node of weight zero is a candidate only for kinds
+    /// that no other member has, and its weight is then reported here as 1.
     pub weight: u32,
-    /// Number of its children in this directory.
+    /// Number of children from this name directory that are on the node.
     pub children: usize,
 }
 
@@ -99,32 +101,38 @@ pub struct Candidate<'a> {
 pub struct PlacementRequest<'a> {
     /// Name of the child.
     pub name: &'a Name,
-    /// Number of the start, usable as a seed for a random selection.
+    /// A number that identifies this start of the child. You can use it as the seed for a random selection.
     pub number: u64,
-    /// Available nodes that have a factory for the child's kind and its required labels, sorted by name. Nodes where the
-    /// child has failed or moved away from, and those that it does not prefer, are excluded as long as there are others.
+    /// The available nodes that have a factory for the child's kind and have its required labels, sorted by
+    /// name.
+    ///
+    /// As long as other nodes are available, the list excludes nodes on which the child has failed, nodes
+    /// from which it has moved away, and nodes that it does not prefer.
     pub candidates: &'a [Candidate<'a>],
     /// Number of members that are available.
     pub there: usize,
-    /// Number of all members.
+    /// The total number of members.
     pub members: usize,
 }
 
-/// Selects a node for a child. A specification refers to a user's placement by name ([`PlacementStrategy::Own`]).
+/// A custom rule that selects a node for a child. A child's specification refers to the placement by name
+/// ([`PlacementStrategy::Own`]).
 ///
-/// The node that leads the directory of the child's name calls the placement. Any node may become that leader, so all
-/// nodes should have the placement and select alike. The call blocks the directory, so it must neither wait nor take
-/// long.
+/// The placement runs on the primary of the name directory (the shard of the registry) that has the child's
+/// name. Any node may become that primary, so register the placement on all nodes, and make sure that they
+/// select in the same way. The call blocks the name directory, so it must return quickly and never wait.
 ///
-/// Implement [`Self::pick`], or [`Self::pick_by_traits`] to see the nodes' labels and zones.
+/// Implement [`Self::pick`], or implement [`Self::pick_by_traits`] if you need the nodes' labels and zones.
 pub trait Placement: Send + Sync + 'static {
-    /// Index of the selected node in [`PlacementRequest::candidates`]. `None`: no node should run the child at present, and
-    /// the directory asks again later. The default selects by the child's name.
+    /// Returns the index of the selected node in [`PlacementRequest::candidates`]. Return `None` if no node
+    /// should run the child at the moment, and the name directory will call again later. The default
+    /// implementation selects by the child's name.
     fn pick(&self, request: &PlacementRequest<'_>) -> Option<usize> {
         PlacementStrategy::Uniform.pick(request)
     }
 
-    /// As [`Self::pick`], which the default calls. `traits` has the labels and the zone of each candidate, in their order.
+    /// Like [`Self::pick`], but `traits` provides the labels and the zone of each candidate, in the order of
+    /// the candidates. The default implementation calls [`Self::pick`].
     fn pick_by_traits(&self, request: &PlacementRequest<'_>, traits: &[&NodeTraits]) -> Option<usize> {
         let _ = traits;
         self.pick(request)

@@ -28,7 +28,7 @@ use crate::wire::stable_hash;
 /// Prefix of the records' keys.
 pub const KEY_PREFIX: &str = "tumen:tree/";
 
-/// Maximum number of owners above a child.
+/// Maximum number of ancestors that a child can have.
 pub const DEPTH_MAX: u32 = 16;
 
 /// The place of a child in a tree.

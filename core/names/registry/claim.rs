@@ -16,8 +16,10 @@ use crate::ids::{Kind, NodeBoot};
 use crate::names::children::specification::Specification;
 use crate::time::UnixMillis;
 
-/// A number that rises with each holder of a name, and with each primary of a partition. An external system can reject writes
-/// that carry a lower one. It fits a signed 64-bit integer. Directories also use this type to number their entries.
+/// A number that increases with each new holder of a name, and with each new primary of a partition. An
+/// external system can use it to reject writes from a stale instance, which carry a lower token.
+///
+/// The token fits into a signed 64-bit integer. Name directories also use this type to number their entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct FencingToken(pub u64);
@@ -28,12 +30,13 @@ impl fmt::Display for FencingToken {
     }
 }
 
-/// An actor on one boot of one node. Actors of a later boot of the same node are different holders.
+/// The address of an actor in one boot (one run of a node's process). Actors in a later boot of the same node
+/// count as different holders of a name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ActorAddress {
     /// The node and its boot.
     pub node: NodeBoot,
-    /// Number of the actor on that boot, never reused.
+    /// The actor's number within that boot. Numbers are never reused.
     pub actor: u64,
 }
 
@@ -43,32 +46,32 @@ impl fmt::Display for ActorAddress {
     }
 }
 
-/// Stage of a supervised child.
+/// The lifecycle state of a child (a supervised actor).
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ChildStatus {
-    /// No node runs the child, and none has a command to start it.
+    /// No node is running the child, and no node has been told to start it.
     Waiting,
-    /// The node has a command to start the child. The result is not known yet.
+    /// A node has been told to start the child. The result is not known yet.
     Starting {
-        /// The node that is to start it.
+        /// The node that must start the child.
         node: NodeBoot,
     },
-    /// The child runs.
+    /// The child is running.
     Running {
         /// The running actor.
         holder: ActorAddress,
     },
-    /// The node has a command to end the child, even if it never started it.
+    /// A node has been told to stop the child. That node may never have started the child.
     Stopping {
-        /// The node that is to end it.
+        /// The node that must stop the child.
         node: NodeBoot,
-        /// True if the child is to run on another node afterwards. Otherwise its name becomes free.
+        /// True if the child will then run on another node. Otherwise its name becomes free.
         moves: bool,
     },
 }
 
 impl ChildStatus {
-    /// The actor that runs the child, if it runs.
+    /// The address of the child's actor, if the child is running.
     pub const fn holder(&self) -> Option<&ActorAddress> {
         match self {
             Self::Running { holder } => Some(holder),
@@ -173,25 +176,28 @@ pub enum Blameless {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// The holder ended as intended, or released the name.
+    /// The holder exited normally, or released the name.
     Normal,
     /// The holder failed.
     Crashed(String),
     /// The holder's node is no longer a member.
     NodeDown,
-    /// The child moves to another node.
+    /// The child is moving to another node.
     Moved,
     /// The child could not be started.
     StartFailed(String),
-    /// The child failed too often within its window.
+    /// The child exceeded its restart limit.
     GivenUp(String),
-    /// The child's factory decided that the child is not to run.
+    /// The child's factory decided that the child should not run.
     Ignored,
-    /// The node left the cluster of the claim and joined another cluster of the same name.
+    /// The holder's node left the cluster in which the name was registered, and joined another cluster with
+    /// the same name.
     Dropped,
-    /// Two sides of the cluster merged, and the other side's claim won or both were released. The value is the actor
-    /// that holds the name now. `None`: the winner is a child that runs nowhere at present, or the conflict could not
-    /// be resolved and the name is free.
+    /// Two sides of the cluster merged after a network partition. Either the other side's holder kept the
+    /// name, or both holders lost it.
+    ///
+    /// The value is the actor that now holds the name. It is `None` if the winner is a child that is not
+    /// currently running, or if the conflict could not be resolved and the name is free.
     Conflict(Option<ActorAddress>),
 }
 

@@ -7,37 +7,37 @@ use crate::ids::{Kind, NodeBoot};
 use crate::names::name::Name;
 use crate::time::UnixMillis;
 
-/// One of the two holders of a name.
+/// One of the two holders in a conflict over a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claimant {
-    /// The node and its boot. `None`: a child that runs nowhere at present.
+    /// The holder's node and boot, or `None` for a child that is not currently running.
     pub node: Option<NodeBoot>,
     /// Kind, if the holder is a child.
     pub kind: Option<Kind>,
     /// Value that the holder publishes.
     pub value: Bytes,
-    /// Time since which it holds the name, by the clocks of its side, accurate to about 0.1 s. For a child, the time at
-    /// which this instance started.
+    /// When the holder acquired the name, according to the clocks on its side and accurate to about 0.1 s.
+    /// For a child, this is when the current instance started.
     pub since: UnixMillis,
 }
 
-/// A name with two holders.
+/// A name that has two holders when the sides of a network partition merge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
     /// The name.
     pub name: Name,
-    /// The holder on the side that stays.
+    /// The holder on the side that remains, which the other side joins.
     pub here: Claimant,
-    /// The holder on the side that joins.
+    /// The holder on the joining side.
     pub comes: Claimant,
 }
 
 /// The holder that keeps the name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resolution {
-    /// The holder on the side that stays.
+    /// The holder on the side that remains, which the other side joins.
     Here,
-    /// The holder on the side that joins.
+    /// The holder on the joining side.
     Comes,
 }
 
@@ -45,11 +45,12 @@ pub enum Resolution {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ConflictPolicy {
-    /// The holder that has had the name for longer keeps it. With equal times the holder on the side that stays keeps
-    /// it.
+    /// The holder that acquired the name first keeps it. In a tie, the holder on the side that remains keeps
+    /// the name.
     #[default]
     Oldest,
-    /// The holder that got the name later keeps it. With equal times the holder on the side that stays keeps it.
+    /// The holder that acquired the name last keeps it. In a tie, the holder on the side that remains keeps
+    /// the name.
     Newest,
 }
 

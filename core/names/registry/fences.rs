@@ -53,7 +53,8 @@ impl Fences {
 }
 
 impl Snapshot {
-    /// The token of the primaries that start by this snapshot: its time in microseconds.
+    /// The fencing token of the primaries that this snapshot starts. The token is the snapshot's timestamp in
+    /// microseconds.
     pub const fn fencing_token(&self) -> FencingToken {
         FencingToken(self.computed_at.0.saturating_mul(1000))
     }

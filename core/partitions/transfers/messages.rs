@@ -147,12 +147,13 @@ pub enum TransferDecision {
     Obsolete,
 }
 
-/// Progress of one transfer on the wire. It contains durations instead of times, because the nodes' clocks differ.
+/// The progress of one partition transfer, as nodes report it to each other. It contains durations instead of
+/// timestamps, because the nodes' clocks differ.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Shown {
     /// The transfer.
     pub handover: Handover,
-    /// True if it waits for its turn.
+    /// True if the transfer is still queued.
     pub waits: bool,
     /// Milliseconds since the request, or since the start on the receiving side.
     pub age_ms: u64,

@@ -14,7 +14,7 @@ use bytes::Buf;
 use crate::backoff::Backoff;
 use crate::time::UnixMillis;
 
-/// Maximum number of reminders of one entity.
+/// Maximum number of reminders that one entity can have.
 pub const REMINDERS_MAX: usize = 256;
 
 /// Delay after a reminder's first failure, in milliseconds. It doubles up to [`RETRY_DELAY_MAX_MS`].

@@ -6,30 +6,34 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeName;
 
-/// What the cluster can lose and still serve everything. Response to `GET /cluster/margin`.
+/// How many failures the cluster can tolerate and still serve everything. This is the response to
+/// `GET /cluster/margin`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Margin {
     /// The failures that the cluster survives.
     pub survives: Tolerance,
-    /// The same for people, with what sets the limit if nothing may fail.
+    /// A human-readable description of the margin. If nothing may fail, it also gives the limiting factor.
     pub message: String,
-    /// Set while the margin is smaller than these nodes allow, or than they allowed before a loss.
+    /// Set while the margin is smaller than the current nodes allow, or than the nodes allowed before some
+    /// were lost.
     pub shortfall: Option<Shortfall>,
-    /// The voters that are no longer members. They count for the majority until other nodes take their votes.
+    /// The voters that are no longer members. They still count toward the size of the majority until other
+    /// nodes replace them as voters.
     pub missing_voters: Vec<NodeName>,
-    /// Descriptions of missing zones, and of zones with nearly equal names. The margin is only as true as the zones.
+    /// Descriptions of missing zones, and of zones with nearly identical names. The margin is only accurate
+    /// if the zones are configured correctly.
     pub zone_mistakes: Vec<String>,
 }
 
-/// The numbers of nodes and of zones that may fail at the same moment, whichever they are. Each is at most 2, which is
-/// what five voters survive.
+/// How many nodes, and how many zones, may fail simultaneously, whichever ones they are. Each number is at
+/// most 2, because five voters survive two failures.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Tolerance {
     /// Number of nodes.
     pub nodes: usize,
-    /// Number of zones. 0 if the nodes have none.
+    /// Number of zones, or 0 if the nodes have no zones.
     pub zones: usize,
 }
 
@@ -39,62 +43,65 @@ pub struct Tolerance {
 pub struct Shortfall {
     /// The failures that the cluster should survive.
     pub expected: Tolerance,
-    /// True if the present nodes allow less than that, because others were lost.
+    /// True if the remaining nodes can't provide the expected tolerance, because other nodes were lost.
     pub after_loss: bool,
-    /// Time for which the margin has been too small, in milliseconds.
+    /// How long the margin has been too small, in milliseconds.
     pub age_ms: u64,
-    /// The same for people.
+    /// A human-readable description of the shortfall.
     pub message: String,
 }
 
-/// What would happen without some nodes. Response to `GET /cluster/ok-to-stop`.
+/// What would happen if some nodes stopped. This is the response to `GET /cluster/ok-to-stop`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StopCheck {
     /// True if the cluster would continue to serve everything.
     pub ok: bool,
-    /// The nodes that were assumed to end, sorted.
+    /// The nodes that were assumed to stop, sorted.
     pub nodes: Vec<NodeName>,
     /// What would stop or be lost. This includes what has stopped already.
     pub consequences: Vec<Consequence>,
 }
 
-/// One result of the end of some nodes.
+/// One consequence of stopping some nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Consequence {
     /// What would happen.
     pub code: ConsequenceKind,
-    /// Number of the partitions, name directories, kinds, labels or links to which it applies. Otherwise 1.
+    /// Number of affected partitions, name directories, kinds, labels or links. For other consequences, this
+    /// is 1.
     pub count: usize,
-    /// The same for people.
+    /// A human-readable description of the consequence.
     pub message: String,
 }
 
-/// What the end of some nodes can cause, the worst first.
+/// The possible consequences of stopping some nodes, from the most to the least severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum ConsequenceKind {
-    /// No node that can hold partitions is left.
+    /// No node that can host partitions is left.
     NoNode,
     /// No majority of the voters is left, so the cluster serves nothing.
     NoMajority,
-    /// Partitions keep too few replicas to know their last writes.
+    /// Some partitions have too few replicas left to determine their last writes.
     PartitionsLost,
-    /// Name directories do.
+    /// Some name directories (shards of the registry) have too few replicas left to determine their last
+    /// writes.
     DirectoriesLost,
-    /// Partitions keep their writes, but too few replicas for the next one.
+    /// Some partitions keep their data, but have too few replicas left to accept new writes.
     PartitionsStalled,
-    /// Name directories do.
+    /// Some name directories keep their data, but have too few replicas left to accept new writes.
     DirectoriesStalled,
-    /// No node with a kind of worker, entity or child is left.
+    /// No remaining node can run a certain kind of worker, entity or child.
     KindsWithoutNode,
-    /// No node with a label is left.
+    /// No remaining node has a certain label.
     LabelsWithoutNode,
-    /// Two nodes whose link is cut lose the last one that relays their messages.
+    /// Two nodes that cannot connect to each other lose the last node that relays their messages.
     LinksWithoutRelay,
-    /// The cluster pauses, and then continues by its arbiter, or as one side of a split. This alone is [ok](StopCheck::ok).
+    /// The cluster pauses, and then continues with the help of its arbiter, or as one side of a network
+    /// partition. If this is the only consequence, the check is still [ok](StopCheck::ok).
     Takeover,
 }
 

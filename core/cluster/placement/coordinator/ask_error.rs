@@ -8,7 +8,7 @@ use crate::ids::{NodeName, PartitionId};
 /// Why the coordinator did not carry out a request. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum AskError {
-    /// Another node leads.
+    /// This node is not the leader.
     #[error(
         "this node is not the leader; nothing changed; {}",
         .leader.as_ref().map_or_else(|| "retry later".to_owned(), |l| format!("ask {l}"))
@@ -37,12 +37,12 @@ pub enum AskError {
     /// The snapshot has no such partition.
     #[error("the cluster has no {0}")]
     NoSuchPartition(PartitionId),
-    /// The partition is not lost, so none of its data is abandoned.
+    /// The partition is not lost, so none of its data was discarded.
     #[error("the loss of {partition} was not accepted: {why}; nothing changed")]
     NotLost {
         /// The partition.
         partition: PartitionId,
-        /// Reason why it is not lost.
+        /// Why the partition is not lost.
         why: String,
     },
     /// No node may serve the partition.
@@ -56,10 +56,10 @@ pub enum AskError {
         /// The node.
         node: NodeName,
     },
-    /// The partition has another primary or other replicas by now.
+    /// The partition's primary or replicas have changed in the meantime.
     #[error("{0} has another primary by now; nothing changed; retry if it is still lost")]
     Overtaken(PartitionId),
-    /// Too many losses are being accepted already.
+    /// Too many requests to accept a loss are already in progress.
     #[error("the loss of {0} other partitions is being accepted; nothing changed; retry in a moment")]
     TooManyLosses(usize),
     /// The snapshot is too large to be committed.
@@ -68,7 +68,7 @@ pub enum AskError {
          partitions, replicas or members"
     )]
     PlanTooLong {
-        /// Its size in bytes.
+        /// The snapshot's size in bytes.
         len: usize,
         /// Maximum size in bytes.
         max: usize,
@@ -78,7 +78,7 @@ pub enum AskError {
     Strategy {
         /// The strategy's name.
         strategy: String,
-        /// Reason.
+        /// Why the strategy failed, or its layout was rejected.
         why: String,
     },
     /// Members run a version that does not support the request.
@@ -93,12 +93,12 @@ pub enum AskError {
     /// Another setting is being changed. Settings change one by one.
     #[error("another setting is being changed; this request changed nothing; retry in a moment")]
     SettingChanging,
-    /// A primary did not release a partition that was to start in the new mode.
+    /// A primary did not release a partition that had to restart in the new mode.
     #[error("{node} did not stop serving {partition} in time; the setting was not changed; retry")]
     NotReleased {
         /// The partition.
         partition: PartitionId,
-        /// Its primary.
+        /// The partition's primary.
         node: NodeName,
     },
 }

@@ -21,34 +21,38 @@ pub enum CreatePolicy {
     Manual,
 }
 
-/// When partitions move for the sake of balance.
+/// When partitions move to balance the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RebalancePolicy {
     /// Whenever members join or leave.
     #[default]
     Auto,
-    /// On request. Lost primaries and replicas are always replaced, but nothing else moves.
+    /// Only on request. Lost primaries and replicas are still replaced automatically, but nothing else moves.
     Manual,
 }
 
-/// Addresses for which a refused dial proves that the node's process is gone.
+/// The addresses for which a refused connection proves that the node's process has exited, so that a failover
+/// need not wait for the node's lease to expire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CrashDetection {
-    /// Loopback addresses, if the node announces that it listens there itself, on the loopback interface that the dialling
-    /// process uses. Elsewhere a firewall, a tunnel, or a service without endpoints can refuse connections for a live node.
+    /// Only loopback addresses. The node must also announce that it listens on that address itself, on the
+    /// same loopback interface as the connecting process.
+    ///
+    /// At other addresses, a firewall, a tunnel or a service without endpoints can refuse connections while
+    /// the node is alive.
     #[default]
     Loopback,
-    /// All addresses. Use this only if nothing but the node itself can answer at its address.
+    /// All addresses. Use this only if nothing but the node itself can respond at its address.
     Always,
-    /// None: the cluster waits until a crashed node's lease is over.
+    /// No addresses. The cluster always waits until a crashed node's lease has expired.
     Never,
 }
 
 impl CrashDetection {
-    /// Returns whether a refused dial of `node`'s address proves that the node's process is gone. `from` is the loopback
-    /// interface that the dialling process uses.
+    /// Returns whether a refused connection to `node`'s address proves that the node's process has exited.
+    /// `from` is the loopback interface of the connecting process.
     pub fn proves(self, from: Option<Loopback>, node: &NodeInfo) -> bool {
         match self {
             Self::Always => true,
@@ -57,8 +61,8 @@ impl CrashDetection {
         }
     }
 
-    /// Returns whether a refused dial of `address` (`host:port`) can prove anything. [`Self::proves`] decides for a given
-    /// node.
+    /// Returns whether a refused connection to `address` (`host:port`) can prove a crash at all.
+    /// [`Self::proves`] decides this for a specific node.
     pub fn holds_for(self, address: &str) -> bool {
         match self {
             Self::Always => true,

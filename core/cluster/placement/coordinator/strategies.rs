@@ -27,16 +27,16 @@ use crate::sorting::SharedSort;
 pub struct Move {
     /// The partition.
     pub partition: PartitionId,
-    /// The nodes with its replicas before, the primary first.
+    /// The nodes that have the partition's replicas before the move, with the primary first.
     pub from: Vec<NodeName>,
-    /// The nodes with its replicas after, the primary first.
+    /// The nodes that have the partition's replicas after the move, with the primary first.
     pub to: Vec<NodeName>,
 }
 
-/// Effect of a change of members.
+/// How partitions would move if the members changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preview {
-    /// Every partition of the users' group whose replicas or primary would change.
+    /// Every user partition whose replicas or primary would change.
     pub moves: Vec<Move>,
     /// Cost of the change, and the least possible cost.
     pub certificate: certificate::Certificate,

@@ -14,7 +14,8 @@ pub enum Mapping {
     /// Each shard owns one range of hashes. A resize from 12 to 13 shards moves half of the keys.
     #[default]
     Ranges,
-    /// Jump consistent hashing. Keys move only to added shards, and only from removed ones: 8 % in a resize from 12 to 13.
+    /// Jump consistent hashing. Keys move only to added shards, and only from removed shards. A resize from
+    /// 12 to 13 shards moves 8 % of the keys.
     Consistent,
 }
 

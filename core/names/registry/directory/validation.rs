@@ -12,10 +12,11 @@ use crate::names::name::Name;
 use crate::names::registry::claim::{ActorAddress, ChildStatus, Claim, FencingToken, Owner, Reason};
 use crate::names::registry::meta::META_MAX;
 
-/// Maximum length in bytes of a claim's value, of a child's arguments, and of the state for its next instance.
+/// Maximum length in bytes of the value that is registered with a name, of a child's arguments, and of the
+/// state for a child's next instance.
 pub const VALUE_LEN_MAX: usize = 16 << 10;
 
-/// Reason why a request was rejected. Nothing changed.
+/// Why the registry rejected a request. Nothing changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Refused {
     /// Another actor or child holds the name.
@@ -26,9 +27,9 @@ pub enum Refused {
     AlreadyRegistered {
         /// The name.
         name: Name,
-        /// The holder, if an actor answers under the name at present.
+        /// The holder, if an actor is currently running under the name.
         holder: Option<ActorAddress>,
-        /// Number of the existing claim.
+        /// The fencing token of the existing registration.
         number: FencingToken,
     },
     /// The name is free, or the key has no value.
@@ -42,16 +43,16 @@ pub enum Refused {
         /// The requesting actor.
         asker: ActorAddress,
     },
-    /// The requesting node is not a member. Its names are free, or will be.
+    /// The requesting node is not a member. Its names are already free, or will be freed.
     #[error("{0} is not a member of the cluster at present and cannot hold names; nothing changed; retry")]
     NoMember(NodeBoot),
     /// The value or the child's arguments are too long.
     #[error("a value, or a child's arguments, have at most {VALUE_LEN_MAX} bytes; these have {0}")]
     TooLong(usize),
-    /// This partition of names is full.
+    /// The name directory (the shard of the registry) for this name is full.
     #[error("the directory of this name is full ({NAMES_MAX} names); nothing changed; release unused names")]
     Full,
-    /// This partition has no room for more metadata.
+    /// The name directory has reached its limit of metadata keys.
     #[error(
         "the directory of this key is full ({META_MAX} metadata keys); nothing changed; remove unused keys"
     )]
