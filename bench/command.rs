@@ -32,54 +32,60 @@ pub struct BenchArgs {
     /// Print the figures as JSON.
     #[arg(long)]
     json: bool,
-    /// For `failover`: how long to watch for unnecessary elections under load.
+    /// For `failover`: how long to run the cluster under load while counting unnecessary elections.
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = <Duration as Value>::parse_input)]
     load: Duration,
-    /// For `calls`, `entities`, `indexes`, `presence`, `projections`, `pubsub`, `streams`, `tls` and `write`: number of measurements per contestant; the median counts. Default: 9,
-    /// and 5 for `pubsub` and `write`.
+    /// For `calls`, `entities`, `indexes`, `presence`, `projections`, `pubsub`, `streams`, `tls` and `write`: how many
+    /// times to run each measurement. The median is reported. Default: 9, or 5 for `pubsub` and `write`.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: Option<u32>,
-    /// For `failover` and `write`: mode, which determines what the acknowledgement of a write guarantees. Default: `async`
-    /// for `failover`, all modes in turn for `write`.
+    /// For `failover` and `write`: the cluster's mode, which determines when a write is acknowledged. By default,
+    /// `failover` uses `async`, and `write` measures each mode in turn.
     #[arg(long, value_parser = <Mode as Value>::parse_input)]
     mode: Option<Mode>,
-    /// For `write`: instead perform this many writes, such as 10000000, and check whether memory and files grow.
+    /// For `write`: instead of the usual measurements, perform this many writes, such as 10000000, and check whether
+    /// memory and disk usage grow.
     #[arg(long, value_name = "WRITES", value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000_000))]
     steady: Option<u64>,
-    /// For `names`: number of names at the end of the run.
+    /// For `names`: number of names that are registered by the end of the run.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(200_000..=20_000_000))]
     names: u64,
-    /// For `indexes`: number of entities. A first run has a tenth of them.
+    /// For `indexes`: number of entities. An initial run uses a tenth of this number.
     #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=20_000_000))]
     entities: u64,
-    /// For `projections`: number of events in each round. They go to one entity, and then to up to 100,000.
+    /// For `projections`: number of events in each round. The events come first from a single entity, and then from up
+    /// to 100,000 entities.
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
     events: u64,
-    /// For `waits`: number of queries that wait. An earlier run has a tenth of them.
+    /// For `waits`: number of waiting queries. An earlier run uses a tenth of this number.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(10..=400_000))]
     waits: u64,
-    /// For `calls`, `deploy`, `entities`, `presence`, `projections`, `streams` and `waits`: worker threads per process. Default: half of the cores, because two processes run at a time.
+    /// For `calls`, `deploy`, `entities`, `presence`, `projections`, `streams` and `waits`: number of worker threads per
+    /// process. Default: half of the cores, because two processes run concurrently.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     threads: Option<u32>,
-    /// For `deploy`: number of children whose start needs one of their node's 5 connections for 50 ms. 0 skips them.
+    /// For `deploy`: number of children that need one of their node's 5 pooled connections for 50 ms in order to start.
+    /// Use 0 to skip this measurement.
     #[arg(long, default_value_t = 6_000, value_parser = clap::value_parser!(u64).range(..=20_000))]
     pooled_children: u64,
-    /// For `deploy`: number of children that start at once. 0 skips them.
+    /// For `deploy`: number of children that start without waiting for anything. Use 0 to skip this measurement.
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(..=1_000_000))]
     children: u64,
-    /// For `deploy`: how long a new node is ready before the deploy continues.
+    /// For `deploy`: how long a new node must be ready before the deploy continues.
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = <Duration as Value>::parse_input)]
     min_ready: Duration,
-    /// For `skew`: measure only this sort of actors.
+    /// For `skew`: measure only this type of actor. Default: all three types.
     #[arg(long)]
     actors: Option<skew::Actors>,
-    /// For `skew`: calls a second to each cluster. The handlers' time follows, so that five nodes are 72 % busy.
+    /// For `skew`: calls per second to each cluster. The duration of the handlers is adjusted so that five nodes are
+    /// 72 % busy.
     #[arg(long, default_value_t = 360, value_parser = clap::value_parser!(u32).range(20..=1_000))]
     rate: u32,
-    /// For `skew`: seconds after the nodes have joined, and again after the hot keys have changed.
+    /// For `skew`: length of each of the two main phases. The first begins when the new nodes have joined, and the
+    /// second when different keys become hot.
     #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(3..=600))]
     phase: u32,
-    /// For `skew`: draw the answers and the balance over time into this SVG file.
+    /// For `skew`: plot the replies and the load balance over time, and write the plot to this SVG file.
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
     /// For `handover`: number of partitions.
@@ -193,48 +199,57 @@ fn format_children(figures: &children::Figures) -> String {
 /// The benchmarks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Bench {
-    /// Look up partition, primary and epoch of a key: time and allocations.
+    /// Time and allocations to look up the partition, primary and epoch of a key.
     Route,
-    /// Placement strategies: run time, moved replicas and balance.
+    /// Run time of each placement strategy, how many replicas it moves, and how well it balances them.
     Assign,
-    /// Calls between two processes, compared with a bare RPC and plain ractor_cluster; control lane and memory.
+    /// Latency and throughput of calls between two processes, compared with a bare RPC and with plain ractor_cluster.
+    /// Also the latency of control messages during a large transfer, and the memory used by calls to a frozen node.
     Calls,
-    /// Queries and writes of entities, compared with `calls` and with methods; activations, and memory per idle entity.
+    /// Queries and writes of entities, compared with `calls` and with the methods of workers and children. Also
+    /// activations, and the memory per idle entity.
     Entities,
-    /// Cost of a list at two lengths, a million idempotency keys, writes within and beyond the caches, and a failover at two numbers of entities.
+    /// How costs grow with the data: a list at two lengths, a million idempotency keys, writes to data that does and
+    /// doesn't fit in the caches, and a failover with two different numbers of entities.
     Tables,
-    /// A page of an index on three nodes, writes with and without it, and the time and memory of its build.
+    /// Index lookups on three nodes, writes with and without the index, and the time and memory to build the index.
     Indexes,
-    /// Items a second of one streamed reply and of 1,000, compared with casts between the same two processes.
+    /// Throughput of one streamed reply and of 1,000 concurrent streams, compared with casts between the same two
+    /// processes.
     Streams,
-    /// CPU and memory while many queries wait, and the time from a change to the end of its wait.
+    /// CPU and memory usage while many queries wait, and the latency from a change until its waiting query returns.
     Waits,
-    /// Time from a node's death to the first reply for each of its keys; also start-up time, memory and elections.
+    /// Time from a node's crash until each of its keys responds again. Also start-up time, memory usage and unnecessary
+    /// elections.
     Failover,
-    /// Write pauses while primaries move, throughput of state transfers compared with a bare socket, and delays on the topic
-    /// `control` meanwhile.
+    /// How long writes pause while primaries move, the throughput of state transfers compared with a bare socket, and
+    /// the latency on the topic `control` during those transfers.
     Handover,
     /// Registrations and lookups of names on three nodes: throughput, time until other nodes see a name, and memory per
     /// name.
     Names,
-    /// Write a cluster-wide configuration value, compared with fsync on the same disk, and read one.
+    /// Time to write a cluster-wide configuration value, compared with an fsync on the same disk, and time to read a
+    /// value.
     Config,
-    /// Publish to eight subscribers in two other processes and call all of them, compared with the groups of ractor_cluster.
+    /// Publishing to eight subscribers in two other processes, and calling all of them, compared with the groups of
+    /// ractor_cluster.
     Pubsub,
-    /// A join among 1,000 and 10,000 entries of presence, in one room and in many.
+    /// Latency of a presence join with 1,000 and with 10,000 existing entries, in one room and in many rooms.
     Presence,
-    /// Events a second that a projection gets, and their lag, for one hot entity and for 100,000.
+    /// Throughput and lag of a projection, for one hot entity and for 100,000 entities.
     Projections,
-    /// Children and shards: start time, and time from a node's death, a move or a resize to their next reply.
+    /// How fast children and shards start, and how soon they respond again after a node's crash, a move or a resize.
     Children,
-    /// A rolling and a surge deploy under calls: failed calls, the longest pause, moves for each child, and their spread.
+    /// A rolling deploy and a surge deploy under load: failed calls, the longest pause, moves per child, and how evenly
+    /// the children are spread afterwards.
     Deploy,
-    /// A skewed load while three nodes become five, with and without `rebalance_by_load`: answers, balance and moves.
+    /// A load with hot keys while the cluster grows from three nodes to five, with and without `rebalance_by_load`:
+    /// replies, load balance and moves.
     Skew,
-    /// Writes of 64 bytes on three nodes, by mode and number of replicas, compared with a bare RPC over as many hops and
-    /// with fsync.
+    /// Writes of 64 bytes on three nodes, by mode and number of replicas, compared with a bare RPC over the same number
+    /// of hops and with an fsync.
     Write,
-    /// The loads of `calls` and `write` with and without TLS.
+    /// The workloads of `calls` and `write`, with and without TLS.
     Tls,
 }
 

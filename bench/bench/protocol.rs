@@ -26,7 +26,7 @@ pub(crate) enum Contestant {
     Config,
     /// The topics and groups of three nodes.
     Topics,
-    /// The rooms of three nodes.
+    /// The presence rooms of three nodes.
     Presence,
     /// The projections of three nodes.
     Projections,
@@ -34,9 +34,9 @@ pub(crate) enum Contestant {
     Pg,
     /// The topic `control` between two nodes while one hands over partitions to the other.
     Handover,
-    /// Children on three nodes that are replaced.
+    /// Children on three nodes, while a deploy replaces those nodes.
     Deploy,
-    /// Actors under a skewed load, on nodes with a pool each.
+    /// Actors under a skewed load, on nodes that each have a connection pool.
     Skew,
     /// Entities on one of two nodes.
     Entities,

@@ -11,11 +11,11 @@ use super::output::ignore_broken_pipe;
 
 /// Options of `tumen completions`.
 #[derive(Debug, Args)]
-#[command(after_help = "In bash, from ~/.bashrc:
+#[command(after_help = "For bash, add this line to ~/.bashrc:
   source <(tumen completions bash)
-In zsh, into a directory of $fpath:
+For zsh, write the script to a directory in $fpath:
   tumen completions zsh > ~/.zfunc/_tumen
-In fish:
+For fish, run:
   tumen completions fish > ~/.config/fish/completions/tumen.fish")]
 pub(super) struct CompletionsArgs {
     /// Shell to generate the script for.

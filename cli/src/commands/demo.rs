@@ -14,7 +14,8 @@ pub(super) struct DemoArgs {
     /// Number of partitions.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub(super) partitions: u32,
-    /// Exit after the demonstration, with exit code 0 on success, instead of keeping the cluster and its dashboard running until Ctrl-C.
+    /// Exit after the demonstration, with code 0 on success. By default, the cluster and its dashboard keep running
+    /// until Ctrl-C.
     #[arg(long)]
     pub(super) once: bool,
     /// Print the summary as JSON.

@@ -165,20 +165,22 @@ impl Args for NodeArgs {
             .value_name("FILE")
             .env("TUMEN_CONFIG")
             .value_parser(super::paths::parser())
-            .help("TOML file with any of the settings below. Its keys are the names of the flags with _ instead of -");
+            .help(
+                "TOML file with any of the settings below. The keys are the flag names, with _ instead of -",
+            );
         let flags = SETTINGS.iter().filter(|setting| !setting.secret).map(flag);
         let end_with_stdin = Arg::new(END_WITH_STDIN)
             .long("end-with-stdin")
             .action(ArgAction::SetTrue)
             .hide(true)
-            .help("End the process when its standard input ends, which happens when the process that started it ends");
+            .help("Exit when standard input is closed, which happens when the parent process exits");
         let bank = Arg::new(DEMO_BANK)
             .long("demo-bank")
             .action(ArgAction::SetTrue)
             .hide(true)
-            .help("Run the bank of `tumen demo`");
+            .help("Run the bank application that `tumen demo` uses");
         command.arg(config).args(flags).arg(end_with_stdin).arg(bank).after_help(
-            "Flags override environment variables, and these override the file. -h prints a shorter help than --help.",
+            "Flags override environment variables, which override the file. Use -h for a summary, or --help for details.",
         )
     }
 

@@ -151,7 +151,7 @@ pub(super) enum OperatorCommand {
     Singletons(names::ChildrenArgs),
     /// List the shard sets with their nodes, resize or delete a set, or delete the saved state of its removed shards.
     Shards(shards::ShardsArgs),
-    /// Read, change or watch the cluster-wide configuration (values under keys, the same on every node), or check a node's
+    /// Read, change or watch the cluster-wide configuration (key-value pairs that all nodes share), or check a node's
     /// configuration file.
     Config {
         #[command(subcommand)]

@@ -28,7 +28,7 @@ use crate::commands::client::CliError;
 
 /// The newest format. This version reads it and all older ones.
 const FORMAT: u32 = 3;
-/// Format of a backup that is not of one moment. It has no idempotency keys, and its messages have no ids.
+/// Format of a backup that is not a consistent snapshot. It has no idempotency keys, and its messages have no ids.
 const FORMAT_WITHOUT_CUT: u32 = 2;
 /// Format of such a backup without gaps and salvaged states, which all versions can restore.
 const PLAIN_FORMAT: u32 = 1;
@@ -94,12 +94,12 @@ impl Manifest {
 
     /// Its origin, for people.
     pub(crate) fn description(&self) -> String {
-        let moment = if self.is_one_moment { "of one moment" } else { "NOT of one moment" };
+        let moment = if self.is_one_moment { "a consistent snapshot" } else { "NOT a consistent snapshot" };
         let cluster = match &*self.cluster {
             "" => String::new(),
             name => format!(" of the cluster {name} ({})", self.id),
         };
-        format!("the backup{cluster} is {} old, and {moment}", HumanDuration(self.age()))
+        format!("the backup{cluster} is {} old, and is {moment}", HumanDuration(self.age()))
     }
 
     /// Sets the version of tumen, and the oldest format that can describe the backup.

@@ -87,8 +87,8 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
 
     if !manifest.is_one_moment {
         eprintln!(
-            "warning: this backup is NOT of one moment, and has no idempotency keys, because the cluster has nodes before 0.1.12 or \
-             an older data format. Stop the writers for a backup, or finish the upgrade"
+            "warning: this backup is NOT a consistent snapshot, and has no idempotency keys, because the cluster has nodes \
+             older than 0.1.12 or an older data format. Stop your writers before a backup, or finish the upgrade"
         );
     }
     if !args.record_later

@@ -126,7 +126,7 @@ pub(crate) enum ChildrenCommand {
         consent: Consent,
     },
     /// List the saved states and schedules that are retained for children that have exited, and those that were dropped
-    /// when a failure escalated.
+    /// when a crash escalated.
     ///
     /// A new child with the same name resumes from the retained state. Use `stop` to delete one state, or
     /// `delete-states` to delete many.
@@ -192,11 +192,11 @@ pub(crate) struct StartArgs {
     /// Start arguments as JSON, for kinds that do not take text.
     #[arg(long, value_name = "JSON", conflicts_with = "args", value_parser = json)]
     args_json: Option<Box<RawValue>>,
-    /// Restart policy: permanent, transient (only after a failure) or temporary. A singleton is always permanent. Default:
+    /// Restart policy: permanent, transient (only after a crash) or temporary. A singleton is always permanent. Default:
     /// permanent.
     #[arg(long, value_parser = restart)]
     restart: Option<Restart>,
-    /// Maximum number of restarts within the window. If the child fails once more, it is not restarted again. Default:
+    /// Maximum number of restarts within the window. If the child crashes again, it is not restarted again. Default:
     /// no limit, or 5 with --window.
     #[arg(long, value_name = "N")]
     restarts_max: Option<u32>,

@@ -23,7 +23,7 @@ pub(crate) enum ConfigCommand {
         #[command(flatten)]
         common: CommonArgs,
     },
-    /// Show the value under a key, as JSON.
+    /// Show the value of a key as JSON.
     Get {
         /// The key.
         key: String,

@@ -13,16 +13,16 @@ const NAME_LEN_MAX: usize = 40;
 /// Options of `tumen top`.
 #[derive(Debug, Args)]
 pub(crate) struct TopArgs {
-    /// Only what runs on this node. Default: all members.
+    /// Only the work that runs on this node. Default: all members.
     #[arg(value_name = "NODE")]
     member: Option<String>,
     /// Only actors of this kind.
     #[arg(long)]
     kind: Option<String>,
-    /// The column by which the lists are sorted.
+    /// Column to sort the lists by.
     #[arg(long, default_value = "busy", value_parser = ["busy", "rate", "wait", "refused"])]
     sort: String,
-    /// Length of each list, up to 1,000.
+    /// Maximum number of rows in each list, up to 1,000.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
     #[command(flatten)]

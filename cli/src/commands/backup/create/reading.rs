@@ -42,7 +42,7 @@ pub(super) struct Target<'a> {
 }
 
 impl Reader<'_> {
-    /// Fills the files from one cut. Returns whether all are of one moment.
+    /// Fills the files from one cut. Returns whether they form a consistent snapshot.
     pub(super) fn write_all(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
         let client = self.client;
         let without = self.missing.unserved();
