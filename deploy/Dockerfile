@@ -1,15 +1,16 @@
-# From the repository's root: docker build -f deploy/Dockerfile -t tumen .
-# The caches need BuildKit. Before Docker 23, set DOCKER_BUILDKIT=1.
+# Build from the repository's root: docker build -f deploy/Dockerfile -t tumen .
+# The cache mounts require BuildKit. Before Docker 23, set DOCKER_BUILDKIT=1.
 #
-# For your own program `shop`, which calls `Builder::env`, copy this file and Dockerfile.dockerignore into its repository:
-#   1. Change the line of Cargo to: cargo install --locked --path . --root /out
+# To build your own program, for example `shop`, let it call `Builder::env`. Copy this file and Dockerfile.dockerignore into
+# its repository, and then:
+#   1. Change the Cargo command to: cargo install --locked --path . --root /out
 #   2. Change /out/bin/tumen to /out/bin/shop, and ENTRYPOINT to ["shop"]. Delete CMD.
-#   3. To keep `tumen ready` as the health check, build this image first, and add to yours:
+#   3. To keep `tumen ready` as the health check, build this image first, and add this line to your Dockerfile:
 #      COPY --from=tumen /usr/local/bin/tumen /usr/local/bin/
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-# Cargo's downloads and results outlive the build, so the next one compiles no dependency again.
+# Cargo's downloads and build results are cached, so later builds don't compile the dependencies again.
 # Cargo detects changes by file times, which COPY preserves. Without `touch`, a checkout with older times would ship cached code.
 RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
     --mount=type=cache,target=/src/target,sharing=locked \
@@ -18,7 +19,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
 
 FROM debian:bookworm-slim
 COPY --from=build /out/bin/tumen /usr/local/bin/
-# For `sslrootcert=system` in the URL of the arbiter.
+# These certificates are needed if the arbiter's URL contains `sslrootcert=system`.
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN install -d -o 10001 -g 10001 -m 0700 /var/lib/tumen
 USER 10001:10001

@@ -4,20 +4,20 @@
 groups:
   - name: tumen
     rules:
-      # The other critical rules need a node that answers. This one also fires if the targets have vanished.
+      # The other critical rules work only while a node responds. This rule also fires if the scrape targets have disappeared.
       - alert: TumenClusterDown
         expr: absent(up{job="tumen"} == 1)
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "No node of the job tumen answers scrapes. Run tumen status, and start the nodes or repair the scrape configuration."
+          summary: "No node of the job tumen responds to scrapes. Run tumen status, and start the nodes or repair the scrape configuration."
           runbook_url: docs/operations/runbooks.md#tumenclusterdown
       - alert: TumenLeaseMissing
         expr: tumen_health_reasons{code=~"no_lease|no_plan|not_member"}
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} serves nothing ({{ $labels.code }}). Run tumen doctor on another node."
+          summary: "{{ $labels.instance }} is not serving any requests ({{ $labels.code }}). Run tumen doctor on another node."
           runbook_url: docs/operations/runbooks.md#tumenleasemissing
       - alert: TumenPartitionsUnserved
         expr: tumen_health_reasons{code=~"partitions_unserved|partitions_lost"}
@@ -45,9 +45,9 @@ groups:
         for: 0s
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.node }} has no space for further data ({{ $labels.code }}). Run tumen status."
+          summary: "{{ $labels.node }} has no space for more data ({{ $labels.code }}). Run tumen status."
           runbook_url: docs/operations/runbooks.md#tumennodefull
-      # Each critical reason that has no rule of its own, also one that a later version adds.
+      # Covers every critical health reason that has no rule of its own, including reasons that a later version adds.
       - alert: TumenCritical
         expr: max by (job, code, node) (tumen_health_reasons{status="critical", code!~"no_lease|partitions_unserved|partitions_lost|disk_stalled|disk_full|memory_full"})
         for: 1m
@@ -123,7 +123,7 @@ groups:
         for: 3m
         labels: { severity: warning }
         annotations:
-          summary: "Sent messages, effects or projections are not handled ({{ $labels.code }}). Run tumen doctor."
+          summary: "Sent messages, effects or projections are not being processed ({{ $labels.code }}). Run tumen doctor."
           runbook_url: docs/operations/runbooks.md#tumenmessagesstuck
       - alert: TumenActorsTroubled
         expr: tumen_actors_troubled > 0
@@ -137,16 +137,16 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Shards of the set {{ $labels.set }} do not run. Run tumen shards show {{ $labels.set }}."
+          summary: "Shards of the set {{ $labels.set }} are not running. Run tumen shards show {{ $labels.set }}."
           runbook_url: docs/operations/runbooks.md#tumenshardsmissing
       - alert: TumenNodeDown
         expr: up{job="tumen"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer scrapes. Run tumen nodes."
+          summary: "{{ $labels.instance }} does not respond to scrapes. Run tumen nodes."
           runbook_url: docs/operations/runbooks.md#tumennodedown
-      # Each process of a node has another label `boot`.
+      # The label `boot` changes each time a node's process restarts.
       - alert: TumenNodeRestarts
         expr: count by (job, node) (count_over_time(tumen_info[10m])) >= 4
         for: 0s
@@ -159,7 +159,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has left the cluster, and still runs. Stop its process, and check with tumen nodes."
+          summary: "{{ $labels.instance }} has left the cluster, but is still running. Stop its process, and check with tumen nodes."
           runbook_url: docs/operations/runbooks.md#tumennodeleft
       - alert: TumenClockSkewed
         expr: max by (job, node) (tumen_health_reasons{code="clock_skewed"})
@@ -168,7 +168,7 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.node }} differs from those of the other nodes. Run tumen doctor."
           runbook_url: docs/operations/runbooks.md#tumenclockskewed
-      # Each other reason that has no rule of its own.
+      # Covers all other health reasons that have no rule of their own.
       - alert: TumenDegraded
         expr: max by (job, code, node) (tumen_health_reasons{status="degraded", code!~"actor_.*|calls_failing|clock_skewed|dead_letters|disk_full|disk_stalled|memory_full|messages_stuck|no_plan|node_left|not_member|projection_stuck|work_failing"})
         for: 10m
@@ -181,7 +181,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} reports that the cluster tolerates fewer failures than it could, or than before a loss. Run tumen doctor."
+          summary: "{{ $labels.instance }} reports that the cluster tolerates fewer failures than its nodes would allow, or fewer than before it lost a node. Run tumen doctor."
           runbook_url: docs/operations/runbooks.md#tumenmarginshort
       - alert: TumenLimitNear
         expr: tumen_capacity_used_ratio > 0.8
@@ -197,7 +197,7 @@ groups:
         annotations:
           summary: "Commits to the disk of {{ $labels.instance }} take longer than 250 ms. Run tumen doctor."
           runbook_url: docs/operations/runbooks.md#tumendiskslow
-      # A cluster that never had a backup has no such series.
+      # This series doesn't exist until the cluster has had its first backup.
       - alert: TumenBackupStale
         expr: min without (instance) (tumen_backup_age_seconds) > 26 * 3600
         for: 5m
@@ -210,5 +210,5 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: "The certificate of {{ $labels.instance }} or its authority expires within 14 days. Run tumen doctor."
+          summary: "The certificate of {{ $labels.instance }} or of its certificate authority expires within 14 days. Run tumen doctor."
           runbook_url: docs/operations/runbooks.md#tumencertificateexpires

@@ -1,4 +1,5 @@
-# A nightly backup of the cluster in kubernetes.yaml, handed to restic. Create the repository with `restic init`, and this secret:
+# Backs up the cluster from kubernetes.yaml every night, and uploads the backup with restic.
+# First create the repository with `restic init`, and create this secret:
 #   kubectl create secret generic tumen-restic --from-literal=RESTIC_REPOSITORY=… --from-literal=RESTIC_PASSWORD=…
 # Add the variables that your store needs, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 apiVersion: batch/v1
@@ -11,7 +12,7 @@ spec:
     spec:
       # A failed job is retried once.
       backoffLimit: 1
-      # A job that hangs must end before the next night's is due.
+      # Terminates a job that hangs, before the next night's job is due.
       activeDeadlineSeconds: 21600
       template:
         spec:
@@ -19,7 +20,7 @@ spec:
           restartPolicy: Never
           enableServiceLinks: false
           securityContext: { runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001 }
-          # They run one after another, and a failed one ends the attempt.
+          # These containers run in order. If one of them fails, the whole attempt fails.
           initContainers:
             - name: backup
               image: tumen
@@ -33,7 +34,7 @@ spec:
               volumeMounts: &mounts
                 - { name: backup, mountPath: /backup }
                 - { name: secrets, mountPath: /etc/tumen, readOnly: true }
-            # A restic that was killed leaves a lock, which would fail every later night. This removes those older than 30 minutes.
+            # If restic is killed, it leaves a lock that would make all later backups fail. This step removes locks older than 30 minutes.
             - name: unlock
               image: &restic restic/restic:0.18.0
               args: [unlock]
@@ -41,16 +42,16 @@ spec:
               env: &scratch [{ name: RESTIC_CACHE_DIR, value: /backup/cache }, { name: TMPDIR, value: /backup }]
               securityContext: *confined
               volumeMounts: [{ name: backup, mountPath: /backup }]
-            # Or rclone, with `copy /backup/nightly REMOTE:PATH` and a new path each night.
+            # To use rclone instead, run `copy /backup/nightly REMOTE:PATH` with a new path each night.
             - name: upload
               image: *restic
-              # Each pod has another name, and restic keeps the snapshots of each host apart.
+              # The host name is fixed, because each pod has a different name and restic groups its snapshots by host.
               args: [backup, --host, tumen, --tag, tumen, /backup/nightly]
               envFrom: *repository
               env: *scratch
               securityContext: *confined
               volumeMounts: [{ name: backup, mountPath: /backup }]
-            # Only now does the cluster count it, so a failed upload raises the alert too.
+            # The cluster records the backup only after the upload, so a failed upload also triggers the alert for an old backup.
             - name: record
               image: tumen
               imagePullPolicy: IfNotPresent
@@ -67,7 +68,7 @@ spec:
               securityContext: *confined
               volumeMounts: [{ name: backup, mountPath: /backup }]
           volumes:
-            # It must hold one whole backup.
+            # This volume must be large enough for one complete backup.
             - { name: backup, emptyDir: { sizeLimit: 20Gi } }
             - name: secrets
               secret:

@@ -1,7 +1,7 @@
 # Three nodes on one machine, without TLS. The dashboard is at http://127.0.0.1:8101/.
 #   (umask 077; printf 'TUMEN_COOKIE=%s\nTUMEN_HTTP_TOKEN=%s\n' $(openssl rand -hex 32) $(openssl rand -hex 32) > deploy/.env)
 #   docker compose -f deploy/compose.yaml up --wait
-# Compose reads the secrets from that file in every terminal. Git and the image ignore it.
+# Compose reads the secrets from deploy/.env, so they work in every terminal. Git and the image build ignore that file.
 name: tumen
 
 x-node: &node

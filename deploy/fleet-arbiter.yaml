@@ -13,7 +13,7 @@ rules:
   # The pods create the Leases. Keep them out of your manifests, so that no deploy resets them.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    # The record, and the parts of the copy of the children.
+    # These Leases store the arbiter's record, and the parts of its copy of the children.
     resourceNames: [fleet, fleet-copy-1, fleet-copy-2, fleet-copy-3, fleet-copy-4]
     verbs: [get, create, update]
 ---
@@ -43,7 +43,7 @@ metadata: { name: fleet }
 spec:
   replicas: 2
   minReadySeconds: 10
-  # New pods may vote, so they must stay a minority until they have proven to run.
+  # New pods may become voters, so they must remain a minority until they have shown that they work.
   strategy: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } }
   selector: { matchLabels: { app: fleet } }
   template:
@@ -51,13 +51,13 @@ spec:
     spec:
       serviceAccountName: fleet
       enableServiceLinks: false
-      # Longer than the stop delay and the stop deadline together. A pod ends as soon as its children have moved.
+      # Must be longer than the stop delay plus the stop deadline. A pod exits as soon as its children have moved.
       terminationGracePeriodSeconds: 75
       securityContext: { runAsNonRoot: true, fsGroup: 10001, seccompProfile: { type: RuntimeDefault } }
-      # The loss of one host must leave a pod. Each version spreads by itself, because the old pods will be gone.
+      # At least one pod must survive the loss of a host. Each version is spread separately, because the old pods will be gone.
       topologySpreadConstraints:
         - maxSkew: 1
-          # While fewer than two hosts are usable, as during a drain, a pod stays Pending and does not share a host.
+          # While fewer than two hosts are usable, as during a drain, a pod stays Pending instead of sharing a host.
           # On a cluster that has fewer hosts, such as kind or minikube, remove this line.
           minDomains: 2
           topologyKey: kubernetes.io/hostname
@@ -65,7 +65,8 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app: fleet } }
           matchLabelKeys: [pod-template-hash]
-        # A preference only, so that pods also start while a zone is away, and on hosts without one. `tumen status` shows the result.
+        # This is only a preference, so that pods can also start while a zone is down, or on hosts without a zone.
+        # `tumen status` shows how the nodes are spread.
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -77,19 +78,19 @@ spec:
           imagePullPolicy: IfNotPresent
           env:
             - { name: TUMEN_ARBITER, value: "kubernetes://fleet" }
-            # A program with entities or replicated state takes over only with "true". So does `tumen node`, for its keys.
+            # If the program has entities or replicated state, a takeover requires "true". That includes `tumen node`, which stores keys.
             - { name: TUMEN_ARBITER_MAY_LOSE_DATA, value: "false" }
-            # The image sets these two.
+            # Clears the two directories that the image sets.
             - { name: TUMEN_DATA_DIR, value: "" }
             - { name: TUMEN_STATE_DIR, value: "" }
-            # A restarted container finds here which code has crashed it, and the cluster blocks that code.
+            # The node records its running handlers here. After a restart, the cluster can then block the code that crashed the container.
             - { name: XDG_RUNTIME_DIR, value: /var/lib/tumen }
             - { name: TUMEN_HTTP_ADDR, value: ":8080" }
             - { name: TUMEN_STOP_DELAY, value: 5s }
             - { name: TUMEN_STOP_DEADLINE, value: 60s }
-            # Longer than the start of a pod, minReadySeconds and the stop delay together.
+            # Must be longer than a pod's start time, minReadySeconds and the stop delay combined.
             - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
-            # Changes with this template, so that `actors=tried` also checks a new environment.
+            # This value changes whenever the pod template changes, so that `actors=tried` also checks a new environment.
             - { name: TUMEN_RELEASE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['pod-template-hash']" } } }
             # Empty unless Kubernetes copies the host's label to the pod; see docs/operations/zones.md.
             - { name: TUMEN_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
@@ -98,7 +99,7 @@ spec:
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
           ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
           # `actors=tried` stops a rollout whose workers or children can't start.
-          # `arbiter=may-fail` keeps the pods in the service while the API server is away. Only calls to actors fail then.
+          # `arbiter=may-fail` keeps the pods in the service while the API server is unreachable. Only calls to actors fail in that time.
           readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
           # There is no CPU limit, because throttling delays each call and each renewal of the lease.

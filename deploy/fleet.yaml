@@ -6,7 +6,7 @@ kind: Service
 metadata: { name: fleet-nodes }
 spec:
   clusterIP: None
-  # A node becomes ready only after it has found the others.
+  # A node becomes ready only after it has found the other nodes, so DNS must also list unready pods.
   publishNotReadyAddresses: true
   selector: { app: fleet }
   ports: [{ name: cluster, port: 7100 }]
@@ -31,22 +31,22 @@ metadata: { name: fleet }
 spec:
   replicas: 3
   minReadySeconds: 10
-  # New pods may vote, so they must stay a minority until they have proven to run.
+  # New pods may become voters, so they must remain a minority until they have shown that they work.
   strategy: { rollingUpdate: { maxSurge: 1, maxUnavailable: 0 } }
   selector: { matchLabels: { app: fleet } }
   template:
     metadata: { labels: { app: fleet } }
     spec:
-      # A node needs only DNS, and no rights in the API.
+      # A node needs only DNS, and no permissions for the Kubernetes API.
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # Longer than the stop delay and the stop deadline together. A pod ends as soon as its children have moved.
+      # Must be longer than the stop delay plus the stop deadline. A pod exits as soon as its children have moved.
       terminationGracePeriodSeconds: 75
       securityContext: { runAsNonRoot: true, fsGroup: 10001, seccompProfile: { type: RuntimeDefault } }
-      # The loss of one host must leave a majority. Each version spreads by itself, because the old pods will be gone.
+      # A majority must survive the loss of a host. Each version is spread separately, because the old pods will be gone.
       topologySpreadConstraints:
         - maxSkew: 1
-          # While fewer than three hosts are usable, as during a drain, a pod stays Pending and does not share a host.
+          # While fewer than three hosts are usable, as during a drain, a pod stays Pending instead of sharing a host.
           # On a cluster that has fewer hosts, such as kind or minikube, remove this line.
           minDomains: 3
           topologyKey: kubernetes.io/hostname
@@ -54,7 +54,8 @@ spec:
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app: fleet } }
           matchLabelKeys: [pod-template-hash]
-        # A preference only, so that pods also start while a zone is away, and on hosts without one. `tumen status` shows the result.
+        # This is only a preference, so that pods can also start while a zone is down, or on hosts without a zone.
+        # `tumen status` shows how the nodes are spread.
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -67,17 +68,18 @@ spec:
           env:
             - { name: TUMEN_JOIN, value: "fleet-nodes:7100" }
             - { name: TUMEN_BOOTSTRAP_EXPECT, value: "3" }
-            # The image sets these two. A pod that remembered its former members would wait for them after all have ended.
+            # Clears the two directories that the image sets. Otherwise, after all pods have exited, a restarted pod would wait for
+            # the previous members.
             - { name: TUMEN_DATA_DIR, value: "" }
             - { name: TUMEN_STATE_DIR, value: "" }
-            # A restarted container finds here which code has crashed it, and the cluster blocks that code.
+            # The node records its running handlers here. After a restart, the cluster can then block the code that crashed the container.
             - { name: XDG_RUNTIME_DIR, value: /var/lib/tumen }
             - { name: TUMEN_HTTP_ADDR, value: ":8080" }
             - { name: TUMEN_STOP_DELAY, value: 5s }
             - { name: TUMEN_STOP_DEADLINE, value: 60s }
-            # Longer than the start of a pod, minReadySeconds and the stop delay together.
+            # Must be longer than a pod's start time, minReadySeconds and the stop delay combined.
             - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
-            # Changes with this template, so that `actors=tried` also checks a new environment.
+            # This value changes whenever the pod template changes, so that `actors=tried` also checks a new environment.
             - { name: TUMEN_RELEASE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['pod-template-hash']" } } }
             # Empty unless Kubernetes copies the host's label to the pod; see docs/operations/zones.md.
             - { name: TUMEN_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }

@@ -9,7 +9,7 @@ kind: Service
 metadata: { name: tumen-nodes }
 spec:
   clusterIP: None
-  # A node becomes ready only after it has found the others.
+  # A node becomes ready only after it has found the other nodes, so DNS must also list unready pods.
   publishNotReadyAddresses: true
   selector: { app: tumen }
   ports: [{ name: cluster, port: 7100 }]
@@ -34,30 +34,31 @@ metadata: { name: tumen }
 spec:
   serviceName: tumen-nodes
   replicas: 3
-  # The first pod would otherwise wait for a majority forever.
+  # Starts all pods together. Otherwise the first pod would wait for a majority forever.
   podManagementPolicy: Parallel
   minReadySeconds: 10
   selector: { matchLabels: { app: tumen } }
   template:
     metadata: { labels: { app: tumen } }
     spec:
-      # The service would add variables such as TUMEN_PORT.
+      # Otherwise Kubernetes would add environment variables for the service, such as TUMEN_PORT.
       enableServiceLinks: false
-      # Longer than the stop delay and the stop deadline together. A pod ends as soon as its work has moved.
+      # Must be longer than the stop delay plus the stop deadline. A pod exits as soon as its work has moved.
       terminationGracePeriodSeconds: 75
-      # Without the policy, each start changes the group and the mode of every file.
+      # Without fsGroupChangePolicy, each start changes the group and the mode of every file.
       securityContext: { runAsNonRoot: true, fsGroup: 10001, fsGroupChangePolicy: OnRootMismatch }
-      # The loss of one host must leave a majority of the voters.
+      # A majority of the voters must survive the loss of a host.
       topologySpreadConstraints:
         - maxSkew: 1
-          # While fewer than three hosts are usable, as during a drain, a pod stays Pending and does not share a host.
+          # While fewer than three hosts are usable, as during a drain, a pod stays Pending instead of sharing a host.
           # On a cluster that has fewer hosts, such as kind or minikube, remove this line.
           minDomains: 3
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           nodeTaintsPolicy: Honor
           labelSelector: { matchLabels: { app: tumen } }
-        # A preference only, so that pods also start while a zone is away, and on hosts without one. `tumen status` shows the result.
+        # This is only a preference, so that pods can also start while a zone is down, or on hosts without a zone.
+        # `tumen status` shows how the nodes are spread.
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
@@ -66,8 +67,8 @@ spec:
         - name: tumen
           image: tumen
           imagePullPolicy: IfNotPresent
-          # There is no drain in `preStop`. A stop hands over the primaries and the children, and the replicas wait on the volume.
-          # A drain would copy them away and back in each deploy. It is needed only before a volume goes for good.
+          # `preStop` doesn't drain the node. A stop hands over the primaries and the children, and the replicas stay on the volume.
+          # A drain would transfer the replicas away and back in every deploy. Drain a node only before you remove its volume permanently.
           env:
             - { name: TUMEN_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
             - { name: TUMEN_LISTEN, value: ":7100" }
@@ -79,9 +80,9 @@ spec:
             - { name: TUMEN_MODE, value: sync }
             - { name: TUMEN_STOP_DELAY, value: 5s }
             - { name: TUMEN_STOP_DEADLINE, value: 60s }
-            # Longer than the start of a pod, minReadySeconds and the stop delay together.
+            # Must be longer than a pod's start time, minReadySeconds and the stop delay combined.
             - { name: TUMEN_REBALANCE_CHILDREN_AFTER, value: 25s }
-            # Changes with this template, so that `actors=tried` also checks a new environment.
+            # This value changes whenever the pod template changes, so that `actors=tried` also checks a new environment.
             - { name: TUMEN_RELEASE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['controller-revision-hash']" } } }
             # Empty unless Kubernetes copies the host's label to the pod; see docs/operations/zones.md.
             - { name: TUMEN_ZONE, valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } } }
@@ -100,7 +101,7 @@ spec:
           readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
           # There is no CPU limit, because throttling delays each call and each renewal of the lease.
-          # The node sizes its caches by the limit of memory, and stores no further data before it would reach it.
+          # The node sizes its caches from the memory limit, and stops accepting more data before it reaches that limit.
           resources: { requests: { cpu: 500m, memory: 1Gi }, limits: { memory: 1Gi } }
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
           volumeMounts:

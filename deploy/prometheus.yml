@@ -1,4 +1,4 @@
-# Scrapes the three nodes of tumen.toml.
+# Scrapes the three nodes that tumen.toml describes.
 rule_files: [alerts.yml]
 scrape_configs:
   - job_name: tumen

@@ -1,4 +1,4 @@
-//! Messages between entities: a bank that neither creates nor loses money, whichever node fails.
+//! Durable messages between entities: a bank that never creates or loses money, no matter which node fails.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example bank

@@ -1,5 +1,5 @@
-//! Events, presence and WebSockets: a chat that shows who is online and who types, and loses no line when a node fails.
-//! Page and socket are on the node's own port.
+//! Events, presence and WebSockets: a chat that shows who is online and who is typing, and loses no message when a node fails.
+//! The node serves the web page and the WebSocket on its own HTTP port.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example chat    # then open http://127.0.0.1:8101/?room=lobby

@@ -1,4 +1,4 @@
-//! A saga of effects: a checkout that charges each order once, or undoes it, whichever node fails.
+//! A saga of effects: a checkout that either charges each order once or undoes the order, no matter which node fails.
 //!
 //! ```text
 //!  place ─▶ reserve ─▶ charge ─▶ ship ─▶ Shipped
@@ -15,10 +15,11 @@
 //! curl -X POST http://127.0.0.1:8101/entities/order/1/cancel    # false: it is too late
 //! ```
 //!
-//! With `PROVIDER_URL` it posts to `/charge`, `/ship` and `/refund` there. Otherwise it only logs these requests.
+//! If you set `PROVIDER_URL`, the example posts to `/charge`, `/ship` and `/refund` at that URL. Otherwise it only logs these
+//! requests.
 //!
-//! With `DATABASE_URL`, such as `postgres://shop@localhost/shop`, it projects its orders and its stock into these tables. A deleted
-//! entity keeps a row with only its key and its position.
+//! If you set `DATABASE_URL`, such as `postgres://shop@localhost/shop`, the example projects its orders and its stock into the
+//! following tables. The row of a deleted entity remains, but contains only the key and the position.
 //!
 //! ```sql
 //! CREATE TABLE orders (key TEXT PRIMARY KEY, position BIGINT NOT NULL, item TEXT, cents BIGINT, status TEXT);

@@ -1,5 +1,5 @@
-//! A set of shards follows 12 files and counts their lines. An entity for each file changes offset and counts together, so each
-//! line counts once, whatever fails and whichever shard reads the file after a resize.
+//! A set of shards follows 12 files and counts their lines. Each file has an entity, which updates the offset and the counts
+//! atomically. So each line is counted exactly once, even after a crash, or when another shard reads the file after a resize.
 //!
 //! ```sh
 //! mkdir shards && HTTP_ADDR=127.0.0.1:8101 cargo run --example consumer
@@ -10,7 +10,7 @@
 //! tumen shards resize files 4 --http http://127.0.0.1:8101    # each shard now follows three files
 //! ```
 //!
-//! All nodes need the same folder, which `SHARDS` names.
+//! All nodes must have access to the same directory. Set its path with `SHARDS`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -5,7 +5,7 @@
 //! curl --json 2 http://127.0.0.1:3000/counters/tea    # 2, then 4
 //! ```
 //!
-//! After Ctrl-C or SIGTERM the server finishes its open requests. They still need the node, so the node stops last.
+//! After Ctrl-C or SIGTERM, the server finishes the requests that are in flight. These still need the node, so the node stops last.
 
 use std::time::Duration;
 

@@ -1,16 +1,17 @@
-//! A singleton that writes to Postgres, on pods without volumes. The database is also the arbiter, which needs tumen's feature
-//! `postgres`. So the pods find each other through it, and any one of them continues alone.
+//! A singleton that writes to Postgres, on pods without volumes. The database is also the arbiter (the cluster's external
+//! tie-breaker), which requires tumen's feature `postgres`. The pods discover each other through the arbiter, and any single pod
+//! can continue alone.
 //!
 //! ```sh
 //! export DATABASE_URL=postgres://shop:secret@localhost/shop
 //! export TUMEN_ARBITER=$DATABASE_URL
-//! psql $DATABASE_URL -c "ALTER ROLE shop SET idle_in_transaction_session_timeout = '5s'"   # frees the row of a frozen pod
+//! psql $DATABASE_URL -c "ALTER ROLE shop SET idle_in_transaction_session_timeout = '5s'"   # releases a frozen pod's row lock
 //! TUMEN_NAME=a TUMEN_LISTEN=127.0.0.1:7101 cargo run --example fleet
 //! TUMEN_NAME=b TUMEN_LISTEN=127.0.0.1:7102 cargo run --example fleet
 //! psql $DATABASE_URL -c 'TABLE meter'
 //! ```
 //!
-//! Kill either process, and the count continues. Real pods need `TUMEN_COOKIE` in place of a name and an address.
+//! Kill either process, and the count continues. On real pods, set `TUMEN_COOKIE` instead of a name and an address.
 
 use std::time::Duration;
 

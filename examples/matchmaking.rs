@@ -1,4 +1,5 @@
-//! Range partitions with neighbours: players of similar rating are matched, each at most once. The key is the rating.
+//! Range partitions that cooperate with their neighbours: players with similar ratings are matched, and each player is matched at
+//! most once. The key is the rating.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example matchmaking
@@ -7,9 +8,9 @@
 //! curl -d '{"name": "ann"}' http://127.0.0.1:8101/workers/pool/1480/opponent
 //! ```
 //!
-//! A player's search widens with each round. When it reaches the next lower partition, the pool locks the player and offers
-//! it there. It repeats that offer until it has the answer, also after a failover. Offers go downwards only, so two pools
-//! never wait for each other.
+//! A player's search widens with each round. When the search reaches the next lower partition, the pool locks the player and offers
+//! the player to that partition's pool. The pool retries the offer until it gets a response, even after a failover. Offers go only
+//! to lower partitions, so two pools never wait for each other.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs the three nodes of partitions_demo in one terminal. Each line begins with the name of its node. Ctrl-C ends all nodes.
+# Runs the three nodes of partitions_demo in one terminal. Each line begins with the name of its node. Ctrl-C stops all nodes.
 #
 #   examples/partitions_demo.sh                     HTTP on ports 8080, 8081 and 8082
 #   examples/partitions_demo.sh 9000 9001 9002      HTTP on these ports

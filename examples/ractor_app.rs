@@ -6,7 +6,7 @@
 //! curl -X POST http://127.0.0.1:8101/children/room/blue/history
 //! ```
 //!
-//! The cluster restarts and moves the rooms. Their state ends with each instance; an entity would keep it.
+//! The cluster restarts and moves the rooms. A room loses its state on each restart or move. To keep the state, use an entity.
 
 use tumen::config::LogFormat;
 use tumen::prelude::*;

@@ -1,4 +1,4 @@
-//! A singleton with a durable schedule, which continues through moves and failures. Cron needs tumen's feature `cron`.
+//! A singleton with a durable schedule, which continues through moves and crashes. Cron requires tumen's feature `cron`.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example scheduler

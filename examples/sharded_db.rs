@@ -1,4 +1,4 @@
-//! A SQLite database for each partition. A node that takes a partition over receives its file, and then the later changes.
+//! A SQLite database for each partition. A node that takes over a partition receives the database file, and then the later changes.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example sharded_db

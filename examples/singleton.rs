@@ -6,8 +6,8 @@
 //! cargo run --example singleton -- node-3 127.0.0.1:7103 127.0.0.1:7101
 //! ```
 //!
-//! Stop the node that runs the machine with Ctrl-C or `kill -9`. Another node continues with the next number, under a higher
-//! fence.
+//! Stop the node that runs the machine with Ctrl-C or `kill -9`. Another node continues with the next number, and has a higher
+//! fencing token.
 #![expect(clippy::print_stdout, reason = "an example speaks to whoever runs it")]
 
 use tumen::prelude::*;

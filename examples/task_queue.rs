@@ -1,5 +1,5 @@
 //! A task queue with leases, retries and dead letters. Each queue is an entity, and each lease is a schedule. A completed task
-//! can send its successor to another queue, which gets it once.
+//! can send a follow-up task to another queue, which receives that task exactly once.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example task_queue

@@ -1,4 +1,4 @@
-//! Carts for browsers: a page of another origin changes and watches its user's cart, and no other.
+//! Carts for browsers: a web page on another origin can change and watch its own user's cart, but no other cart.
 //!
 //! ```sh
 //! export TUMEN_HTTP_TOKEN=a-token-for-the-login

@@ -1,4 +1,4 @@
-//! The actor. A running answer exists only as events, and a finished one enters the history.
+//! The conversation entity. An answer in progress exists only as events. A finished answer is added to the history.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! A conversation with a language model. Its answers stream to a page, stop when told, and outlive a deploy.
+//! A conversation with a language model. Answers stream to a web page, can be cancelled, and continue through a deploy.
 //!
 //! ```sh
 //! HTTP_ADDR=127.0.0.1:8101 cargo run --example assistant    # then open http://127.0.0.1:8101/?conversation=first
@@ -6,8 +6,8 @@
 //! curl -N 'http://127.0.0.1:8101/entities/conversation/first/events?after=0'
 //! ```
 //!
-//! A stand-in answers, unless `MODEL_URL` names a server of chat completions, such as
-//! `http://127.0.0.1:8080/v1/chat/completions`. `MODEL_NAME` and `MODEL_KEY` are sent to it. The example has no login.
+//! By default, a stand-in generates the answers. To use a real model, set `MODEL_URL` to a chat completions endpoint, such as
+//! `http://127.0.0.1:8080/v1/chat/completions`. `MODEL_NAME` and `MODEL_KEY` are sent to that server. The example has no login.
 
 mod conversation;
 mod model;

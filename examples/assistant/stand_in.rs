@@ -1,4 +1,4 @@
-//! A stand-in for a model. It writes a fixed text slowly enough to try a stop or a deploy.
+//! A stand-in for a model. It writes a fixed text slowly, so that you have time to stop the answer or to deploy.
 
 use std::time::Duration;
 

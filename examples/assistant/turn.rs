@@ -1,4 +1,4 @@
-//! A question and its answer, as the history keeps them.
+//! A question and its answer, as they are stored in the history.
 
 use tumen::prelude::*;
 

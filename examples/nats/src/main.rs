@@ -12,11 +12,11 @@
 //!  subject orders.N ─▶ a task of the shard N % count ─ batches ─▶ the entity orders.N: position and totals
 //! ```
 //!
-//! The position is not the shard's saved state: that stays with its index, and a resize gives the subject to another one. It is no
-//! acknowledgement in NATS either, because a node can die between counting and acknowledging. The entity stores position and
-//! totals in one write.
+//! The entity stores the position and the totals in one write. The shard's saved state would be the wrong place for the position:
+//! that state stays with the shard's index, whereas a resize moves the subject to another shard. Acknowledgements in NATS wouldn't
+//! work either, because a node can crash after counting an order but before acknowledging it.
 //!
-//! `NATS_URL` names the server. docs/guide/tutorial-entities.md shows how to add nodes.
+//! Set `NATS_URL` to the server's address. docs/guide/tutorial-entities.md shows how to add nodes.
 
 use async_nats::jetstream::consumer::{DeliverPolicy, pull::OrderedConfig};
 use async_nats::jetstream::{self, stream};
