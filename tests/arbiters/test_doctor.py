@@ -33,4 +33,4 @@ class LonePod(unittest.TestCase):
 
         pod.kill(signal.SIGTERM)
         pod.start()
-        wait_for("the loss", lambda: "all former nodes stopped" in doctor())
+        wait_for("the loss", lambda: "all previous nodes stopped" in doctor())

@@ -60,7 +60,7 @@ fn a_node_that_has_left_reports_only_that() {
     });
 
     let printed = findings(&cluster, 3, "");
-    assert!(printed.contains("end its process"), "{printed}");
+    assert!(printed.contains("stop its process"), "{printed}");
     assert!(!printed.contains("recover"), "{printed}");
 }
 

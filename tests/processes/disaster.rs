@@ -88,7 +88,7 @@ fn a_consumer_counts_each_record_once_through_both_kinds_of_restore() {
     assert_eq!(original.ask("show ann"), "1 with 0 lines");
 
     let cluster = Apps::consuming(1, 7, &queue, &[("TUMEN_AWAIT_RESTORE", "true"), ("TUMEN_MODE", "async")]);
-    assert_has(&cluster.run(&["status"]), "runs nothing until its restore");
+    assert_has(&cluster.run(&["status"]), "runs nothing until a backup is restored");
     assert_has(
         &cluster.run(&["restore", &backup, "--dry-run"]),
         "the mode async can lose more writes than sync",

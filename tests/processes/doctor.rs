@@ -50,7 +50,7 @@ fn cut_links_are_named_and_running_nodes_are_not_called_dead() {
     assert!(!has_round_trip());
 
     cluster.cut(a, &[leader]);
-    let runs = format!("node-{} runs, but the leader has lost contact", a + 1);
+    let runs = format!("node-{} is running, but the leader has lost contact", a + 1);
     wait_for(
         &cluster,
         leader,
@@ -91,7 +91,7 @@ fn a_node_without_http_is_asked_through_another() {
         &cluster,
         0,
         "",
-        &["besides the drained or stopping node-2", "tumen undrain"],
+        &["not counting the drained or stopping nodes: node-2", "tumen undrain"],
         &["lower", "rebalance"],
     );
 }

@@ -73,7 +73,10 @@ fn check_alone(cluster: &Cluster, left: usize) {
         assert!(printed.contains(part), "no {part:?} in:\n{printed}");
     }
     let (printed, code) = tumen(cluster, left, &["doctor"]);
-    assert!(code == Some(1) && printed.contains(&format!("nor {}.", name(others[0]))), "{printed}");
+    assert!(
+        code == Some(1) && printed.contains(&format!("cannot reach {}, and", name(others[0]))),
+        "{printed}"
+    );
     assert_eq!(http.get(&cluster.node(left).http, "/ready").unwrap().status, 503);
 }
 

@@ -92,7 +92,7 @@ async fn assert_all_run_with(cluster: &TestCluster, url: &str) {
 fn held_back(cluster: &TestCluster, reason: &str) -> String {
     let mut names = Vec::new();
     for actor in cluster.any_node().admin().troubled_actors() {
-        assert!(actor.detail.contains("former declaration"), "{actor:?}");
+        assert!(actor.detail.contains("previous declaration"), "{actor:?}");
         assert!(actor.detail.contains(reason), "{actor:?}");
         names.push(actor.name);
     }

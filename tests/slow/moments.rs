@@ -355,7 +355,10 @@ async fn health_names_what_an_abandoned_restore_lacks_until_that_is_accepted() {
     sleep(10 * SECOND).await;
     let health = cluster.any_node().health();
     assert_eq!(health.status, Status::Degraded);
-    assert!(health.reasons.iter().any(|it| it.to_string().contains("lacks meta of monday")), "{health:?}");
+    assert!(
+        health.reasons.iter().any(|it| it.to_string().contains("is missing meta of monday")),
+        "{health:?}"
+    );
 
     Operator::of(&cluster).request("DELETE /restore/missing", "").await;
     sleep(10 * SECOND).await;

@@ -80,33 +80,35 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Majority => {
-                "a survivor took over: all children restarted, and the last changes of names, children, saved state, schedules, \
-                 metadata, configuration and replicated data may have gone back"
+                "a survivor took over: all children restarted, and the last changes to names, children, saved \
+                 state, schedules, metadata, configuration and replicated data may have been lost"
             }
             Self::Cluster => {
                 "a new node took over with an empty cluster: declared singletons restarted, and names, other children, saved \
                  state, schedules, metadata, configuration and replicated data are gone"
             }
             Self::Partitions => {
-                "the leader accepted the loss of partitions, which its log names: their children restarted, and their last \
-                 changes may have gone back, also those of saved state and schedules"
+                "the leader accepted the loss of partitions, which its log lists: their children restarted, and \
+                 their last changes may have been lost, including changes to saved state and schedules"
             }
             Self::LastChanges => {
-                "a new node took over with the arbiter's copy: children, saved state, schedules, metadata and configuration may \
-                 lack the changes of the last few seconds, or more if the store was restored, and any replicated data is gone"
+                "a new node took over with the arbiter's copy: children, saved state, schedules, metadata and \
+                 configuration may be missing the changes of the last few seconds, or more if the store was \
+                 restored, and any replicated data is gone"
             }
             Self::CopyBehind => {
-                "a new node took over with an old copy: children, saved state, schedules, metadata and configuration lack all \
-                 changes since the former cluster began to report `arbiter_copy_behind`, and any replicated data is gone"
+                "a new node took over with an old copy: children, saved state, schedules, metadata and \
+                 configuration are missing all changes since the previous cluster began to report \
+                 `arbiter_copy_behind`, and any replicated data is gone"
             }
             Self::CopyUnused => {
                 "a new node took over with an empty cluster, and children, saved state, schedules, metadata, configuration and \
-                 replicated data are gone; it did not restore the arbiter's copy, because nodes that keep none have run since, \
-                 the record was deleted, or an operator founded the cluster"
+                 replicated data are gone; it did not restore the arbiter's copy, because nodes that keep no \
+                 copy have run since, the record was deleted, or an operator bootstrapped the cluster"
             }
             Self::Data => {
-                "all former nodes stopped, and any entities, replicated state and keys of the key-value store that they had \
-                 are gone; only a data directory keeps these"
+                "all previous nodes stopped, and any entities, replicated state and keys of the key-value store \
+                 that they had are gone; only a data directory persists this data"
             }
         })
     }

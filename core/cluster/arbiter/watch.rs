@@ -121,19 +121,21 @@ pub enum Action {
 pub enum Obstacle {
     /// Another node may have a permit.
     #[error(
-        "this node continues by itself once it reaches the cluster, or the arbiter's record has not changed for a window"
+        "this node resumes automatically once it reaches the cluster, or once the arbiter's record has not \
+         changed for a full window"
     )]
     NotExpired,
     /// Outsiders may serve.
     #[error(
-        "this node does not take over, because nodes without the arbiter may still serve; if they are gone for good, run \
-         `tumen cluster recover` at a survivor, or `tumen cluster found` if there is none"
+        "this node does not take over, because nodes without the arbiter may still be serving; if they are \
+         permanently gone, run `tumen cluster recover` on a surviving node, or `tumen cluster found` if there is none"
     )]
     NotBinding,
     /// The user has not allowed the loss of data.
     #[error(
-        "this node does not take over, because entities or replicated state could go back; start the missing nodes, or run \
-         `tumen cluster recover` at a survivor, or `tumen cluster found` if there is none; `arbiter_may_lose_data` allows it"
+        "this node does not take over, because entities or replicated state could lose changes; start the \
+         missing nodes, or run `tumen cluster recover` on a surviving node, or `tumen cluster found` if there \
+         is none; `arbiter_may_lose_data` allows the takeover"
     )]
     Data,
     /// The node has data of a cluster that was replaced.
@@ -144,8 +146,9 @@ pub enum Obstacle {
     /// The record is that of a cluster with which the node has no cookie in common.
     #[error(
         "this node does not take over, because a cluster with another cookie has written the arbiter's record; if the cookie \
-         has changed, add the former one as a second line of the cookie file; if the store is a copy, delete the record, or \
-         run `tumen cluster found`; if that cluster runs, choose another record or cluster name"
+         has changed, add the previous cookie as a second line of the cookie file; if the store is a copy, \
+         delete the record, or run `tumen cluster found`; if that cluster is still running, choose another \
+         record or cluster name"
     )]
     Cookie,
     /// The node has no proof that it reads the cluster's record.
@@ -153,9 +156,9 @@ pub enum Obstacle {
     Unproven,
     /// The node reads another record than its peers.
     #[error(
-        "this node is refused, because the cluster that it reaches renews another record than the one in this node's arbiter; \
-         give all nodes the same `arbiter`; if this store is a copy, as for staging, delete the record from it, and give its \
-         nodes a cookie of their own"
+        "this node may not join, because the cluster that it reaches renews another record, not the one in this \
+         node's arbiter; give all nodes the same `arbiter`; if this store is a copy, as for staging, delete the \
+         record from it, and give its nodes a cookie of their own"
     )]
     OtherRecord,
 }

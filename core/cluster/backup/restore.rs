@@ -39,8 +39,8 @@ const MARK: u128 = 0x7265_7374_6f72 << 80;
 pub(crate) const MARKS: RangeInclusive<u128> = MARK..=MARK | ((1 << 80) - 1);
 
 /// The ways out of an unfinished restore, for errors and health.
-pub const ADVICE: &str = "if `tumen restore` has ended, continue with the same command, or let the cluster run on the data \
-    that it has with `tumen restore --abandon`";
+pub const ADVICE: &str = "if `tumen restore` has exited, continue with the same command, or keep the data \
+    restored so far with `tumen restore --abandon`";
 
 /// An unfinished restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,8 +72,10 @@ impl Stage {
     /// A human-readable description of what is paused in this stage.
     pub const fn effect(self) -> &'static str {
         match self {
-            Self::Data => "calls are refused, and nothing runs",
-            Self::Children => "all data is written, but children are missing, and timers and reminders wait",
+            Self::Data => "calls are rejected, and nothing runs",
+            Self::Children => {
+                "all data is written, but children are missing, and timers and reminders are paused"
+            }
         }
     }
 }

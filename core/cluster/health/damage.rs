@@ -32,7 +32,7 @@ impl Stage {
     pub const fn predicate(self) -> &'static str {
         match self {
             Self::ReadErrors => "gets errors from its disk when it reads table files",
-            Self::Repairing => "repairs damaged table files",
+            Self::Repairing => "is repairing damaged table files",
             Self::Waiting => "has damaged rows that it cannot fetch now",
             Self::Lost => "has damaged rows that no replica can read",
         }

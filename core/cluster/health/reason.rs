@@ -747,10 +747,10 @@ impl fmt::Display for Reason {
             Self::NoPlan => f.write_str("this node has no snapshot yet"),
             Self::NotMember => f.write_str("this node is not a member yet"),
             Self::NoLeader => f.write_str("the cluster has no leader"),
-            Self::NoLease => f.write_str("this node has no lease: it reaches no majority of the voters"),
+            Self::NoLease => f.write_str("this node has no lease: it cannot reach a majority of the voters"),
             Self::Arbiter { details, .. } => f.write_str(details),
             Self::NodeLost { node } => write!(f, "{node} is lost"),
-            Self::NodeSilent { node } => write!(f, "{node} is silent, and calls to its actors wait"),
+            Self::NodeSilent { node } => write!(f, "{node} is silent, and calls to its actors are waiting"),
             Self::NodeAway { node } => write!(f, "{node} has stopped and is expected back"),
             Self::NodeUnreachable { node } => write!(f, "{node} cannot be reached from this node"),
             Self::NodeRestarted { node } => write!(f, "{node} has restarted and is not a member again yet"),
@@ -763,7 +763,7 @@ impl fmt::Display for Reason {
             }
             Self::VotersSlow { round_trip_ms, limit_ms } => write!(
                 f,
-                "a majority of the voters answers after {round_trip_ms} ms, and leases expire above {limit_ms} ms; \
+                "a majority of the voters takes {round_trip_ms} ms to respond, and leases expire above {limit_ms} ms; \
                  check their network and disks, or lengthen the lease with `tumen cluster set lease`"
             ),
             Self::LinkCut { links } => {
@@ -780,19 +780,19 @@ impl fmt::Display for Reason {
             }
             Self::PartitionsStalled(one) => {
                 let are = are(one.partitions);
-                write!(f, "{} {are} stalled: too few replicas are present for a write", of(one))
+                write!(f, "{} {are} stalled: too few replicas are available to accept writes", of(one))
             }
             Self::SingleReplica(one) => {
-                write!(f, "writes to {} reach only one replica, and are lost with it", of(one))
+                write!(f, "writes to {} reach only one replica, and are lost if that replica is lost", of(one))
             }
             Self::WritesMaybeLost { partitions } => write!(
                 f,
-                "the last acknowledged writes before a takeover or a power cut may be missing in {}",
+                "the last acknowledged writes before a takeover or a power failure may be missing in {}",
                 ranges(partitions)
             ),
             Self::PartitionsOpening(one) => {
                 let are = are(one.partitions);
-                write!(f, "{} {are} not open yet: the primary waits for other replicas", of(one))
+                write!(f, "{} {are} not open yet: the primary is waiting for other replicas", of(one))
             }
             Self::CopiesMissing { troubled, copies, wanted } => {
                 write!(f, "{copies} of {wanted} replicas {} missing, in {}", are(*copies), of_both(troubled))
@@ -811,14 +811,16 @@ impl fmt::Display for Reason {
             }
             Self::WritesRefused(Lag { troubled, entries, .. }) => {
                 let first = troubled.first;
-                write!(f, "{first} refuses writes: {entries} entries wait for other replicas")
+                write!(f, "{first} rejects writes: {entries} log entries are waiting for other replicas")
             }
             Self::RestoreUnfinished { source, .. } if source == restore::AWAITED => f.write_str(
-                "the cluster runs nothing until its restore; run `tumen restore DIR`, or begin empty with `tumen restore --abandon`",
+                "the cluster runs nothing until a backup is restored; run `tumen restore DIR`, or start with an \
+                 empty cluster with `tumen restore --abandon`",
             ),
             Self::RestoreAbandoned { missing } => write!(
                 f,
-                "a restore was abandoned, and the cluster lacks {missing}; restore again, or run `tumen restore --accept`"
+                "a restore was abandoned, and the cluster is missing {missing}; restore again, or run \
+                 `tumen restore --accept`"
             ),
             Self::RestoreUnfinished { stage, source } => {
                 write!(f, "the restore of {source} is unfinished: {}; {}", stage.effect(), restore::ADVICE)
@@ -834,26 +836,28 @@ impl fmt::Display for Reason {
             Self::ClockSkewed { node, seconds, is_ahead: false } => {
                 write!(f, "the clock of {node} is {seconds} s behind, so its schedules and reminders fire late")
             }
-            Self::NodeLeft => f.write_str("this node has left the cluster; end its process"),
+            Self::NodeLeft => f.write_str("this node has left the cluster; stop its process"),
             Self::DirectoryLow { percent } => write!(
                 f,
-                "a name directory has used {percent} % of its names or metadata keys, and at 100 % no further child can start or save there; see `tumen children states`"
+                "a name directory has used {percent} % of its capacity for names or metadata keys; at 100 %, no \
+                 further child can start or save state in that directory; see `tumen children states`"
             ),
             Self::HttpConnectionsFull { limit } => write!(
                 f,
-                "this node refuses HTTP streams or requests at its limit of {limit} connections; raise http_connections, or add nodes"
+                "this node rejects HTTP streams or requests at its limit of {limit} connections; raise \
+                 http_connections, or add nodes"
             ),
             Self::CertificateExpires { what, .. } | Self::CertificateExpired { what, .. } => {
                 f.write_str(what)
             }
             Self::DiskStalled { node, stall: Stall::Recovering, .. } => {
-                write!(f, "the disk of {node} was stalled, and has not worked for long enough since")
+                write!(f, "the disk of {node} was stalled recently, and is not considered stable yet")
             }
             Self::DiskStalled { node, blocks_writes: false, .. } => {
                 write!(f, "the disk of {node} is stalled")
             }
             Self::DiskStalled { node, .. } => {
-                write!(f, "the disk of {node} is stalled, and too few disks are left for writes")
+                write!(f, "the disk of {node} is stalled, and too few working disks are left to accept writes")
             }
             Self::ShortOfRoom { node, resource, is_full: true, limit, .. } => {
                 let what = resource.name();
@@ -861,7 +865,8 @@ impl fmt::Display for Reason {
                 let advice = resource.advice();
                 write!(
                     f,
-                    "the {what} of {node} is full (limit {limit}), so its partitions refuse writes that need room; {advice}"
+                    "the {what} of {node} is full (limit {limit}), so its partitions reject writes that need \
+                     more space; {advice}"
                 )
             }
             Self::FullAndLeftOut { node, resource, limit } => write!(
@@ -891,13 +896,14 @@ impl fmt::Display for Reason {
             Self::ActorsTroubled { node, details, .. } => write!(f, "{node} reports: {}", details.join("; ")),
             Self::UnknownData(one) => write!(
                 f,
-                "a replicated worker in {} keeps data that its version doesn't know, and refuses changes now or soon",
+                "a replicated worker in {} has data that the running version doesn't understand, and rejects \
+                 changes now or will soon",
                 of(one)
             ),
             Self::KeysFull(one) => {
                 write!(
                     f,
-                    "calls with a new idempotency key are refused in {}, until older keys expire: {KEYS_FULL}",
+                    "calls with a new idempotency key are rejected in {} until older keys expire: {KEYS_FULL}",
                     of(one)
                 )
             }
@@ -911,12 +917,14 @@ impl fmt::Display for Reason {
                 let refusal = if *full > 0 { ", and further ones are refused" } else { "" };
                 write!(
                     f,
-                    "sent messages, effects or projections wait ({messages}, the oldest for {seconds} s){refusal}; `tumen messages failing` shows why"
+                    "sent messages, effects or projections are waiting ({messages}, the oldest for {seconds} s){refusal}; \
+                     `tumen messages failing` shows why"
                 )
             }
             Self::ProjectionStuck { name, node, seconds, is_missing: true } => write!(
                 f,
-                "the projection {name} has not run on {node} for {seconds} s, because that node lacks it or has not enabled it"
+                "the projection {name} has not run on {node} for {seconds} s, because that node doesn't have \
+                 the projection or has not enabled it"
             ),
             Self::ProjectionStuck { name, node, seconds, is_missing: false } => {
                 write!(f, "the projection {name} lags by {seconds} s on {node}")
@@ -929,7 +937,11 @@ impl fmt::Display for Reason {
                 )
             }
             Self::IndexesNotReady { kinds } => {
-                write!(f, "indexes of {} refuse lookups; `tumen status` shows their builds", kinds.join(", "))
+                write!(
+                    f,
+                    "indexes of {} are not ready and reject lookups; `tumen status` shows their build progress",
+                    kinds.join(", ")
+                )
             }
             Self::EntitiesUnreadable { entities, kinds } => {
                 let noun = if *entities == 1 { "entity" } else { "entities" };
@@ -942,7 +954,7 @@ impl fmt::Display for Reason {
             Self::ZonesShared { partitions } => {
                 write!(
                     f,
-                    "{partitions} partitions have replicas in one zone, although another zone is available"
+                    "{partitions} partitions have several replicas in the same zone, although another zone is available"
                 )
             }
         }

@@ -76,8 +76,8 @@ fn three_voters_in_one_zone_are_a_shortfall() {
     assert_eq!(without(&facts, &[3, 4, 5]), []);
     assert_eq!(
         margin(&facts).shortfall.unwrap().message,
-        "the cluster survives any 1 node, but its nodes allow any 1 node, or any 1 zone: the majority of 5 voters needs 3 \
-         of these nodes: n0000 (a), n0001 (a), n0002 (a), n0003 (b), n0006 (c)"
+        "the cluster survives any 1 node, but with these nodes it should survive any 1 node, or any 1 zone: the \
+         majority of 5 voters needs 3 of these nodes: n0000 (a), n0001 (a), n0002 (a), n0003 (b), n0006 (c)"
     );
 }
 

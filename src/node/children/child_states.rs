@@ -147,7 +147,7 @@ fn report(node: &Node, note: &Note) -> Reported {
         _ => "another child replaced it or its owner",
     };
     let detail =
-        format!("{why}; `tumen children states` lists all, and `tumen children dismiss` ends this report");
+        format!("{why}; `tumen children states` lists all, and `tumen children dismiss` clears this warning");
 
     let ChildState { name, kind, .. } = ChildState::of(note);
     let actor = ActorName::new(Role::Child, kind.as_deref().unwrap_or("unknown"), name);

@@ -156,7 +156,7 @@ impl Change<'_> {
         self.node.inquiries().declarations.set_held_back(key, true);
 
         let actor = ActorName::singleton(&declared.spec.kind, name);
-        let detail = format!("it keeps its former declaration, because the new one can't start: {why}");
+        let detail = format!("it keeps its previous declaration, because the new one can't start: {why}");
         let reported =
             self.node.runtime().lease_guard().overseer().report(actor, Trouble::FailsToStart, detail);
         let retry_at = Arc::clone(&self.retry_at);

@@ -294,7 +294,7 @@ pub(super) fn concern(
     }
 
     let len_max = copy_client.store.len_max;
-    let advice = "keep fewer children or less in them, or use an arbiter with more room";
+    let advice = "keep fewer children or less data in them, or use an arbiter with more capacity";
     Some(match copy_status.trouble? {
         CopyTrouble::Large => (
             ArbiterConcern::CopyLarge,
@@ -303,12 +303,13 @@ pub(super) fn concern(
         CopyTrouble::Outgrown => (
             ArbiterConcern::CopyBehind,
             format!(
-                "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all nodes end; {advice}"
+                "the copy of the children exceeds the arbiter's {len_max} bytes, so changes are lost if all \
+                 nodes stop; {advice}"
             ),
         ),
         CopyTrouble::Failing => (
             ArbiterConcern::CopyBehind,
-            "the copy of the children is not stored, so changes are lost if all nodes end; the leader's log has the reason"
+            "the copy of the children is not stored, so changes are lost if all nodes stop; the leader's log has the reason"
                 .to_owned(),
         ),
     })

@@ -48,7 +48,7 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
         if !record.is_binding {
             add(
                 ArbiterConcern::Off,
-                "no node takes over until all members have had the arbiter for a window".to_owned(),
+                "no node can take over until all members have used the arbiter for a full window".to_owned(),
             );
         }
         if let Some((loss, at)) = record.loss

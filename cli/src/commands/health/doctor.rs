@@ -154,7 +154,9 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     }
     if let Some(restore) = crate::commands::backup::restore::unfinished(client)? {
         let (what, advice) = if restore.source == AWAITED {
-            let what = "The cluster was founded with `await_restore`, and runs nothing.".to_owned();
+            let what =
+                "The cluster was bootstrapped with `await_restore`, and runs nothing until a backup is restored."
+                    .to_owned();
             (what, "Run `tumen restore DIR`, or start with an empty cluster with `tumen restore --abandon`.")
         } else {
             let what =
@@ -167,7 +169,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         };
         found.insert(0, Finding::new("restore_unfinished", what, advice));
     } else if let Some(missing) = crate::commands::backup::restore::abandoning::missing(client)? {
-        let what = format!("A restore was abandoned, and the cluster lacks {missing}.");
+        let what = format!("A restore was abandoned, and the cluster is missing {missing}.");
         let advice = "Restore a backup again, or keep the current data with `tumen restore --accept`.";
         found.insert(0, Finding::new("restore_abandoned", what, advice));
     }
@@ -348,9 +350,8 @@ fn findings(
     let mut add = |code, what, advice| found.push(Finding::new(code, what, advice));
     for UnreachedSeed { address, cause, next_try_ms } in seeds.iter().take(SEEDS_NAMED_MAX) {
         let next_try = format_wait(Duration::from_millis(*next_try_ms));
-        let what = format!(
-            "The contacted node reaches no other node at {address}: {cause}. Next attempt {next_try}."
-        );
+        let what =
+            format!("The contacted node cannot reach a node at {address}: {cause}. Next attempt {next_try}.");
         let advice = "Start a node there, or correct the address in --join or --known-nodes and restart the contacted node.";
         add("seed_unreached", what, advice);
     }
@@ -367,7 +368,7 @@ fn findings(
     if cluster.leader.is_none() && cluster.id.is_none() && !seeds.is_empty() {
         let advice =
             "The node joins automatically as soon as another node responds at one of the addresses above.";
-        add("no_leader", "The contacted node is not in a cluster yet, so it knows no leader.".into(), advice);
+        add("no_leader", "The contacted node is not in a cluster yet, so it has no leader.".into(), advice);
         // All other problems follow from this one.
         found.extend(unready.map(not_ready_finding));
         return found;
@@ -416,7 +417,7 @@ fn findings(
             config.replication
         );
         if !leaving.is_empty() {
-            let what = format!("{what} besides the drained or stopping {}.", leaving.join(", "));
+            let what = format!("{what}, not counting the drained or stopping nodes: {}.", leaving.join(", "));
             let advice = "After maintenance, `tumen undrain NODE` or a restart returns a drained node to service. To \
                 remove the node permanently, add another node first.";
             add("drain_lacks_nodes", what, advice);
@@ -470,7 +471,10 @@ fn findings(
         found.push(Finding::new("node_missing", what, advice).about(&node.name));
     }
     for node in cluster.nodes.iter().filter(|node| node.state == "unreachable") {
-        let what = format!("The contacted node reaches neither a majority of the voters nor {}.", node.name);
+        let what = format!(
+            "The contacted node cannot reach {}, and cannot reach a majority of the voters.",
+            node.name
+        );
         let advice = "If that node's process has exited, start it again. Otherwise check the network between the two \
             nodes. The contacted node serves nothing until it reaches a majority.";
         found.push(Finding::new("node_unreachable", what, advice).about(&node.name));
@@ -569,7 +573,7 @@ fn shortages(survey: &Survey) -> Vec<Finding> {
             "Delete data, give the node more memory or raise --memory-limit, or add nodes. `tumen status` shows \
              what is stored. The node accepts writes again once it has free memory."
         };
-        let what = format!("Room is short: {}.", reason.message.split(';').next().unwrap_or_default());
+        let what = format!("Low capacity: {}.", reason.message.split(';').next().unwrap_or_default());
         found.insert((at, node), Finding::new(codes[at], what, advice).about(node));
     }
     found.into_values().collect()
@@ -599,7 +603,7 @@ fn violation_finding(report: &Invariants) -> Option<Finding> {
     }
     let first = report.seen.first()?;
     let what = format!(
-        "{} violations of invariants were detected, the first one of {}: {}.",
+        "{} violations of invariants were detected. The first was {}: {}.",
         report.violations, first.invariant, first.seen
     );
     let advice =

@@ -48,12 +48,16 @@ pub(crate) fn imbalance(client: &Client) -> Result<Option<(String, &'static str)
     let what = format!("The children are unbalanced: {}.", counts_text(&balance));
     Ok(Some(match balance.waits_for {
         Some(name) => (
-            format!("{what} The child {name:?} runs nowhere, so others of its kind stay where they are."),
+            format!(
+                "{what} The child {name:?} is not running on any node, so other children of its kind stay \
+                 where they are."
+            ),
             "Find out with `tumen actors` why it doesn't start, and fix that first.",
         ),
         None => (
             what,
-            "Once all nodes are back, run `tumen rebalance`. With --rebalance-children-after the cluster does that itself.",
+            "Once all nodes are back, run `tumen rebalance`. With --rebalance-children-after the cluster \
+             rebalances automatically.",
         ),
     }))
 }

@@ -229,7 +229,7 @@ impl Needs {
         };
 
         match kind {
-            ConsequenceKind::NoNode => "no node that can hold partitions would be left".to_owned(),
+            ConsequenceKind::NoNode => "no node that can host partitions would be left".to_owned(),
             ConsequenceKind::NoMajority => format!(
                 "the cluster would serve nothing: {names} is {}, and {} would be left",
                 needs[0].least,
@@ -239,7 +239,7 @@ impl Needs {
                 format!("{names} would be lost, unless nodes return with their disks")
             }
             ConsequenceKind::PartitionsStalled | ConsequenceKind::DirectoriesStalled => {
-                format!("{names} would keep too few replicas for a write")
+                format!("{names} would have too few replicas to accept writes")
             }
             ConsequenceKind::KindsWithoutNode | ConsequenceKind::LabelsWithoutNode => {
                 format!("{names} would have no node")
@@ -248,7 +248,7 @@ impl Needs {
                 format!("{names} would have no relay, so those nodes could not reach each other")
             }
             ConsequenceKind::Takeover => {
-                "the cluster would pause until the remaining nodes take over, and the last changes of names, children and \
+                "the cluster would pause until the remaining nodes take over, and the last changes to names, children and \
                  configuration could be lost"
                     .to_owned()
             }

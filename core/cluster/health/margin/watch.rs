@@ -92,7 +92,11 @@ impl Watch {
     fn shortfall(&self, last: &Assessment, actual: &Actual, age: Duration) -> Shortfall {
         let expected = self.expected(last);
         let after_loss = self.before_loss.is_some();
-        let standard = if after_loss { "before nodes were lost it could survive" } else { "its nodes allow" };
+        let standard = if after_loss {
+            "before nodes were lost it could survive"
+        } else {
+            "with these nodes it should survive"
+        };
         let limit = actual.needs.limit(expected).unwrap_or_default();
 
         Shortfall {

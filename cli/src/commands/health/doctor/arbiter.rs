@@ -61,7 +61,8 @@ pub(super) fn missing_rights(client: &Client) -> Result<Option<Finding>, CliErro
     let Some(why) = refusal else { return Ok(None) };
 
     let what = format!(
-        "Each change writes the whole copy of the children, because the arbiter refuses its parts: {why}."
+        "Each change rewrites the whole copy of the children, because the arbiter denies access to the records \
+         for its parts: {why}."
     );
     let advice = "Grant these rights. The nodes use them without a restart.";
     Ok(Some(Finding::new("arbiter_copy_whole", what, advice)))

@@ -91,7 +91,7 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
         Suspect::Kind { .. } | Suspect::KindOnNode { .. } | Suspect::Node(_)
             if explained.iter().all(|path| path.is_to_full_node) =>
         {
-            "These calls go to a node that has no room for writes. Free some space first, and then run \
+            "These calls go to a node that is too full to accept writes. Free some space first, and then run \
              `tumen doctor` again."
         }
         _ if explained.iter().all(|path| path.busy_node.is_some()) => {
@@ -228,7 +228,7 @@ mod tests {
     fn only_the_failures_on_a_full_node_are_explained_by_its_room() {
         let found = findings_while_b_is_full(|from, to, _| to == "b" || (from, to) == ("a", "c"));
         assert_eq!(found.len(), 2);
-        assert!(found[0].advice.contains("no room"), "{found:?}");
+        assert!(found[0].advice.contains("too full to accept writes"), "{found:?}");
         assert!(found[1].advice.contains("firewalls"), "{found:?}");
     }
 

@@ -26,7 +26,7 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
         if let Some((ours, theirs)) = cluster.id.as_ref().zip(view.cluster_id.as_ref())
             && ours != theirs
         {
-            let what = format!("{name} is in the cluster {theirs}, and the contacted node in {ours}.");
+            let what = format!("{name} is in the cluster {theirs}, but the contacted node is in {ours}.");
             add(
                 "cluster_differs",
                 what,
@@ -38,7 +38,11 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
             let advice = "Retry in a moment. If the node does not become ready, read its log.";
             add("node_not_ready", format!("{name} is not ready: {why}."), advice);
         } else if view.version < version {
-            let what = format!("{name} knows the snapshot {}, and others know {version}.", view.version);
+            let what = format!(
+                "{name} is behind: it has version {} of the partition assignment, while other \
+                 nodes have version {version}.",
+                view.version
+            );
             add(
                 "node_behind",
                 what,
@@ -47,7 +51,8 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
         } else if let Some((ours, theirs)) = cluster.leader.as_ref().zip(view.leader.as_ref())
             && ours != theirs
         {
-            let what = format!("The leader is {theirs} for {name}, and {ours} for the contacted node.");
+            let what =
+                format!("{name} reports {theirs} as the leader, but the contacted node reports {ours}.");
             add(
                 "leader_differs",
                 what,
@@ -82,7 +87,9 @@ fn link_findings(survey: &Survey, links: &BTreeSet<(&str, &str)>) -> Vec<Finding
 
     let mut found = Vec::new();
     for (a, b) in links.iter().take(LINKS_NAMED_MAX) {
-        let what = format!("The link between {a} and {b} is cut: both run, but they are not connected.");
+        let what = format!(
+            "The link between {a} and {b} is cut: both nodes are running, but they are not connected."
+        );
         let is_busy = load::has_busy_threads(survey, a) || load::has_busy_threads(survey, b);
         found.push(Finding::new("link_cut", what, if is_busy { advice_if_busy } else { advice }));
     }
@@ -160,12 +167,12 @@ pub(super) fn correct(found: &mut Vec<Finding>, cluster: &Cluster, survey: &Surv
                                   they reach each other.";
             }
             "node_missing" | "node_unreachable" if survey.restarted.contains(&name) => {
-                let what = format!("A new process of {name} runs, but it has not joined the cluster.");
+                let what = format!("A new process of {name} is running, but it has not joined the cluster.");
                 let advice = "Retry in a moment. If it does not join, run `tumen doctor` with its address, and read its log.";
                 *finding = Finding::new("node_not_joined", what, advice).about(&name);
             }
             "node_missing" if runs(finding) => {
-                let what = format!("{name} runs, but the leader has lost contact with it.");
+                let what = format!("{name} is running, but the leader has lost contact with it.");
                 *finding = Finding::new("node_cut_off", what, REJOINS).about(&name);
             }
             _ => {}

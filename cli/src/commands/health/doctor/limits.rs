@@ -29,12 +29,13 @@ fn finding(limit: &TopLimit) -> Finding {
     let finding = match &limit.last_resort_for {
         Some(kind) => {
             let what = format!(
-                "Calls of {name} (kind {kind}) kept timing out, so {node} limits them as a last resort."
+                "Calls to {name} (kind {kind}) kept timing out, so {node} limits them as a last resort."
             );
             Finding::new("limit_missing", what, DECLARE)
         }
         None => {
-            let what = format!("The limit {name} refuses {refused_per_second:.1} calls a second on {node}.");
+            let what =
+                format!("The limit {name} rejects {refused_per_second:.1} calls per second on {node}.");
             Finding::new("limit_full", what, RESIZE)
         }
     };

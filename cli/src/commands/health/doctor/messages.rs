@@ -22,7 +22,7 @@ pub(super) fn findings(client: &Client, can_answer: bool) -> Result<Vec<Finding>
     let mut found = Vec::new();
     if let Some(held) = effects::held(client)? {
         let advice = "`tumen effects list` shows them, and `tumen effects release` resumes them.";
-        found.push(Finding::new("effects_held", format!("By an operator's order, {held}."), advice));
+        found.push(Finding::new("effects_held", format!("At an operator's request, {held}."), advice));
     }
 
     if let Some(reason) = cluster_health::reasons(client, "messages_stuck")?.pop() {
@@ -65,13 +65,13 @@ fn most_effects(client: &Client) -> Option<String> {
     }
     let ((entity, name), count) = counts.into_iter().max_by_key(|(_, count)| *count)?;
     (count >= EFFECTS_NAMED_FROM)
-        .then(|| format!(" {} has at least {count} of the effect {name}.", shown(entity)))
+        .then(|| format!(" {} has at least {count} pending runs of the effect {name}.", shown(entity)))
 }
 
 fn delayed_count(client: &Client) -> Option<String> {
     let MessageBacklog { full, delayed, .. } = client.get::<MessageBacklog>("/cluster/messages").ok()?.value;
     (full > 0 && delayed > 0)
-        .then(|| format!(" Delayed messages ({delayed}) can fill an entity's share too."))
+        .then(|| format!(" Delayed messages ({delayed}) can also fill an entity's share of the backlog."))
 }
 
 fn failing(client: &Client) -> Option<Finding> {
@@ -80,7 +80,7 @@ fn failing(client: &Client) -> Option<Finding> {
     let count = client.get::<MessageBacklog>("/cluster/messages").ok()?.value.failing.max(1);
     let entity = if is_effect(&first.to) { first.from? } else { first.to };
     let what = format!(
-        "Messages or effects fail ({count}), such as {} of {}: {}.",
+        "Messages or effects are failing ({count}), such as {} of {}: {}.",
         first.name,
         shown(&entity),
         shown(&first.error)

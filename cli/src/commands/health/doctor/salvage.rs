@@ -28,6 +28,7 @@ pub(super) fn finding(client: &Client, has_lost_partitions: bool) -> Result<Opti
     let with_rows = entries.iter().rev().filter(|entry| !entry.name.starts_with("votes-"));
     let places: Vec<_> =
         with_rows.take(NAMED_MAX).map(|entry| format!("{} on {}", entry.path, entry.node)).collect();
-    let what = format!("Files that were set aside may have lost rows: {}.", places.join(", "));
+    let what =
+        format!("Quarantined (set-aside) files may still contain the lost rows: {}.", places.join(", "));
     Ok((!places.is_empty()).then(|| Finding::new("salvageable", what, FOR_PARTITIONS)))
 }

@@ -106,7 +106,7 @@ fn ask(client: &Client, node: &Node) -> Answer {
     };
     match member.get::<Health>("/health").map(|health| health.value) {
         Ok(health) if health.name != node.name => {
-            Answer::Nothing(format!("another node answers at {address}"))
+            Answer::Nothing(format!("another node responds at {address}"))
         }
         Ok(health) if health.boot != node.boot => Answer::Restarted,
         Ok(_) => match client.share_token(member) {
