@@ -60,7 +60,7 @@ fn expand_enum(name: Option<LitStr>, mut item: ItemEnum, mistakes: &mut Mistakes
     }
 
     variants.push(parse_quote! {
-        /// Any other error: the call failed, or the handler passed on an error of another type.
+        /// Any other error: the call failed, or the handler propagated an error of another type.
         #[serde(skip)]
         Tumen(::tumen::Error)
     });

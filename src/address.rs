@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv6Addr};
 pub struct Address {
     /// A host name or an IP address, without brackets.
     pub host: String,
-    /// The port. 0 lets the system choose a port to listen on.
+    /// The port. If you listen on port 0, the operating system chooses a free port.
     pub port: u16,
 }
 

@@ -62,7 +62,7 @@ pub struct Builder<C = Settings> {
     http: HttpOptions,
 }
 
-/// Settings from code, and the other sources of settings.
+/// The settings that were made in code, together with the other sources of settings to read.
 #[derive(Debug)]
 pub struct Settings {
     code: Layer,
@@ -142,7 +142,8 @@ impl Builder {
         self.set_text("listen", address.into())
     }
 
-    /// Sets the address of the HTTP interface, such as `127.0.0.1:8080`. By default there is none. See [`Config::http`].
+    /// Sets the address of the HTTP interface, such as `127.0.0.1:8080`. By default, the node has no HTTP
+    /// interface. See [`Config::http`].
     ///
     /// ```
     /// let builder = tumen::Node::builder("shop", "node-1").http("127.0.0.1:8101");
@@ -158,7 +159,8 @@ impl Builder {
         self.set_texts("join", seeds)
     }
 
-    /// Sets the HTTP interfaces of nodes to join. The list may contain the node's own. See [`Config::known_nodes`].
+    /// Sets the HTTP interfaces of nodes to join. The list may contain this node's own interface. See
+    /// [`Config::known_nodes`].
     pub fn known_nodes<S: Into<String>>(self, seeds: impl IntoIterator<Item = S>) -> Self {
         self.set_texts("known_nodes", seeds)
     }
@@ -283,7 +285,8 @@ impl Builder {
         health_interval(Duration) |time| time.show();
     }
 
-    /// Sets any setting as text, with its name in the configuration file: `.set("heartbeat", "20ms")`.
+    /// Sets any setting from text. Use the name that the setting has in the configuration file:
+    /// `.set("heartbeat", "20ms")`.
     ///
     /// # Panics
     /// There is no setting with this name. [`SETTINGS`](crate::config::SETTINGS) lists them.
@@ -359,10 +362,11 @@ impl Builder<Config> {
         }
     }
 
-    /// Starts the node. See [`Builder::start`]. The caller has to log the warnings of the configuration.
+    /// Starts the node. See [`Builder::start`]. This method doesn't log the configuration's warnings, so log
+    /// them yourself.
     ///
     /// # Errors
-    /// A port is in use, or the process already has a node. Nothing is running then.
+    /// A port is in use, or the process already has a node. In either case, nothing is left running.
     ///
     /// # Panics
     /// The method was called outside a tokio runtime.
@@ -469,8 +473,9 @@ impl<C> Builder<C> {
         self.singleton_with::<K>(name, args, ChildSpec::new())
     }
 
-    /// As [`Self::singleton`], with labels, a zone or a placement. A deploy changes them as it does the arguments.
-    /// [`Builder::start`] refuses the other settings of a [`ChildSpec`].
+    /// Like [`Self::singleton`], but also sets labels, a zone or a placement. You can change these in a
+    /// deploy, in the same way as the singleton's arguments. [`Builder::start`] fails if the [`ChildSpec`]
+    /// sets anything else.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -544,8 +549,9 @@ impl<C> Builder<C> {
         self.shards_with::<K>(name, count, args, ChildSpec::new())
     }
 
-    /// As [`Self::shards`], with labels, a zone or a limit of restarts for each shard, or with another
-    /// [mapping](ChildSpec::mapping) of keys. The set is even over the nodes that fit.
+    /// Like [`Self::shards`], but also sets labels, a zone or a restart limit for each shard, or a different
+    /// [mapping](ChildSpec::mapping) of keys to shards. The shards are spread evenly over the nodes that meet
+    /// the requirements.
     #[expect(
         clippy::needless_pass_by_value,
         reason = "what a child is started with is given away, as to a node"
@@ -832,7 +838,7 @@ impl<C> Builder<C> {
         self.replicated::<Kv>(Kv::handlers)
     }
 
-    /// Registers the built-in kind of child [`echo`](crate::names::echo). `POST /children/{name}/echo` uses it.
+    /// Registers the built-in child kind [`echo`](crate::names::echo). `POST /children/{name}/echo` uses it.
     pub fn echo(self) -> Self {
         self.child::<Echo>(Echo::handlers)
     }
@@ -840,10 +846,11 @@ impl<C> Builder<C> {
 
 /// # Hand-written messages
 ///
-/// These methods register an actor together with a list of its messages. For one that a macro defines, use [`Self::register`].
+/// These methods register an actor together with a list of its messages. If you defined the actor with a
+/// macro, use [`Self::register`] instead.
 impl<C> Builder<C> {
-    /// Registers a kind of entity with hand-written messages: `.entity::<Cart>(|e| e.handles::<Add>())`. If it has methods too,
-    /// they are registered as by [`Self::register`].
+    /// Registers an entity kind with hand-written messages: `.entity::<Cart>(|e| e.handles::<Add>())`. If the
+    /// entity also has methods, they are registered too, as [`Self::register`] would do.
     pub fn entity<E: Entity>(
         mut self,
         messages: impl FnOnce(EntityHandlers<E>) -> EntityHandlers<E>,

@@ -1,4 +1,5 @@
-//! The settings of a node: one table of settings and five sources, checked once.
+//! The settings of a node. Their values can come from five [sources](Source), which are merged and then
+//! validated once.
 //!
 //! ```text
 //!  preset < builder < TOML file < environment < flags      a stronger source overrides a weaker one, setting by setting
@@ -7,8 +8,8 @@
 //!                            └──────────▶ ConfigErrors: all problems together, each in the notation of its source
 //! ```
 //!
-//! The table below is the only list of the settings. The flags, the environment variables, the keys of the file, their
-//! documentation and `GET /config` are generated from it.
+//! [`SETTINGS`] lists all settings. The flags, the environment variables, the keys of the configuration file,
+//! their documentation and `GET /config` are all generated from the same table.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -383,7 +384,8 @@ impl Config {
     /// once.
     ///
     /// # Errors
-    /// All problems of all sources together. Nothing was started or changed.
+    /// The configuration is invalid. The error lists every problem in every source. Nothing was started or
+    /// changed.
     pub fn resolve(layers: impl IntoIterator<Item = Layer>) -> Result<Self, ConfigErrors> {
         rules::resolve(layers.into_iter().collect())
     }
@@ -411,8 +413,8 @@ impl Config {
             .collect()
     }
 
-    /// Returns whether a source sets the setting `name`. Settings that the whole cluster shares are compared with those of
-    /// other nodes only if they are set.
+    /// Returns whether any source sets the setting `name` explicitly. A node compares a cluster-wide setting
+    /// with the value on other nodes only if the setting is set explicitly.
     pub fn is_given(&self, name: &str) -> bool {
         self.origins.get(name).is_some_and(|origin| origin.source != Source::Preset)
     }
@@ -505,11 +507,12 @@ impl Config {
         notes
     }
 
-    /// Checks the certificates and the files with tokens of lower roles, which a node reads when it starts. Returns the
-    /// warnings about them. If no source sets the node's name, the certificate may be for any node.
+    /// Checks the certificates, and the token files for the less privileged roles, which a node reads when it
+    /// starts. Returns any warnings about these files. If no source sets the node's name, a certificate for
+    /// any node is accepted.
     ///
     /// # Errors
-    /// All problems of these files together.
+    /// A file is invalid. The error lists every problem in these files.
     pub fn check_files(&self) -> Result<Vec<Warning>, ConfigErrors> {
         self.read_files_for_check().map(|(_, warnings)| warnings)
     }
@@ -581,14 +584,14 @@ impl Config {
         Effective(self)
     }
 
-    /// Returns the address that this node advertises to other nodes for a port that listens at `bound`. This is the
-    /// configured address if there is one, and otherwise the address of the port. If the port listens on every address,
-    /// it is the address from which this machine reaches the first seed.
+    /// Returns the address that this node advertises to other nodes for a port that listens at `bound`. This
+    /// is the configured address if there is one, and otherwise the address of the port. If the port listens
+    /// on every address, the result is the address from which this machine reaches the first seed.
     pub fn advertised(&self, bound: std::net::SocketAddr) -> Address {
         self.advertise.clone().unwrap_or_else(|| self.reachable(bound))
     }
 
-    /// Returns the same address for the HTTP interface.
+    /// Like [`Self::advertised`], but for the HTTP interface.
     pub fn advertised_http(&self, bound: std::net::SocketAddr) -> Address {
         self.advertise_http.clone().unwrap_or_else(|| self.reachable(bound))
     }

@@ -108,7 +108,7 @@ pub enum Error {
     /// handler returns this error, its caller receives the inner error, and the call's idempotency key stays unused.
     #[error(transparent)]
     Storage(CallError),
-    /// A restore has not written all its records yet. Nothing changed.
+    /// A restore is still writing its records. Nothing changed.
     #[error(
         "a restore is unfinished, and the cluster handles no calls; nothing was changed; retry later; {}",
         restore::ADVICE
@@ -117,8 +117,8 @@ pub enum Error {
     /// The requested object does not exist. Nothing changed.
     #[error("{0}")]
     NotFound(String),
-    /// The message is only for an [existing entity](crate::Node::existing_entity), and none is stored under the key. Nothing
-    /// changed, and an idempotency key stays unused.
+    /// The message is only for an [existing entity](crate::Node::existing_entity), but no entity is stored
+    /// under the key. Nothing changed. If the call had an idempotency key, you can still use that key.
     #[error("{}", refusal::NO_SUCH_ENTITY)]
     NoSuchEntity,
     /// The cluster's leader rejected the request. Nothing changed.
@@ -165,8 +165,8 @@ pub enum Error {
     /// A name is empty or too long. Nothing was sent.
     #[error("{0}; nothing was changed")]
     BadName(#[from] NameLenError),
-    /// A name was not claimed, or a child was not started, terminated or moved. The message gives the reason, and
-    /// [`Error::changed`] returns whether anything changed.
+    /// A name could not be claimed, or a child could not be started, terminated or moved. The message gives
+    /// the reason, and [`Error::changed`] returns whether anything changed.
     #[error(transparent)]
     Name(#[from] NameFailure),
     /// Return this from [`Child::start`](crate::Child::start) if the child should not run. See [`Error::ignore`].

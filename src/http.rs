@@ -6,8 +6,8 @@
 //!    limits  the token  └─ events ◀─ the node's numbered events
 //! ```
 //!
-//! [`Builder::routes`](crate::Builder::routes) adds routes of your own to this port, and [`Node::http_routes`] adds tumen's
-//! routes to a server of your own.
+//! [`Builder::routes`](crate::Builder::routes) adds your own routes to this port, and [`Node::http_routes`]
+//! adds tumen's routes to your own server.
 //!
 //! The body of every error response is JSON and says whether anything changed. See [`shapes::ErrorBody`].
 

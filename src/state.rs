@@ -87,7 +87,7 @@ pub struct PartitionState {
     pub primary: Option<String>,
     /// Names of the nodes that hold the other replicas.
     pub replicas: Vec<String>,
-    /// Epoch of the partition. It rises each time the primary changes.
+    /// Epoch of the partition, which increases each time the primary changes.
     pub epoch: u64,
 }
 

@@ -48,7 +48,7 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
 
     let shared = quote!(::core::marker::Send + ::core::marker::Sync);
     quote! {
-        /// The typed calls of the actor.
+        /// The methods that you can call on a reference to the actor.
         pub trait #calls<R>: #shared {
             #[doc(hidden)]
             fn __reference(&self) -> &R;
@@ -81,7 +81,7 @@ pub(super) fn expand(target: &Target, methods: &[Method], ways: &[Way]) -> Token
         }
 
         impl #ty {
-            /// Creates the messages of the methods as values.
+            /// Creates the message for a method call as a value, without sending it.
             pub const MESSAGES: #via<()> = #via(());
         }
 

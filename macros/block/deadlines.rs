@@ -52,7 +52,7 @@ pub(super) fn within(target: &Target, methods: &[Method]) -> TokenStream {
     let reference = quote!(::tumen::#name<#ty>);
     quote! {
         impl dyn #calls<#reference> {
-            /// Returns a reference whose calls wait this long for their replies.
+            /// Returns a reference whose calls use this timeout.
             #[must_use]
             #[inline]
             pub fn within(&self, time: ::core::time::Duration) -> #reference {

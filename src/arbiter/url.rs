@@ -10,7 +10,8 @@ use super::Arbiter;
 use super::error::{OpenError, UrlError};
 use crate::address::Address;
 
-/// The value of [`Config::arbiter`](crate::config::Config::arbiter). It is shown without its user, password and parameters.
+/// The value of [`Config::arbiter`](crate::config::Config::arbiter). When the URL is displayed, its user,
+/// password and parameters are omitted.
 #[derive(Clone)]
 pub struct ArbiterUrl {
     pub(crate) shown: String,

@@ -63,8 +63,8 @@ impl<C> Builder<C> {
         self.declare_singleton_task(name.as_ref(), TaskFunction::Singleton(erase(function)))
     }
 
-    /// As [`Self::singleton_task`], but runs `count` instances, spread evenly over the nodes. They are a
-    /// [set of shards](Self::shards), and each reads its index from [`TaskContext::shard`].
+    /// Like [`Self::singleton_task`], but runs `count` instances, spread evenly over the nodes. The instances
+    /// form a [set of shards](Self::shards), and each instance reads its index from [`TaskContext::shard`].
     ///
     /// ```no_run
     /// # async fn consume(partition: u32) -> anyhow::Result<()> { Ok(()) }

@@ -6,14 +6,16 @@
 //!  tuple            its parts
 //! ```
 
-/// A value by which a [`Map`](super::Map) finds a key, such as a `str` for a `String`.
+/// A value that you can use to look up a key in a [`Map`](super::Map), such as a `str` for a `String` key.
 pub trait AsKey {
     /// Appends bytes that sort in the same order as the keys, and that are never a prefix of another key's bytes.
     fn write_key(&self, into: &mut Vec<u8>);
 }
 
-/// The key of a [`Map`](super::Map): an integer of up to 64 bits, a `String`, a `Vec<u8>`, or a tuple of up to three keys.
-/// An integer can become a wider one in a later version. A type of your own passes both methods on to its field:
+/// The key of a [`Map`](super::Map): an integer of up to 64 bits, a `String`, a `Vec<u8>`, or a tuple of up
+/// to three keys. A later version of your application can change an integer key to a wider integer type.
+///
+/// To use your own type as a key, delegate both methods to its field:
 ///
 /// ```
 /// use tumen::collections::{AsKey, Key};

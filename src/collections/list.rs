@@ -35,7 +35,7 @@ impl<T> List<T> {
         self.0.len()
     }
 
-    /// Returns whether there is no item.
+    /// Returns whether the list is empty.
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }

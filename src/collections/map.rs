@@ -23,8 +23,9 @@ const SHAPE: Shape = Shape::Map;
 /// An ordered map inside an entity. See the [module](super) for an example.
 ///
 /// # Errors
-/// A method fails, and changes nothing, if an item can't be encoded or decoded, or if it exceeds a [limit](super#constants).
-/// It also fails if another version has stored keys of another type.
+/// A method fails, and changes nothing, if an item can't be encoded or decoded, or if the item exceeds a
+/// [limit](super#constants). It also fails if another version of your application has stored keys of a
+/// different type.
 pub struct Map<K, V> {
     items: Items,
     item: PhantomData<fn() -> (K, V)>,
@@ -41,7 +42,7 @@ impl<K, V> Map<K, V> {
         self.items.len as usize
     }
 
-    /// Returns whether there is no key.
+    /// Returns whether the map is empty.
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -86,7 +87,7 @@ impl<K: Key, V: Serialize + DeserializeOwned> Map<K, V> {
         Ok(is_new)
     }
 
-    /// Removes a key, even if its value can't be read. Returns whether it had one.
+    /// Removes a key, even if its value can't be decoded. Returns whether the key existed.
     pub async fn remove<Q: AsKey + ?Sized>(&mut self, key: &Q) -> Result<bool>
     where
         K: Borrow<Q>,

@@ -28,7 +28,7 @@ impl<T> Queue<T> {
         self.0.len()
     }
 
-    /// Returns whether there is no item.
+    /// Returns whether the queue is empty.
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -61,7 +61,8 @@ impl<T: Serialize + DeserializeOwned> Queue<T> {
         self.0.get(0).await
     }
 
-    /// Returns the items in a range of places, where 0 is the oldest. The range may reach beyond the end.
+    /// Returns the items in a range of positions, where 0 is the oldest item. The range may extend beyond the
+    /// end of the queue.
     pub async fn range(&self, range: impl RangeBounds<usize>) -> Result<Vec<T>> {
         self.0.range(range).await
     }

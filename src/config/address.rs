@@ -22,7 +22,8 @@ impl Value for Address {
     }
 }
 
-/// Address to listen on: `HOST:PORT`, or `:PORT` for every address of this machine. Port 0 takes a free port.
+/// An address to listen on: `HOST:PORT`, or `:PORT` for every address of this machine. Port 0 selects a free
+/// port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listen(pub Address);
 
@@ -69,7 +70,8 @@ impl Value for Http {
     }
 }
 
-/// A node to join by: its cluster port (`HOST:PORT`), or its HTTP interface (`http://HOST:PORT`).
+/// A seed, which is a node that another node contacts to join the cluster. It is given by its cluster port
+/// (`HOST:PORT`) or its HTTP interface (`http://HOST:PORT`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Seed {
     /// A cluster port.

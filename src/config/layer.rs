@@ -13,10 +13,10 @@ use super::setting::Setting;
 use super::{Partial, Problem, SETTINGS, Secret, Size, Value, Values, Warning, lease_setting};
 use crate::text::{self, cleaned, visible};
 
-/// Source of a value, ordered from the weakest to the strongest.
+/// The source of a value. The variants are ordered from the lowest precedence to the highest.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// Preferences of the command. They apply if no other source sets a value.
+    /// Defaults that a command provides. They apply if no other source sets a value.
     Preset,
     /// Rust code.
     Builder,
@@ -52,7 +52,7 @@ const OTHER_VARIABLES: [&str; 7] = [
     "TUMEN_TEST_SEEDS",
 ];
 
-/// The settings of one source, with the problems that it has.
+/// The settings from one source, together with any problems that were found while reading them.
 #[derive(Clone, Debug)]
 pub struct Layer {
     /// The source.
@@ -93,12 +93,13 @@ impl Layer {
         Self { values: Values::of(values), ..Self::new(Source::Builder) }
     }
 
-    /// Adds the name of a strategy in the user's code.
+    /// Declares that your code provides a placement strategy with this name.
     pub fn bring_strategy(&mut self, name: &str) {
         self.strategies.push(name.to_owned());
     }
 
-    /// Reads a TOML file. If that fails, the error is one of the source's problems.
+    /// Reads a TOML file. If the file can't be read, the error is recorded in the layer, and
+    /// [`Config::resolve`](super::Config::resolve) reports it.
     pub fn file(path: &Path) -> Self {
         match text::read_file(path) {
             Ok(text) => Self::toml(path, &text),
@@ -110,7 +111,7 @@ impl Layer {
         }
     }
 
-    /// Parses a TOML text. Messages contain `path` as its name.
+    /// Parses TOML text. Error messages use `path` as the file's name.
     pub fn toml(path: &Path, text: &str) -> Self {
         let mut layer = Self::new(Source::File(path.to_owned()));
         let line = |span: Range<usize>| 1 + text.get(..span.start).unwrap_or_default().matches('\n').count();
@@ -194,8 +195,8 @@ impl Layer {
         layer
     }
 
-    /// Sets the setting `name` from text, as flags and builders do. If the text cannot be parsed, that is one of the
-    /// source's problems.
+    /// Sets the setting `name` from text, as flags and builders do. If the text can't be parsed, the error is
+    /// recorded in the layer, and [`Config::resolve`](super::Config::resolve) reports it.
     ///
     /// # Panics
     /// There is no setting with this name. [`SETTINGS`] lists them.

@@ -16,7 +16,7 @@ use tumen_core::partitions::transfers::Limits;
 use super::Config;
 
 impl Config {
-    /// Returns the settings of the users' partitions. All nodes must agree on them.
+    /// Returns the settings of the partitions for application data. All nodes must agree on these settings.
     pub fn group_spec(&self) -> GroupSpec {
         GroupSpec {
             partitions: self.partitions,
@@ -28,7 +28,7 @@ impl Config {
         }
     }
 
-    /// Returns the values that a source sets for the settings that the whole cluster shares.
+    /// Returns the values of the cluster-wide settings that are set explicitly on this node.
     pub fn started_with(&self) -> StartedWith {
         StartedWith {
             partitions: self.is_given("partitions").then_some(self.partitions),
@@ -84,8 +84,8 @@ impl Config {
         Pace { limits, bytes_per_second: self.handover_bytes_per_second }
     }
 
-    /// Returns the settings of the leases with which the node starts: 1.5 s if no source sets a length.
-    /// [`Admin::lease`](crate::Admin::lease) returns the length in force.
+    /// Returns the lease settings with which the node starts. The length is 1.5 s if no source sets one.
+    /// [`Admin::lease`](crate::Admin::lease) returns the length that is currently in effect.
     pub fn lease(&self) -> lease::Config {
         let election_timeout_max = self.election_timeout_max;
         lease::Config { length: self.lease, election_timeout_max, ..lease::Config::default() }

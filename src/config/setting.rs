@@ -22,7 +22,7 @@ pub struct Setting {
     pub default: Option<&'static str>,
     /// Lowest and highest valid value.
     pub bounds: Option<(&'static str, &'static str)>,
-    /// Older name of the environment variable. `TUMEN_…` has precedence.
+    /// An alternative, older name of the environment variable. If both are set, `TUMEN_…` takes precedence.
     pub also: Option<&'static str>,
     /// `true` if the setting accepts several values.
     pub list: bool,
@@ -39,8 +39,9 @@ impl Setting {
 
     /// Returns the environment variable, such as `TUMEN_ELECTION_TIMEOUT_MAX`.
     ///
-    /// `TUMEN_HTTP` is the address to which the operator's commands send requests. The address of a node's own interface is
-    /// therefore `TUMEN_HTTP_ADDR`, so that a shell that is set up for the commands does not change it.
+    /// The variable for the node's own HTTP interface is an exception: it is called `TUMEN_HTTP_ADDR`.
+    /// `TUMEN_HTTP` is the address to which operator commands send their requests, and setting it in a shell
+    /// must not change the address of a node that you start there.
     pub fn variable(&self) -> String {
         match self.name {
             "http" => "TUMEN_HTTP_ADDR".to_owned(),
@@ -76,7 +77,8 @@ macro_rules! settings_table {
     (@partial $({
         $($(#[doc = $doc:literal])+ $kind:ident $name:ident: $type:ty $(= $default:literal)? $([$($note:tt)*])*;)*
     })*) => {
-        /// Typed settings for [`Layer::builder`]. Each may be missing. [`Layer::say`] sets those that have no field here.
+        /// Typed settings for [`Layer::builder`]. Every field is optional. Use [`Layer::say`] for settings
+        /// that have no field here.
         #[derive(Clone, Debug, Default)]
         pub struct Partial {
             $($(

@@ -2,7 +2,8 @@
 
 use super::Value;
 
-/// A number of bytes. It is written as such, or with a unit: `500MB` and `500M` are decimal, `2GiB` and `2Gi` binary.
+/// A number of bytes, written as a plain number or with a unit. `500MB` and `500M` are decimal units, while
+/// `2GiB` and `2Gi` are binary units.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Size(pub u64);
 

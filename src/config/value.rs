@@ -17,10 +17,10 @@ use tumen_core::{ClusterName, NodeName};
 use super::secret_file;
 use crate::text::cleaned;
 
-/// A type that settings can have. It is parsed from text and formatted as text.
+/// A type that a setting can have. Its values are parsed from text and formatted as text.
 ///
-/// `parse` returns an error text that continues a sentence. The sentence begins with the setting and the given value:
-/// `--lease soon` … `is not a duration; …`.
+/// The error text of `parse` is the second half of a sentence, which begins with the setting and the given
+/// value: `--lease soon` … `is not a duration; …`.
 pub trait Value: Sized {
     /// Placeholder for the value in a usage line.
     const SHAPE: &'static str;
@@ -32,7 +32,8 @@ pub trait Value: Sized {
     /// Parses one value.
     fn parse(text: &str) -> Result<Self, String>;
 
-    /// Parses one value as a person or an env file gives it, which may be with quotes, spaces or a line break around it.
+    /// Parses one value that a person typed or an env file contains. The value may be surrounded by quotes,
+    /// spaces or a line break.
     fn parse_input(text: &str) -> Result<Self, String> {
         Self::parse(cleaned(text))
     }
@@ -162,10 +163,10 @@ words! {
     HttpTls, "required|optional" { Required = "required", Optional = "optional", }
 }
 
-/// Need for TLS on the HTTP port of a node that requires it between nodes.
+/// Whether the HTTP port requires TLS, on a node that requires TLS for connections between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HttpTls {
-    /// Only probes are answered without TLS.
+    /// Only the health and readiness probes are served without TLS.
     Required,
     /// The port serves HTTP and HTTPS.
     Optional,
@@ -174,7 +175,7 @@ pub enum HttpTls {
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// Text for people.
+    /// Human-readable text.
     Text,
     /// One JSON object per line.
     Json,
@@ -279,8 +280,8 @@ impl<T: Value + PartialEq> Value for Vec<T> {
     }
 }
 
-/// A shared secret. While it is being replaced, it contains several accepted values. Neither `Debug` nor `GET /config` shows
-/// it.
+/// A shared secret. During a rotation, it contains several accepted values. Neither `Debug` nor `GET /config`
+/// shows the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(Arc<[Box<str>]>);
 

@@ -12,7 +12,8 @@ pub enum Warning {
         "no cookie is set, so this node connects only to nodes on this machine; to connect other machines, set the same --cookie-file on all nodes"
     )]
     LoopbackOnly,
-    /// A port was configured for every address, and no secret protects it.
+    /// A port was configured to listen on every address, but no secret protects it. The node listens on a
+    /// local address instead.
     #[error(
         "{subject} is changed to {taken}, because only this machine may connect while {secret} is not set"
     )]
@@ -24,12 +25,12 @@ pub enum Warning {
         /// The setting that permits other addresses.
         secret: String,
     },
-    /// The cluster has fewer nodes than the wanted number of replicas.
+    /// The cluster has fewer nodes than the desired number of replicas.
     #[error(
         "replication {replication} requires {replication} nodes, and the cluster has {nodes}; until more nodes join, each partition has fewer replicas"
     )]
     CopiesExceedNodes {
-        /// Wanted number of replicas.
+        /// Desired number of replicas.
         replication: u32,
         /// Number of nodes that are expected or present.
         nodes: u32,
@@ -62,7 +63,7 @@ pub enum Warning {
         /// The file.
         path: PathBuf,
     },
-    /// A setting has no effect while another one is missing.
+    /// A setting has no effect, because another setting is missing.
     #[error("{subject} has no effect without {other}")]
     NoEffect {
         /// The setting and its value, as configured.

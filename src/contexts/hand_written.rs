@@ -15,10 +15,11 @@ use crate::worker::{self, Context, Handle};
 /// Defines the timer methods of a context with the field `timers`, for actors `$actor` with handlers of the trait `$handles`.
 macro_rules! timer_methods {
     ($actor:ident: $handles:ident, $module:ident $(, $check:ident)?) => {
-        /// Sets a [timer](Self::timer) that delivers a message once, after a delay. The message's type needs no registration.
+        /// Sets a [timer](Self::timer) that delivers a message once, after a delay. You don't need to
+        /// register the message's type.
         ///
         /// # Errors
-        /// The message cannot be encoded, or the actor has 1,024 timers. The timer was not set.
+        /// The message can't be encoded, or the actor already has 1,024 timers. The timer was not set.
         pub fn after<M: Message>(&mut self, name: &str, delay: Duration, message: M) -> Result<()>
         where
             $actor: $handles<M>,
@@ -44,19 +45,20 @@ macro_rules! timer_methods {
 
 /// # Hand-written messages
 ///
-/// These methods are for messages and hooks that you write without the macro. With it, use [`Self::timer`].
+/// These methods are for messages and hooks that you write without the macro. If you use the macro, call
+/// [`Self::timer`] instead.
 impl<W> Context<W> {
     timer_methods!(W: Handle, worker);
 }
 
 /// # Hand-written messages
 ///
-/// These methods are for messages and hooks that you write without the macro. With it, use [`Self::timer`] and
-/// [`Self::schedule`].
+/// These methods are for messages and hooks that you write without the macro. If you use the macro, call
+/// [`Self::timer`] and [`Self::schedule`] instead.
 impl<C> ChildContext<C> {
     timer_methods!(C: Receive, names);
 
-    /// As [`Self::schedule`], with a hand-written message.
+    /// Like [`Self::schedule`], but with a hand-written message.
     ///
     /// # Errors
     /// As [`Self::schedule`].
@@ -103,10 +105,11 @@ impl<C> ChildContext<C> {
 
 /// # Hand-written messages
 ///
-/// These methods are for messages and hooks that you write without the macro. With it, use [`Self::send_to`],
-/// [`Self::schedule`] and [`Self::timer`].
+/// These methods are for messages and hooks that you write without the macro. If you use the macro, call
+/// [`Self::send_to`], [`Self::schedule`] and [`Self::timer`] instead.
 impl<E: Entity> EntityContext<E> {
-    /// As [`Self::send_to`], with a hand-written message. If the receiver rejects it, it comes back to [`Entity::on_returned`].
+    /// Like [`Self::send_to`], but with a hand-written message. If the receiver rejects the message, tumen
+    /// returns it to the sender's [`Entity::on_returned`].
     ///
     /// # Errors
     /// As [`Self::send_to`].
@@ -114,7 +117,7 @@ impl<E: Entity> EntityContext<E> {
         self.send_after::<O>(key, Duration::ZERO, message)
     }
 
-    /// As [`Self::send_to_after`], with a hand-written message.
+    /// Like [`Self::send_to_after`], but with a hand-written message.
     ///
     /// # Errors
     /// As [`Self::send_to`].
@@ -127,7 +130,7 @@ impl<E: Entity> EntityContext<E> {
         self.send_on::<O>(Condition::Always, key.as_ref(), delay, message)
     }
 
-    /// As [`Self::send_to_existing_after`], with a hand-written message.
+    /// Like [`Self::send_to_existing_after`], but with a hand-written message.
     ///
     /// # Errors
     /// As [`Self::send_to`].
@@ -140,13 +143,16 @@ impl<E: Entity> EntityContext<E> {
         self.send_on::<O>(Condition::IfExists, key.as_ref(), delay, message)
     }
 
-    /// Sets a reminder: the runtime calls [`Entity::on_reminder`] after this delay, on whichever node serves the key then.
-    /// The reminder is stored with the state, and replaces one with the same name. It follows the nodes' wall clocks.
-    /// With the macro, prefer [`Self::schedule_once`], which calls a method.
+    /// Sets a reminder, which is a durable timer. After the delay, tumen calls [`Entity::on_reminder`] on
+    /// whichever node serves the key at that time.
+    ///
+    /// The reminder is persisted with the state, and replaces any reminder with the same name. It follows the
+    /// nodes' wall clocks. If you use the macro, prefer [`Self::schedule_once`], which calls a method.
     ///
     /// # Errors
-    /// The name is empty or longer than 255 bytes, the entity has [`REMINDERS_MAX`](entity::REMINDERS_MAX) reminders, or this
-    /// handler has [deleted](Self::delete) it. Names that begin with `tumen.schedule/` are reserved.
+    /// The name is empty or longer than 255 bytes, the entity already has
+    /// [`REMINDERS_MAX`](entity::REMINDERS_MAX) reminders, or this handler has [deleted](Self::delete) the
+    /// entity. Names that begin with `tumen.schedule/` are reserved.
     pub fn remind(&mut self, name: &str, delay: Duration) -> Result<()> {
         check_not_reserved(name)?;
         self.set_reminder(name, delay, false, &|| tumen_core::encoding::fingerprint(name).ok())

@@ -59,9 +59,11 @@ macro_rules! monitor_methods {
             Name::new(name).is_ok_and(|name| self.cancel_task(&task_name(&name)))
         }
 
-        /// Starts a [linked task](Self::spawn) that sends this instance the message `into(event)` for each item of a stream,
-        /// such as [`Topic::subscribe`](crate::Topic::subscribe) or [`Node::group_events`](crate::Node::group_events).
-        /// An error of the handler is logged.
+        /// Forwards a stream to this actor, such as the result of
+        /// [`Topic::subscribe`](crate::Topic::subscribe) or
+        /// [`Node::group_events`](crate::Node::group_events). The method starts a [linked task](Self::spawn),
+        /// which sends this instance the message `into(event)` for each item. If the handler returns an
+        /// error, tumen logs it.
         ///
         /// ```no_run
         /// # use tumen::prelude::*;

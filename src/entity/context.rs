@@ -68,7 +68,8 @@ impl<E: Entity> EntityContext<E> {
         self.node.get()
     }
 
-    /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    /// Returns the node's resource of this type, such as a connection pool or a client. See
+    /// [`Builder::provide`](crate::Builder::provide).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -79,7 +80,7 @@ impl<E: Entity> EntityContext<E> {
     /// ```
     ///
     /// # Errors
-    /// The node has none.
+    /// The node has no resource of this type.
     pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         self.node_handle().resource()
     }
@@ -100,8 +101,9 @@ impl<E: Entity> EntityContext<E> {
         self.scope.fence
     }
 
-    /// Returns the fencing token of the entity's partition, which fits a `BIGINT`. Each later primary has a larger one.
-    /// Send it with every write to a system outside the cluster, and let that system reject lower tokens.
+    /// Returns the fencing token of the entity's partition, which fits into a `BIGINT` column. Each later
+    /// primary has a larger token. Send the token with every write to an external system, and have that
+    /// system reject lower tokens.
     #[doc(alias = "fence")]
     pub fn fencing_token(&self) -> FencingToken {
         self.node_handle().runtime().worker_table().fencing_token(self.fence())
@@ -124,7 +126,7 @@ impl<E: Entity> EntityContext<E> {
         self.scope.stop_signal.is_stopping() || self.scope.spawner.is_stopping()
     }
 
-    /// Waits until [`Self::is_stopping`]. The future doesn't borrow the context.
+    /// Completes once [`Self::is_stopping`] is true. The future doesn't borrow the context.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<E> {
         let stops = self.scope.stop_signal.stopping();
         let finishes = self.scope.spawner.tasks().finishing();

@@ -17,8 +17,8 @@ use crate::message::Message;
 use crate::methods::message::Within;
 use crate::node::{Node, ReplicaRead, read_named_reply};
 
-/// A reference to the entity of the kind `E` with one key, on whichever node it runs. To pass it in a message, send its key.
-/// See the [module](mod@crate::entity) for an example.
+/// A reference to the entity of kind `E` with one key, on whichever node the entity runs. To pass a reference
+/// in a message, send its key instead. See the [module](mod@crate::entity) for an example.
 pub struct EntityRef<E> {
     pub(super) address: EntityAddress,
     entity: PhantomData<fn() -> E>,
@@ -75,7 +75,8 @@ impl<E: Entity> EntityRef<E> {
 
 /// # Hand-written messages
 ///
-/// These methods take a type that implements [`Message`]. With the macro, call the entity's own methods: `cart.add(item).await?`.
+/// These methods take a type that implements [`Message`]. If you use the macro, call the entity's own methods
+/// instead: `cart.add(item).await?`.
 impl<E: Entity> EntityRef<E> {
     /// Sends a message and waits for the reply. The node retries the call through moves and failovers, until
     /// [`Config::call_deadline`](crate::config::Config). Despite these retries, the message changes the entity only
@@ -91,7 +92,8 @@ impl<E: Entity> EntityRef<E> {
         self.request(CALL, message, self.address.options())
     }
 
-    /// Calls with another deadline, or with an idempotency key. Each entity has its own idempotency keys.
+    /// Calls the entity with a different deadline, or with an idempotency key. Each entity has its own
+    /// idempotency keys.
     ///
     /// # Errors
     /// As [`Self::call`].
@@ -126,7 +128,7 @@ impl<E: Entity> EntityRef<E> {
         self.request(QUERY, message, options)
     }
 
-    /// Reads from a replica that is at most `max_age` old. See [`Node::read_replica`].
+    /// Reads from a replica whose data is at most `max_age` old. See [`Node::read_replica`].
     ///
     /// # Errors
     /// As [`Node::read_replica`].

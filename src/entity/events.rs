@@ -17,13 +17,15 @@ use crate::methods::advice::Declared;
 use crate::node::entities::entity_events::Watched;
 use crate::node::{ReplyBody, read_named_reply};
 
-/// An entity that tells readers about its changes. [`EntityContext::emit`] adds an event, and [`EntityRef::watch`] reads them.
+/// An entity that emits events about its changes. [`EntityContext::emit`] adds an event, and
+/// [`EntityRef::watch`] reads the events.
 #[diagnostic::on_unimplemented(
     message = "the entity `{Self}` has no events; write `type Event = ..;` in its #[tumen::entity] block",
     note = "only an entity without that macro implements `EntityEvents` by hand"
 )]
 pub trait EntityEvents: Entity {
-    /// Type of the events. It is encoded with field names, and evolves as a message does.
+    /// Type of the events. Events are encoded with their field names, so you can evolve this type in the same
+    /// way as a message.
     type Event: Serialize + DeserializeOwned + Send + 'static;
 
     /// Number of recent events that each entity keeps for readers that have fallen behind. Default: 1,024.
@@ -102,7 +104,7 @@ impl<E: EntityEvents> EntityRef<E> {
         })
     }
 
-    /// Returns the id of the entity's last event, to watch from now on.
+    /// Returns the id of the entity's latest event. Watch from this id to receive only future events.
     ///
     /// # Errors
     /// As [`Self::query`].

@@ -73,7 +73,8 @@ fn answer_query<E: EntityAsyncQuery<M>, M: Message>(entity: &E, body: &[u8]) -> 
     }
 }
 
-/// The messages that an entity handles. The builder passes it to a closure: `.entity::<Cart>(|e| e.handles::<Add>())`.
+/// The messages that an entity handles. The builder passes this list to your closure:
+/// `.entity::<Cart>(|e| e.handles::<Add>())`.
 pub struct EntityHandlers<E> {
     handlers: MessageTable,
     /// Their handler is [`run_query`].
@@ -110,8 +111,8 @@ impl<E: Entity> EntityHandlers<E> {
         self
     }
 
-    /// As [`Self::handles`], and accepts the message as JSON at `POST /entities/{kind}/{key}/{name}`. The name has 1 to 128
-    /// letters, digits and `._-@:`.
+    /// Like [`Self::handles`], but also accepts the message as JSON at `POST /entities/{kind}/{key}/{name}`.
+    /// The name consists of 1 to 128 letters, digits and `._-@:`.
     #[must_use]
     pub fn handles_http<M: Message>(mut self, name: &'static str) -> Self
     where
@@ -121,7 +122,7 @@ impl<E: Entity> EntityHandlers<E> {
         self.handles::<M>()
     }
 
-    /// As [`Self::queries`], with a route as in [`Self::handles_http`].
+    /// Like [`Self::queries`], but also adds an HTTP route, as [`Self::handles_http`] does.
     #[must_use]
     pub fn queries_http<M: Message>(mut self, name: &'static str) -> Self
     where
@@ -179,7 +180,7 @@ impl<E: Entity> EntityHandlers<E> {
         self
     }
 
-    /// Offers the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
+    /// Serves the entity's events as server-sent events at `GET /entities/{kind}/{key}/events`.
     #[must_use]
     pub fn events_http(mut self) -> Self
     where

@@ -10,10 +10,12 @@ use super::traits::Entity;
 use crate::error::Result;
 use crate::node::Node;
 
-/// All stored entities of the kind `E`. An entity is stored from its first successful handler until it deletes itself.
+/// All stored entities of the kind `E`. An entity is stored from the time its first handler succeeds until it
+/// deletes itself.
 ///
-/// Each method reads at the primaries. Partitions are read at different moments, so an entity that is created or deleted
-/// meanwhile may or may not appear. [`Node::find`] searches by the values of their states.
+/// Each method reads from the primaries. The partitions are read at different times, so an entity that is
+/// created or deleted during the read may or may not appear. To search for entities by the values in their
+/// state, use [`Node::find`].
 ///
 /// ```no_run
 /// # use tumen::prelude::*;
@@ -47,7 +49,8 @@ impl Node {
 }
 
 impl<E: Entity> Entities<E> {
-    /// Returns a copy of one entity's state, or `None` if it isn't stored. Its collections have all their items in memory.
+    /// Returns a copy of one entity's state, or `None` if the entity isn't stored. All items of the entity's
+    /// collections are loaded into memory.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -63,12 +66,12 @@ impl<E: Entity> Entities<E> {
         copy.map(|copy| Ok(state::read_copy(copy)?)).transpose()
     }
 
-    /// Deletes an entity with its reminders and collections, even if its state can't be read. No handler or hook runs. No effect if it isn't
-    /// stored.
+    /// Deletes an entity together with its reminders and collections, even if its state can't be decoded. No
+    /// handler or hook runs. The method has no effect if the entity isn't stored.
     ///
     /// # Errors
-    /// As [`EntityRef::call`](super::EntityRef::call). [`CallError::Overloaded`](crate::CallError::Overloaded): a handler
-    /// of the entity is running.
+    /// As [`EntityRef::call`](super::EntityRef::call). The method fails with
+    /// [`CallError::Overloaded`](crate::CallError::Overloaded) while one of the entity's handlers is running.
     pub async fn delete(&self, key: &str) -> Result<()> {
         self.node.entity_client().check_entity(E::KIND, key)?;
         self.node.entity_client().delete_entity(E::KIND, key).await
@@ -84,13 +87,13 @@ impl<E: Entity> Entities<E> {
     /// ```
     ///
     /// # Errors
-    /// A partition did not answer: see [`Node::call`].
+    /// A partition did not respond. See [`Node::call`].
     pub async fn count(&self, prefix: &str) -> Result<u64> {
         self.node.entity_client().count_entities(E::KIND, prefix).await
     }
 
-    /// Returns the first `limit` keys that begin with `prefix` and are greater than `after`, in order. Pass `""` for the
-    /// first page, and the last key of a page for the next.
+    /// Returns the first `limit` keys that begin with `prefix` and are greater than `after`, in order. For
+    /// the first page, pass `""` as `after`. For each further page, pass the last key of the previous page.
     ///
     /// # Errors
     /// As [`Self::count`].
@@ -98,9 +101,11 @@ impl<E: Entity> Entities<E> {
         self.node.entity_client().entity_keys(E::KIND, prefix, after, limit).await
     }
 
-    /// Returns key and state of each entity whose key begins with `prefix`, one partition after the other. The stream
-    /// holds about 256 KiB at a time, or one entity with its collections. It yields an error for each unreadable state and each partition that doesn't answer,
-    /// and then continues.
+    /// Returns the key and state of each entity whose key begins with `prefix`, one partition at a time. The
+    /// stream buffers about 256 KiB, or one entity with its collections.
+    ///
+    /// If a state can't be decoded or a partition doesn't respond, the stream yields an error and then
+    /// continues.
     pub fn export(&self, prefix: &str) -> impl Stream<Item = Result<(String, E)>> + Send + Unpin + use<E> {
         self.node.entity_client().entity_records(E::KIND, prefix).map(|copy| {
             let copy = copy?;

@@ -23,9 +23,10 @@ use crate::streams::opening::ReadsStreams;
     note = "register an entity with hand-written handlers as `.entity::<{Self}>(|e| e.handles::<..>())`"
 )]
 pub trait EntityMethods: Entity {
-    /// Has the typed calls of an [`EntityRef`].
+    /// The type that provides the entity's methods on an [`EntityRef`].
     type Calls: ?Sized;
-    /// Has the entity's methods, which reach it by way of `V`.
+    /// The type that provides the entity's methods for the delivery mechanism `V`, such as a call with
+    /// options.
     type Methods<V>;
 
     #[doc(hidden)]
@@ -46,7 +47,8 @@ impl<E: EntityMethods> Deref for EntityRef<E> {
 
 /// # Calls with options
 impl<E: EntityMethods> EntityRef<E> {
-    /// Calls a method with another deadline, or with an idempotency key: `account.with_options(options).deposit(5)`.
+    /// Calls a method with a different deadline, or with an idempotency key:
+    /// `account.with_options(options).deposit(5)`.
     pub fn with_options(&self, options: CallOptions) -> E::Methods<WithOptions<'_, E>> {
         E::methods(WithOptions { entity: self, options })
     }
@@ -59,8 +61,8 @@ impl<E: EntityMethods> EntityRef<E> {
         self.with_options(CallOptions { idempotency_key: Some(key), ..self.address.options() })
     }
 
-    /// Calls a query on a replica that is at most `max_age` old: `account.replica(max_age).balance()`. The reply is a
-    /// [`ReplicaRead`].
+    /// Runs a query on a replica whose data is at most `max_age` old: `account.replica(max_age).balance()`.
+    /// The reply is a [`ReplicaRead`].
     pub fn replica(&self, max_age: Duration) -> E::Methods<Replica<'_, E>> {
         E::methods(Replica { entity: self, max_age })
     }

@@ -55,7 +55,7 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
         deliveries::<E, _>(Scheduled { cx: self, name, delay: period, repeats: true })
     }
 
-    /// As [`Self::schedule`], but calls the method once, after a delay.
+    /// Like [`Self::schedule`], but calls the method only once, after a delay.
     ///
     /// ```no_run
     /// # use {std::time::Duration, tumen::prelude::*};

@@ -20,7 +20,8 @@ use crate::error::{Error, Result, TypedError};
 use crate::message::{KeyedContent, Message, NamedMessage, named_body};
 use crate::node::Node;
 
-/// A message that entities of the kind `E` handle. It holds wherever `E` implements [`EntityHandler`].
+/// A message that entities of the kind `E` handle. This trait is implemented automatically for each message
+/// for which `E` implements [`EntityHandler`].
 #[diagnostic::on_unimplemented(
     message = "the entity `{E}` has no handler for `{Self}`",
     label = "`{E}` can't receive this message"
@@ -61,7 +62,7 @@ impl<E: Entity> EntityRef<E> {
         self.send_after(Duration::ZERO, message).await
     }
 
-    /// As [`Self::send`]. The entity gets the message after this delay.
+    /// Like [`Self::send`], but the entity receives the message after this delay.
     ///
     /// # Errors
     /// As [`Self::send`].
@@ -72,7 +73,7 @@ impl<E: Entity> EntityRef<E> {
         self.send_with(delay, message, self.address.options()).await
     }
 
-    /// As [`Self::send_after`], with another deadline or with an idempotency key.
+    /// Like [`Self::send_after`], but with a different deadline or with an idempotency key.
     ///
     /// # Errors
     /// As [`Self::send`].
@@ -131,7 +132,7 @@ impl Outgoing {
 pub struct Returned(pub(super) Bytes);
 
 impl Returned {
-    /// Returns the message, or `None` if it has another type or can't be read.
+    /// Returns the message, or `None` if the message has a different type or can't be decoded.
     pub fn message<M: Message>(&self) -> Option<M> {
         let letter = Letter::decode(&self.0)?;
         let ids = MessageId::all_of(M::name()).map(|(id, _)| (id, M::name())).collect::<Vec<_>>();
@@ -140,22 +141,23 @@ impl Returned {
         is_known.then(|| encoding::decode(condition::strip(letter.body)).ok())?
     }
 
-    /// Returns the kind of the entity that rejected it.
+    /// Returns the kind of the entity that rejected the message.
     pub fn kind(&self) -> &str {
         self.receiver().0
     }
 
-    /// Returns the key of that entity.
+    /// Returns the key of the entity that rejected the message.
     pub fn key(&self) -> &str {
         self.receiver().1
     }
 
-    /// Returns the error that a caller would have received. A [`typed_error`](crate::typed_error) converts from it.
+    /// Returns the error that a caller would have received. You can convert it into your
+    /// [`typed_error`](crate::typed_error).
     pub fn error(&self) -> Error {
         CallError::Rejected(self.rejection()).into()
     }
 
-    /// Returns the text of that error.
+    /// Returns the text of the rejection.
     pub fn reason(&self) -> String {
         TypedError::readable(&self.rejection())
     }

@@ -14,11 +14,13 @@ use crate::message::Message;
 use crate::stored_state::StoredState;
 use crate::tasks::{Answers, AsEntity, Handles};
 
-/// A kind of entity. The cluster has one for each key, and stores its state on all replicas of the key's partition.
+/// A kind (type) of entity. The cluster has one entity for each key, and stores the entity's state on all
+/// replicas of the key's partition.
 ///
-/// Every handler and hook is a transaction on its own entity. If it returns `Ok`, the runtime stores the state and the
-/// reminders. If it returns an error, panics or takes too long, both stay as they were, and so do the timers. A field with
-/// `#[serde(skip)]` lasts as long as the entity is active.
+/// Every handler and hook is a transaction on its own entity. If the handler returns `Ok`, tumen persists the
+/// state and the reminders. If the handler returns an error, panics or times out, tumen rolls back the state,
+/// the reminders and the timers. A field with `#[serde(skip)]` keeps its value for as long as the entity is
+/// active.
 ///
 /// See the [module](mod@crate::entity) for an example.
 #[diagnostic::on_unimplemented(
@@ -27,12 +29,12 @@ use crate::tasks::{Answers, AsEntity, Handles};
     note = "put #[tumen::entity(\"kind\")] on its `impl` block, or write `impl Entity for {Self}`"
 )]
 pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
-    /// Name of the kind, unique among entities, such as `cart`: 1 to 128 letters, digits and `._-@:`. Stored entities are
-    /// found by this name.
+    /// Name of the kind, such as `cart`. It must be unique among entities, and consists of 1 to 128 letters,
+    /// digits and `._-@:`. tumen finds stored entities by this name.
     const KIND: &'static str;
 
-    /// Version of the state's type. Default: 0. Raise it, and implement [`Self::migrate`], for a change that serde's
-    /// attributes cannot express.
+    /// Version of the state's type. Default: 0. If you change the type in a way that serde's attributes can't
+    /// express, increase this version and implement [`Self::migrate`].
     const STATE_VERSION: u32 = 0;
 
     /// Time without a message after which the entity is deactivated, unless it has timers. Default: 2 minutes.
@@ -77,10 +79,11 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
         Self::default()
     }
 
-    /// Converts a state with a lower [`Self::STATE_VERSION`]. The next handler that succeeds stores the result.
+    /// Converts a state that was stored with a lower [`Self::STATE_VERSION`]. The next handler that succeeds
+    /// persists the result.
     ///
     /// # Errors
-    /// The state cannot be converted. It stays stored, and calls to this entity fail.
+    /// The state can't be converted. The old state stays stored, and calls to this entity fail.
     fn migrate(version: u32, state: StoredState<'_>) -> Result<Self> {
         let _ = state;
         Err(Error::rejected(format!("it has STATE_VERSION {version}; implement Entity::migrate")))
@@ -138,8 +141,8 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
     }
 }
 
-/// Handler of an entity for messages of one type. An entity runs one handler at a time, so `&mut self` needs no lock. Other
-/// entities continue while it waits.
+/// An entity's handler for messages of one type. An entity runs one handler at a time, so `&mut self` needs
+/// no lock. Other entities keep running while a handler awaits.
 #[diagnostic::on_unimplemented(
     message = "the entity `{Self}` has no handler for this message",
     label = "no handler",
@@ -162,8 +165,9 @@ pub trait EntityHandler<M: Message>: Entity {
     ) -> impl Future<Output = Result<M::Reply>> + Send;
 }
 
-/// A message that only reads the stored state. It doesn't activate or create the entity, and doesn't wait for a running
-/// handler. Replicas can answer it too. To read collections, implement [`EntityAsyncQuery`] instead.
+/// A message that only reads the stored state. A query doesn't activate or create the entity, and doesn't
+/// wait for a running handler. Replicas can also serve queries. To read collections, implement
+/// [`EntityAsyncQuery`] instead.
 #[diagnostic::on_unimplemented(
     message = "the entity `{Self}` has no query for this message",
     label = "no query",
@@ -171,15 +175,15 @@ pub trait EntityHandler<M: Message>: Entity {
     note = "a message with a handler is registered with `handles` and sent with `call`"
 )]
 pub trait EntityQuery<M: Message>: Entity {
-    /// Answers the message or rejects it.
+    /// Replies to the message or rejects it.
     ///
     /// # Errors
     /// [`Error::rejected`] contains the reason.
     fn query(&self, message: M) -> Result<M::Reply>;
 }
 
-/// An [`EntityQuery`] that reads [collections](crate::collections). It is registered and sent in the same way, and sees the
-/// entity at one moment.
+/// An [`EntityQuery`] that reads [collections](crate::collections). You register and send it in the same way
+/// as any other query. It sees a consistent snapshot of the entity.
 #[diagnostic::on_unimplemented(
     message = "the entity `{Self}` has no query for this message",
     label = "no query",
@@ -187,7 +191,8 @@ pub trait EntityQuery<M: Message>: Entity {
     note = "a message with a handler is registered with `handles` and sent with `call`"
 )]
 pub trait EntityAsyncQuery<M: Message>: Entity {
-    /// Answers the message or rejects it. The query fails if it waits for anything but its entity's collections.
+    /// Replies to the message or rejects it. The query fails if it awaits anything other than its entity's
+    /// collections.
     ///
     /// # Errors
     /// [`Error::rejected`] contains the reason.

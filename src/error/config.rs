@@ -18,7 +18,7 @@ impl fmt::Display for Problem {
     }
 }
 
-/// The problems for which a configuration was rejected. Nothing was started.
+/// The problems that made a configuration invalid. Nothing was started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigErrors(pub(crate) Vec<Problem>);
 

@@ -107,7 +107,7 @@ impl std::error::Error for HandlerError {
 }
 
 impl Error {
-    /// Returns the text of an error with the code `rejected`, whichever variant it has.
+    /// Returns the text of the rejection if this error has the code `rejected`, regardless of its variant.
     ///
     /// ```
     /// # use tumen::prelude::*;

@@ -1,7 +1,16 @@
 //! The JSON types of the HTTP interface. The server writes them, and the command line reads them.
 //!
-//! Other programs may rely on the field names and their order. Readers ignore unknown fields, so an older command line works
-//! with a newer node. No type here rejects unknown fields.
+//! Your programs can rely on the field names and their order. All of these types ignore unknown fields, so an
+//! older command line works with a newer node.
+//!
+//! These terms appear throughout the module:
+//!
+//! - The *responding node* is the node that received the request.
+//! - A *snapshot* is the committed partition assignment, and a *state snapshot* is a replica's serialised
+//!   state.
+//! - A *child* is a supervised actor, and a *kind* is an actor type.
+//! - A *boot* is one run of a node's process.
+//! - A *name directory* is a shard of the registry.
 
 use std::collections::BTreeMap;
 
@@ -66,17 +75,19 @@ pub use settings::{
 };
 pub use shards::{ShardSets, ShardsPurged};
 
-/// Response to `GET /ledger`: the results of all requests that partitions on the answering node have received since it
-/// started, including requests of client sessions. `sent = answered + rejected + expired + open`, in total and for each
-/// partition. `open` is 0 while there are no requests.
+/// Response to `GET /ledger`: the outcomes of all requests that the responding node's partitions have
+/// received since the node started, including requests from client sessions.
+/// `sent = answered + rejected + expired + open` is true both in total and for each partition. `open` is 0
+/// while no requests are in flight.
 pub use tumen_core::partitions::request_stats::RequestStats;
 
 pub use recovery::{Recover, Recovered, Recovery, RemainingPartition};
 
-/// Response to `GET /invariants`: the invariants that the answering node has checked since it started. `violations` is 0
-/// unless tumen has a bug. The response names each invariant and describes the first violations in words.
+/// Response to `GET /invariants`: the invariants that the responding node has checked since it started.
+/// `violations` is 0 unless tumen has a bug. The response lists each invariant, and describes the first
+/// violations.
 pub use tumen_core::partitions::invariants::Report as Invariants;
-/// Result of the comparison of a replica with the primary's.
+/// The result of comparing a replica with the primary.
 pub use tumen_core::partitions::replica_check::Verdict;
 
 #[doc(hidden)]
@@ -88,12 +99,12 @@ pub type Ledger = RequestStats;
 pub struct Partition {
     /// Id of the partition, such as `partition-7`.
     pub id: String,
-    /// Name of the primary node. `null` if no node can serve the partition, or if the answering node is cut off from the
-    /// majority of the voters and cannot know.
+    /// Name of the primary node. `null` if no node can serve the partition, or if the responding node can't
+    /// tell because it is isolated from the majority of the voters.
     pub primary_node: Option<String>,
     /// Names of the nodes that hold the other replicas.
     pub replica_nodes: Vec<String>,
-    /// Epoch of the partition. It rises each time the primary changes.
+    /// Epoch of the partition, which increases each time the primary changes.
     pub epoch: u64,
     /// `true` if the partition is lost: too few of its replicas are left to know its last writes. The field is missing if it
     /// is `false`.
@@ -109,24 +120,24 @@ pub struct PartitionDetail {
     pub partition: Partition,
     /// State of the partition:
     ///
-    /// - `serving`: the partition is served.
-    /// - `opening`: the primary waits for replicas that may still come.
-    /// - `stalled`: the partition is served, but fewer than `write_quorum` replicas are reachable, so no write is
-    ///   acknowledged.
+    /// - `serving`: the primary is serving requests.
+    /// - `opening`: the primary is waiting for replicas that may still come back.
+    /// - `stalled`: the primary is serving, but fewer than `write_quorum` replicas are reachable, so no write
+    ///   is acknowledged.
     /// - `releasing`: the primary is handing the partition over.
     /// - `lost`: too few replicas are left.
-    /// - `unserved`: no node can be the primary, or the answering node is cut off from the majority.
+    /// - `unserved`: no node can be the primary, or the responding node is isolated from the majority.
     /// - `unknown`: the primary sent no report.
     pub state: String,
-    /// Nodes of the replicas for which the partition waits. Empty if it does not wait.
+    /// The nodes whose replicas the partition is waiting for. Empty if the partition isn't waiting.
     pub waits_for: Vec<String>,
-    /// Number of changes of the counted replicas in this epoch.
+    /// Number of times that the set of replicas that count for quorums has changed in this epoch.
     pub revision: u64,
     /// Highest number of replicas that have counted for quorums.
     pub high: u32,
     /// Number of replicas that must store a write before it is acknowledged. 0 if the partition is not replicated.
     pub write_quorum: usize,
-    /// Number of replicas from which a new primary needs an answer. 0 if the partition is not replicated.
+    /// Number of replicas that must respond to a new primary. 0 if the partition is not replicated.
     pub seal_quorum: usize,
     /// Replicas that count for quorums.
     pub copies: Vec<CopyDetail>,
@@ -141,17 +152,17 @@ pub struct CopyDetail {
     pub life: String,
     /// State of the replica:
     ///
-    /// - `here`: the replica has answered.
-    /// - `awaited`: the node is reachable, but has not answered yet.
+    /// - `here`: the replica has responded.
+    /// - `awaited`: the node is reachable, but has not responded yet.
     /// - `away`: the node is not reachable.
-    /// - `gone`: the node returned without the stored data.
+    /// - `gone`: the node came back without its stored data.
     /// - `unknown`: the primary sent no report.
     pub state: String,
-    /// Sequence number up to which the replica certainly has the log. `null` if it is not known.
+    /// Sequence number up to which the replica is known to have the log. `null` if that number is unknown.
     pub sequence: Option<u64>,
 }
 
-/// Query of `GET /partitions`.
+/// Query parameters of `GET /partitions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionsQuery {
     /// Return only lost partitions.
@@ -173,7 +184,7 @@ pub struct LossAccepted {
     pub epoch: u64,
     /// Replicas with which the partition continues.
     pub survivors: Vec<CopyDetail>,
-    /// Replicas that no longer count. Data that only they have is given up for good.
+    /// Replicas that no longer count for quorums. Any data that only these replicas have is permanently lost.
     pub given_up: Vec<CopyDetail>,
     /// `true` if no replica was left, so that the partition starts empty.
     pub empty: bool,
@@ -203,18 +214,19 @@ impl Partitions {
 pub struct PartitionStats {
     /// Number of partitions.
     pub total_partitions: u32,
-    /// Number of partitions of which each node is the primary. The sum is the number of served partitions. Lost partitions
-    /// do not count. A node that is cut off from the majority of the voters counts none.
+    /// For each node, the number of partitions for which it is the primary. These numbers add up to the
+    /// number of served partitions, so lost partitions don't count. A node that is isolated from the majority
+    /// of the voters counts no partitions.
     pub partitions_per_node: BTreeMap<String, u32>,
     /// Number of partitions of which each node holds a replica without being the primary.
     pub replicas_per_node: BTreeMap<String, u32>,
 }
 
-/// Part of the response to `GET /cluster`, beside the fields of [`Cluster`].
+/// Additional fields in the response to `GET /cluster`, alongside those of [`Cluster`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeLabels {
-    /// The labels of each node that has any, by its name.
+    /// The labels of each node that has any, by node name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, Vec<String>>,
 }
@@ -233,11 +245,11 @@ pub struct Created {
 /// Response to `POST /partitions/rebalance`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebalanced {
-    /// Version of the present snapshot.
+    /// Version of the current snapshot.
     pub version: u64,
     /// Number of replicas that were assigned to another node.
     pub moved: u32,
-    /// Lower bound for the number of moves of any assignment with the same balance.
+    /// A lower bound on the number of moves that any equally balanced assignment would need.
     pub lower_bound: u32,
     /// `true` if there is a new snapshot, `false` if nothing had to change.
     pub changed: bool,
@@ -250,7 +262,7 @@ pub struct Plan {
     pub moves: Vec<Move>,
     /// Number of replicas that would be assigned to another node.
     pub moved: u32,
-    /// Lower bound for the number of moves of any assignment with the same balance.
+    /// A lower bound on the number of moves that any equally balanced assignment would need.
     pub lower_bound: u32,
 }
 
@@ -265,7 +277,7 @@ pub struct Move {
     pub to: Vec<String>,
 }
 
-/// Query of `GET /plan`.
+/// Query parameters of `GET /plan`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanQuery {
     /// Number of nodes that would be added. Missing means none.
@@ -276,14 +288,15 @@ pub struct PlanQuery {
     pub remove: Option<String>,
 }
 
-/// Query of `GET /partitions/key`.
+/// Query parameters of `GET /partitions/key`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyQuery {
     /// The key. The response to a request without a key is 400.
     pub key: Option<String>,
 }
 
-/// Body of `POST /nodes/{name}/drain`. [`OrderDrain`] has a further field to wait for the result.
+/// Body of `POST /nodes/{name}/drain`. [`OrderDrain`] has an additional field that controls whether the
+/// request waits for the result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drain {
     /// `true` if the node should leave the cluster once its replicas have moved to other nodes.
@@ -316,7 +329,8 @@ pub struct Draining {
     pub version: u64,
 }
 
-/// Response to `GET /moves`: the transfers in the cluster, including waiting ones. It also has the fields of [`CatchingUp`].
+/// Response to `GET /moves`: the cluster's transfers, both in progress and queued. The response also has the
+/// fields of [`CatchingUp`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moves {
     /// The transfers, by partition.
@@ -332,31 +346,33 @@ pub struct Moves {
 pub struct Copying {
     /// Id of the partition.
     pub partition: String,
-    /// Node that sends.
+    /// The sending node.
     pub from: String,
-    /// Node that receives.
+    /// The receiving node.
     pub to: String,
     /// `waiting` or `copying`.
     pub state: String,
     /// Number of bytes that were sent.
     pub bytes_done: u64,
-    /// Total number of bytes. `null` while the transfer waits.
+    /// Total number of bytes. `null` while the transfer is queued.
     pub bytes_total: Option<u64>,
     /// Time since the transfer was requested, in milliseconds.
     pub age_ms: u64,
 }
 
-/// Response to `POST /partitions/full-sync`, and to `POST /partitions/{id}/push` for a single partition. Every replica was
-/// brought up to date and then compared with the primary's.
+/// Response to `POST /partitions/full-sync`, and to `POST /partitions/{id}/push` for a single partition.
+/// Every replica was brought up to date and then compared with the primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FullSync {
     /// `true` if all replicas were compared and are equal.
     pub equal: bool,
-    /// `true` if a replica differs from the primary's at the same position. One of them is then wrong.
+    /// `true` if a replica differs from the primary at the same log position, which means that one of the two
+    /// is wrong.
     pub differs: bool,
-    /// The results by partition. Partitions without a primary are missing.
+    /// The results, by partition. Partitions without a primary are omitted.
     pub partitions: Vec<Compared>,
-    /// Names of the members that did not answer. The partitions that they lead were not compared.
+    /// Names of the members that did not respond. The partitions for which they are the primary were not
+    /// compared.
     pub unreachable: Vec<String>,
 }
 
@@ -395,8 +411,8 @@ pub struct ComparedCopy {
     pub hash: Option<String>,
 }
 
-/// Response to `GET /health`: the process is running. It contains nothing about the cluster. See [`Ready`] and
-/// [`ClusterHealth`].
+/// Response to `GET /health`, which only shows that the process is running. For the state of the cluster, see
+/// [`Ready`] and [`ClusterHealth`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
     /// Always `alive`.
@@ -415,9 +431,9 @@ pub struct Ready {
     pub ready: bool,
 }
 
-/// Response to `POST /cluster/found`, after which the node founds a cluster without the members for which it waited. Also
-/// the response to `POST /cluster/rejoin`, after which the node leaves its cluster and joins the other one with the same
-/// name.
+/// Response to two requests. After `POST /cluster/found`, the node bootstraps a cluster without the members
+/// that it was waiting for. After `POST /cluster/rejoin`, the node leaves its cluster and joins the other
+/// cluster that has the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenUp {
     /// Always `true`.

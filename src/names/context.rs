@@ -108,7 +108,7 @@ impl<C> ChildContext<C> {
         self.info.stop_signal.is_stopping()
     }
 
-    /// Completes once [`Self::is_stopping`] is true. The future does not borrow the context.
+    /// Completes once [`Self::is_stopping`] is true. The future doesn't borrow the context.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<C> {
         self.info.stop_signal.stopping()
     }
@@ -176,7 +176,8 @@ impl<C> ChildContext<C> {
         self.node.get()
     }
 
-    /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    /// Returns the node's resource of this type, such as a connection pool or a client. See
+    /// [`Builder::provide`](crate::Builder::provide).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -187,7 +188,7 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// The node has none.
+    /// The node has no resource of this type.
     pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         self.node_handle().resource()
     }

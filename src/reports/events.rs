@@ -132,7 +132,7 @@ pub enum Event {
     /// Changes of the configuration were left out because they came too fast. Request `GET /config?prefix=` to get the
     /// present values.
     ConfigMissed {
-        /// Number of changes that were left out.
+        /// Number of changes that were skipped.
         count: u64,
     },
     /// The transfer of a state snapshot from or to the answering node began.

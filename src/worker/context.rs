@@ -163,7 +163,8 @@ impl<W> Context<W> {
         self.node.get()
     }
 
-    /// Returns the node's resource of this type, such as a pool. See [`Builder::provide`](crate::Builder::provide).
+    /// Returns the node's resource of this type, such as a connection pool or a client. See
+    /// [`Builder::provide`](crate::Builder::provide).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -174,7 +175,7 @@ impl<W> Context<W> {
     /// ```
     ///
     /// # Errors
-    /// The node has none.
+    /// The node has no resource of this type.
     pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         self.node_handle().resource()
     }

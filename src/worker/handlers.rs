@@ -96,7 +96,7 @@ impl<W: Worker> WorkerHandlers<W> {
         self.handles::<M>()
     }
 
-    /// As [`Self::queries`], with a route as in [`Self::handles_http`].
+    /// Like [`Self::queries`], but also adds an HTTP route, as [`Self::handles_http`] does.
     #[must_use]
     pub fn queries_http<M: Message>(mut self, name: &'static str) -> Self
     where

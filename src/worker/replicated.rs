@@ -220,7 +220,7 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     note = "write `impl Query<{M}> for {Self}`"
 )]
 pub trait Query<M: Message>: Replicated {
-    /// Answers the message or rejects it.
+    /// Replies to the message or rejects it.
     ///
     /// # Errors
     /// [`Error::rejected`](crate::Error::rejected) contains the reason.

@@ -40,7 +40,8 @@ impl<E: EntityMethods> EntityContext<E> {
         E::methods(CancelEffects(self))
     }
 
-    /// As [`Self::cancel_effects`], for all kinds. Effects that the handler starts afterwards still run.
+    /// Like [`Self::cancel_effects`], but for all kinds of effect. Effects that the handler starts afterwards
+    /// still run.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -60,7 +61,8 @@ impl<E: EntityMethods> EntityContext<E> {
         cancel(self, "")
     }
 
-    /// As [`Self::cancel_effects`], for one effect. See [`Self::last_effect_id`].
+    /// Like [`Self::cancel_effects`], but for a single effect. [`Self::last_effect_id`] returns the id to
+    /// pass.
     ///
     /// # Errors
     /// As [`Self::cancel_all_effects`].

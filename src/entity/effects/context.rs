@@ -129,7 +129,8 @@ impl EffectContext {
         &self.key
     }
 
-    /// Returns the node's resource of this type, such as a client. See [`Builder::provide`](crate::Builder::provide).
+    /// Returns the node's resource of this type, such as a connection pool or a client. See
+    /// [`Builder::provide`](crate::Builder::provide).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -140,12 +141,13 @@ impl EffectContext {
     /// ```
     ///
     /// # Errors
-    /// The node has none.
+    /// The node has no resource of this type.
     pub fn get<T: Send + Sync + 'static>(&self) -> Result<Arc<T>> {
         self.node_handle().resource()
     }
 
-    /// Returns a reference to an entity, which may be the effect's own. Each attempt makes its calls again.
+    /// Returns a reference to an entity, which may be the entity that started the effect. If the effect is
+    /// retried, each attempt makes its calls again.
     pub fn entity<O: Entity>(&self, key: impl Into<String>) -> EntityRef<O> {
         self.node_handle().entity(key)
     }
@@ -155,13 +157,14 @@ impl EffectContext {
         self.node.get()
     }
 
-    /// Returns whether the entity has [cancelled](crate::EntityContext::cancel_effects) this effect. The attempt still runs
-    /// until it returns, and the entity gets its result.
+    /// Returns whether the entity has [cancelled](crate::EntityContext::cancel_effects) this effect.
+    /// Cancelling doesn't interrupt the attempt: it runs until it returns, and the entity receives its
+    /// result.
     pub fn is_cancelled(&self) -> bool {
         self.info.cancelled.is_stopping()
     }
 
-    /// Waits until [`Self::is_cancelled`].
+    /// Completes once [`Self::is_cancelled`] is true.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -186,7 +189,7 @@ impl EffectContext {
         self.info.stop_signal.is_stopping()
     }
 
-    /// Waits until [`Self::is_stopping`].
+    /// Completes once [`Self::is_stopping`] is true. The future doesn't borrow the context.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.info.stop_signal.stopping()
     }

@@ -27,7 +27,8 @@ const EMIT_WITHIN: Duration = Duration::from_secs(30);
 /// Pauses after calls that have changed nothing.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(1));
 
-/// An [`EffectContext`] that knows its entity, and so can [emit](Self::emit) its events.
+/// An [`EffectContext`] that knows the type of its entity, so that the effect can [emit](Self::emit) that
+/// entity's events.
 pub struct EffectContextOf<E> {
     context: EffectContext,
     entity: PhantomData<fn() -> E>,

@@ -72,12 +72,13 @@ pub struct Projected<E: EntityEvents> {
     pub position: i64,
     /// What has happened.
     pub change: Change<E>,
-    /// `true` if events before this change may never arrive: for each [`Change::State`], and for the deletion of an entity with
-    /// which the projection had to start over.
+    /// `true` if the projection may never receive some events from before this change. That is the case for
+    /// every [`Change::State`], and for the deletion of an entity for which the projection had to start over.
     pub follows_gap: bool,
 }
 
-/// What has happened to an entity. A further variant will reach only projections that ask for it.
+/// What has happened to an entity. If a later version of tumen adds a variant, only projections that opt in
+/// will receive it.
 #[non_exhaustive]
 pub enum Change<E: EntityEvents> {
     /// The entity has emitted an event.

@@ -61,8 +61,8 @@ impl<E: Entity> EntityContext<E> {
         self.send_to_after::<O>(key, delay)
     }
 
-    /// As [`Self::send_to`], after a delay by the wall clock. Only an operator can drop the message, and later ones may
-    /// overtake it.
+    /// Like [`Self::send_to`], but delivers the message after a delay, which is measured by the wall clock.
+    /// Only an operator can drop a delayed message. Messages that you send later may overtake it.
     pub fn send_to_after<O: EntityMethods>(
         &mut self,
         key: impl Into<String>,
@@ -87,7 +87,7 @@ impl<E: Entity> EntityContext<E> {
         self.send_to_existing_after::<O>(key, Duration::ZERO)
     }
 
-    /// As [`Self::send_to_existing`], with the delay of [`Self::send_to_after`].
+    /// Like [`Self::send_to_existing`], but with a delay, as in [`Self::send_to_after`].
     pub fn send_to_existing_after<O: EntityMethods>(
         &mut self,
         key: impl Into<String>,
@@ -105,18 +105,19 @@ impl<E: Entity> EntityContext<E> {
 
 /// # Messages without a reply
 impl<E: EntityMethods> EntityRef<E> {
-    /// [Stores](Self::send) a call of a method, and doesn't wait for its handler: `account.sender().deposit(5).await?`. In a
-    /// handler use [`EntityContext::send_to`].
+    /// Sends a method call as a durable message: `account.sender().deposit(5).await?`. The call returns once
+    /// the message is [persisted](Self::send), without waiting for the handler. Inside a handler, use
+    /// [`EntityContext::send_to`] instead.
     pub fn sender(&self) -> E::Methods<Sender<'_, E>> {
         self.sender_after(Duration::ZERO)
     }
 
-    /// As [`Self::sender`]. The entity gets the message after this delay.
+    /// Like [`Self::sender`], but the entity receives the message after this delay.
     pub fn sender_after(&self, delay: Duration) -> E::Methods<Sender<'_, E>> {
         self.sender_with(delay, self.address.options())
     }
 
-    /// As [`Self::sender_after`], with another deadline or with an idempotency key.
+    /// Like [`Self::sender_after`], but with a different deadline or with an idempotency key.
     pub fn sender_with(&self, delay: Duration, options: CallOptions) -> E::Methods<Sender<'_, E>> {
         E::methods(Sender { entity: self, delay, options })
     }

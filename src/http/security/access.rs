@@ -28,8 +28,8 @@ const IDENTITY_LEN_MAX: usize = 4096;
 
 type Hook = Arc<dyn Fn(Access) -> BoxFuture<'static, Result<bool>> + Send + Sync>;
 
-/// A client's request to send a message, to watch events, to look entities up or to open a socket. The hook of [`Builder::authorize`](crate::Builder::authorize)
-/// decides on it.
+/// A client's request to send a message, watch events, look up entities or open a WebSocket. The hook that
+/// you pass to [`Builder::authorize`](crate::Builder::authorize) decides whether to allow the request.
 #[derive(Clone)]
 pub struct Access {
     pub(crate) node: Node,
@@ -68,7 +68,8 @@ impl Access {
         self.target.kind
     }
 
-    /// The key, or the name of a child, without the escapes of a URL. Empty for a lookup and for a socket.
+    /// The receiver's key, or the name of a child, after URL decoding. It is empty for a lookup and for a
+    /// socket.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -80,8 +81,8 @@ impl Access {
         &self.target.key
     }
 
-    /// The name of the message in the path. `None`: the client wants to watch the events, to use an [index](Self::index), or to
-    /// open a [socket](Self::socket).
+    /// The name of the message in the path. It is `None` if the client wants to watch events, use an
+    /// [index](Self::index) or open a [socket](Self::socket).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -93,13 +94,14 @@ impl Access {
         self.target.message
     }
 
-    /// The delay of a message that the client [sends](crate::Builder::allow_sending), which may be zero. `None`: the client
-    /// calls or watches.
+    /// The delay of a durable message that the client [sends](crate::Builder::allow_sending), which may be
+    /// zero. It is `None` if the client makes a call or watches events.
     pub const fn delay(&self) -> Option<Duration> {
         self.target.delay
     }
 
-    /// The path as the client wrote it, if the request opens a WebSocket through a `SocketUpgrade`. Kind and key are then empty.
+    /// The path as the client wrote it, if the request opens a WebSocket through a `SocketUpgrade`. In that
+    /// case, the kind and the key are empty.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -123,8 +125,11 @@ impl Access {
         Some(self.target.lookup.as_ref()?.index)
     }
 
-    /// The value that a lookup asks for, as the client wrote it. `part` counts the parts of a tuple from 0. `None`: the lookup
-    /// can find several values of this part, or asks for [none](Self::is_none), or the request is no lookup.
+    /// The value that a lookup searches for, as the client wrote it. For a tuple, `part` selects the element,
+    /// starting at 0.
+    ///
+    /// Returns `None` if the lookup can match several values in this part, if it searches for [a missing
+    /// value](Self::is_none), or if the request is not a lookup.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -136,7 +141,7 @@ impl Access {
         self.target.lookup.as_ref()?.values.get(part)?.as_deref()
     }
 
-    /// Returns whether a lookup asks for the entities in which this optional part is `None`.
+    /// Returns whether a lookup searches for the entities in which this optional part is `None`.
     pub fn is_none(&self, part: usize) -> bool {
         self.target.lookup.as_ref().is_some_and(|lookup| lookup.values.get(part) == Some(&None))
     }
@@ -181,7 +186,7 @@ impl Access {
         self.request.headers.get(name)?.to_str().ok()
     }
 
-    /// The request without its body. Its path is whole, with the prefix of any nested router.
+    /// The request without its body. It has the full path, including the prefix of any nested router.
     pub const fn request(&self) -> &Parts {
         &self.request
     }
@@ -210,7 +215,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// It is empty, or longer than 4,096 bytes.
+    /// The identity is empty, or longer than 4,096 bytes.
     pub fn set_identity(&self, identity: &str) -> Result<()> {
         *self.identity.lock() = Some(checked_identity(identity)?);
         Ok(())
@@ -250,7 +255,7 @@ impl Access {
     }
 }
 
-/// Leaves the request out, because it contains secrets.
+/// Omits the request, because it contains secrets.
 impl fmt::Debug for Access {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Access").field("target", &self.target).finish_non_exhaustive()

@@ -8,13 +8,15 @@ use axum::response::{IntoResponse, Redirect, Response};
 use crate::node::Node;
 
 impl Node {
-    /// Returns tumen's routes and its dashboard under `prefix`, for an axum server of your own. The node needs no HTTP port
-    /// for that.
+    /// Returns tumen's routes and its dashboard under `prefix`, so that you can add them to your own axum
+    /// server. The node then doesn't need an HTTP port of its own.
     ///
-    /// The routes check the node's tokens. Without one they answer only while the cluster port is on loopback, and only
-    /// direct clients on this machine, which they recognise by [`ConnectInfo`](axum::extract::ConnectInfo).
-    /// A request to which your own middleware has added a
-    /// [`Role`](crate::http::Role) as an extension needs no token. TLS and the limits of connections are up to your server.
+    /// The routes check the node's tokens. If the node has no token, the routes respond only while the
+    /// cluster port is on a loopback address, and only to clients on this machine that connect directly. They
+    /// recognise such clients by [`ConnectInfo`](axum::extract::ConnectInfo).
+    ///
+    /// A request needs no token if your middleware has added a [`Role`](crate::http::Role) to it as an
+    /// extension. Your server is responsible for TLS and for connection limits.
     ///
     /// ```no_run
     /// # async fn serve(node: tumen::Node, app: tumen::axum::Router) -> std::io::Result<()> {

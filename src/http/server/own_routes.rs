@@ -134,8 +134,8 @@ async fn no_own_route(request: Request, _: Next) -> Response {
     }
 }
 
-/// A handler of [`Builder::routes`](crate::Builder::routes) can take the node as an argument. In a server of your own, add
-/// `.layer(Extension(node))` for that.
+/// A handler in [`Builder::routes`](crate::Builder::routes) can take the node as an argument. To do the same
+/// in your own server, add `.layer(Extension(node))`.
 impl<S: Sync> FromRequestParts<S> for Node {
     type Rejection = Response;
 
@@ -147,9 +147,10 @@ impl<S: Sync> FromRequestParts<S> for Node {
     }
 }
 
-/// A handler can return this error. It gets the status and the JSON that it has on tumen's own routes. But the route
-/// may have done anything before, so `changed` is `null` in place of `false`. Only a rejection keeps `false`, if the route has made no
-/// call or cast that may have changed something.
+/// Your route handlers can return this error. The response has the same status and JSON body as on tumen's
+/// own routes, with one exception: `changed` is `null` instead of `false`, because your route may have
+/// changed something before the error occurred. `changed` stays `false` only for a rejection, and only if the
+/// route has made no call or cast that may have changed something.
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         ErrorResponse::of_route(self).into_response()

@@ -37,12 +37,16 @@ const PING_EVERY: Duration = Duration::from_secs(20);
 /// Time in which a client confirms a close frame.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
-/// Opens a WebSocket in one of your routes, in place of axum's `WebSocketUpgrade`. It needs the feature `ws`.
+/// Opens a WebSocket in one of your routes. Use it instead of axum's `WebSocketUpgrade`. It requires the
+/// Cargo feature `ws`.
 ///
-/// - It rejects cross-origin requests, unless [`allow_origins`](crate::Builder::allow_origins) lists the origin.
-/// - The hook of [`authorize`](crate::Builder::authorize) decides on the socket, and again every 30 s. A logout closes it with 1008.
-/// - The handler has the client's [`identity`](crate::http::identity), and its idempotency keys are that client's own.
-/// - It pings the client, and closes the socket of one that doesn't answer.
+/// - Cross-origin requests are rejected, unless [`allow_origins`](crate::Builder::allow_origins) lists the
+///   origin.
+/// - Your [`authorize`](crate::Builder::authorize) hook decides whether the socket may open, and checks it
+///   again every 30 s. After a logout, the socket is closed with code 1008.
+/// - The handler runs with the client's [`identity`](crate::http::identity), and its idempotency keys belong
+///   to that client.
+/// - The node pings the client, and closes the socket if the client doesn't respond.
 /// - A stopping node rejects new sockets, and closes the open ones with code 1012, one after the other.
 ///
 /// ```no_run
@@ -63,7 +67,7 @@ pub struct SocketUpgrade {
     terms: Terms,
 }
 
-/// An open WebSocket. Dropping it closes the socket with 1000. See [`SocketUpgrade`].
+/// An open WebSocket. Dropping this value closes the socket with code 1000. See [`SocketUpgrade`].
 #[derive(Debug)]
 pub struct Socket {
     received: mpsc::Receiver<Message>,
@@ -111,7 +115,8 @@ impl<S: Send + Sync> FromRequestParts<S> for SocketUpgrade {
 }
 
 impl SocketUpgrade {
-    /// Returns the client's identity, as the hook or [`with_identity`](crate::http::with_identity) has named it.
+    /// Returns the client's identity, as set by the authorisation hook or by
+    /// [`with_identity`](crate::http::with_identity).
     pub fn identity(&self) -> Option<&str> {
         self.terms.login.identity.as_deref()
     }
@@ -123,8 +128,8 @@ impl SocketUpgrade {
         self
     }
 
-    /// Changes axum's options, as in `.configure(|upgrade| upgrade.max_message_size(4096))`. By default a message from the
-    /// client has at most 1 MiB, and the buffer for reading 4 KiB.
+    /// Changes axum's options, as in `.configure(|upgrade| upgrade.max_message_size(4096))`. By default, a
+    /// message from the client is limited to 1 MiB, and the read buffer is 4 KiB.
     pub fn configure(self, change: impl FnOnce(WebSocketUpgrade) -> WebSocketUpgrade) -> Self {
         Self { upgrade: change(self.upgrade), ..self }
     }
@@ -168,9 +173,11 @@ impl SocketUpgrade {
 }
 
 impl Socket {
-    /// Waits for the client's next text or binary message. `None`: the socket has closed. It can be a branch of `select!`.
+    /// Waits for the client's next text or binary message, and returns `None` once the socket has closed. You
+    /// can use this method as a branch of `select!`.
     ///
-    /// Up to 256 messages or 1 MiB wait for a handler that is behind. Beyond that, the node stops reading, and the client waits.
+    /// If your handler falls behind, the node buffers up to 256 messages or 1 MiB. Beyond that, the node
+    /// stops reading, so the client has to wait.
     pub async fn recv(&mut self) -> Option<Message> {
         let Some(message) = self.received.recv().await else {
             self.taken = None;
@@ -182,7 +189,8 @@ impl Socket {
         Some(message)
     }
 
-    /// Sends a message, and waits while the client is behind. `Message::Close` closes the socket with a code of your own.
+    /// Sends a message. If the client is reading too slowly, the method waits. Send `Message::Close` to close
+    /// the socket with your own code.
     ///
     /// # Errors
     /// [`Error::StreamClosed`]: the socket has closed.

@@ -9,9 +9,10 @@ use crate::supervision::TroubledActor;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TroubledActors {
-    /// The actors, by node, trouble and kind.
+    /// The actors, sorted by node, problem and kind.
     pub actors: Vec<TroubledActor>,
-    /// The members whose actors may be missing: they cannot be reached, or are too old to report them.
+    /// The members whose actors may be missing from the list, because those members are unreachable or run a
+    /// version that is too old to report them.
     pub unreported: Vec<NodeName>,
 }
 
@@ -19,6 +20,6 @@ pub struct TroubledActors {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ActorRestarted {
-    /// The nodes that accepted the order.
+    /// The nodes that accepted the restart request.
     pub nodes: Vec<NodeName>,
 }

@@ -14,7 +14,7 @@ pub struct BackupContents {
     pub cluster: String,
     /// Random identity of the cluster, 16 hexadecimal digits.
     pub id: String,
-    /// Version of the newest snapshot that the answering node knows.
+    /// Version of the newest snapshot that the responding node knows.
     pub version: u64,
     /// Number of partitions.
     pub partitions: u32,
@@ -24,11 +24,12 @@ pub struct BackupContents {
     pub kinds: Vec<BackupKind>,
 }
 
-/// Further field of the response to `GET /backup`: the data that no backup can contain.
+/// An additional field in the response to `GET /backup`: the data that no backup can include.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnregisteredKinds {
-    /// Kinds that an earlier release had and this one lacks, and whose data the answering node keeps.
+    /// Kinds that an earlier version of the application registered and this version doesn't, but whose data
+    /// the responding node still stores.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unregistered: Vec<String>,
 }
@@ -47,7 +48,7 @@ pub struct BackupKind {
 pub struct KeptByKind {
     /// Name of the kind.
     pub kind: String,
-    /// Any key with a value. `null` if there is none.
+    /// An arbitrary key that has a value. `null` if the workers store nothing.
     pub example: Option<String>,
 }
 
@@ -69,9 +70,11 @@ pub struct Restored {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupCut {
-    /// Id of the copy. Beside older nodes it is `null` if no message was ever sent.
+    /// Id of the point-in-time copy that the backup reads. If the cluster has nodes of an older version, the
+    /// id is `null` as long as no durable message was ever sent.
     pub cut: Option<u64>,
-    /// `true` if the copy has all data. Beside older nodes it has only the entities and their messages.
+    /// `true` if the copy is a consistent snapshot of all data. If the cluster has nodes of an older version,
+    /// the copy covers only the entities and their messages.
     #[serde(default)]
     pub is_one_moment: bool,
 }
@@ -80,7 +83,7 @@ pub struct BackupCut {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CompleteBackup {
-    /// Identity of the backup's cluster.
+    /// Id of the cluster that was backed up.
     pub id: String,
     /// Time since the backup began, in milliseconds.
     pub age_ms: u64,
@@ -102,26 +105,27 @@ pub struct LastBackup {
     pub age_ms: Option<u64>,
 }
 
-/// Further field of the response to `GET /backup`.
+/// An additional field in the response to `GET /backup`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct BackupSettings {
-    /// The cluster's settings by name. A restore compares them, and changes none.
+    /// The cluster's settings, by name. A restore compares these settings, but doesn't change any.
     pub settings: BTreeMap<String, String>,
 }
 
-/// Further field of the response to `GET /restore`, and the body of `PUT /restore/missing`.
+/// An additional field in the response to `GET /restore`, and the body of `PUT /restore/missing`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RestoreMissing {
-    /// What the unfinished or abandoned restore has not written, for people.
+    /// A human-readable description of the data that the unfinished or abandoned restore has not written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
 }
 
-/// Last line of the records that `GET /backup/..` sends. Without it the records are incomplete.
+/// The last line of the records that `GET /backup/..` sends. If this line is missing, the records are
+/// incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndOfRecords {
     /// Number of records.
@@ -131,12 +135,13 @@ pub struct EndOfRecords {
 /// Body of `POST /restore`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginRestore {
-    /// Name of the backup. An unfinished restore of the same name is continued.
+    /// Name of the backup. If an unfinished restore has the same name, that restore is resumed.
     pub backup: String,
-    /// Place of the backup, which health and status show. Default: its name.
+    /// Location of the backup, which the health check and the status display. Default: the backup's name.
     #[serde(default)]
     pub source: Option<String>,
-    /// `true` if the restore replaces existing values, and an unfinished restore of another backup.
+    /// If `true`, the restore replaces existing values, and also replaces an unfinished restore of a
+    /// different backup.
     #[serde(default)]
     pub overwrite: bool,
 }
@@ -151,28 +156,31 @@ pub struct RestoreStatus {
 /// A restore that has begun. Response to `POST /restore` and `POST /restore/children`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnfinishedRestore {
-    /// Number for the parameter `restore` of the next requests. It changes with each of the two requests.
+    /// The value to pass as the parameter `restore` in subsequent requests. Each of the two requests above
+    /// returns a new value.
     pub id: u64,
     /// `data` while records are written, then `children`.
     pub stage: RestoreStage,
     /// Name of the backup.
     pub backup: String,
-    /// Place of the backup.
+    /// Location of the backup.
     pub source: String,
     /// `true` if the restore replaces existing values.
     pub overwrite: bool,
-    /// Its effect and the ways out, for people.
+    /// A human-readable description of how the unfinished restore affects the cluster, and how to resolve it.
     pub message: String,
 }
 
-/// Further fields of the response to `GET /backup`: the restores that the cluster can carry out now.
+/// Additional fields in the response to `GET /backup`: the types of restore that the cluster currently
+/// supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct RestoreSupport {
     /// `true` if all nodes can check records, delete data for a restore, and restore single partitions.
     pub can_replace: bool,
-    /// `true` if all nodes can copy their data at one moment, restore idempotency keys, and hold all work.
+    /// `true` if all nodes can take a consistent snapshot of their data, restore idempotency keys, and pause
+    /// all work.
     pub has_cuts: bool,
     /// `true` if all nodes can restore one entity while the application runs.
     pub can_restore_entity: bool,

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Further fields of the response to `GET /moves`. They are absent in the answer of an older node.
+/// Additional fields in the response to `GET /moves`. A node with an older version omits them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -17,12 +17,12 @@ pub struct CatchingUp {
 pub struct NodeCatchUp {
     /// Name of the node.
     pub node: String,
-    /// Number of partitions that it receives or waits for.
+    /// Number of partitions that the node is receiving or waiting for.
     pub partitions: u64,
-    /// Estimated number of bytes that it lacks.
+    /// Estimated number of bytes that the node has yet to receive.
     pub bytes_left: u64,
-    /// Rate of the last 5 to 10 s.
+    /// Transfer rate over the last 5 to 10 s.
     pub bytes_per_second: u64,
-    /// Estimated time until it has caught up. `null` if nothing was sent lately.
+    /// Estimated time until the node has caught up. `null` if nothing was sent recently.
     pub seconds_left: Option<u64>,
 }

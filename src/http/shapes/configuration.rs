@@ -14,14 +14,14 @@ pub struct ConfigEntry {
     pub value: Value,
 }
 
-/// Response to `GET /config?prefix=P` and `GET /config/`: the configuration as the answering node knows it.
+/// Response to `GET /config?prefix=P` and `GET /config/`: the configuration as the responding node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigEntries {
     /// The entries, ordered by the bytes of their keys.
     pub values: Vec<ConfigEntry>,
     /// Number of entries.
     pub count: usize,
-    /// Version of the last change of any key that the answering node knows.
+    /// Version of the latest change to any key that the responding node knows of.
     pub version: u64,
 }
 
@@ -48,9 +48,10 @@ pub enum ConfigNews {
         #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "present_value")]
         value: Option<Value>,
     },
-    /// The stream left out some changes of any keys. The present values that they caused follow.
+    /// The stream skipped some changes, which may concern any key. The following events contain the current
+    /// values that resulted from those changes.
     Missed {
-        /// Number of changes that were left out.
+        /// Number of changes that were skipped.
         count: u64,
     },
 }

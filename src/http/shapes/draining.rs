@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// Body of `POST /nodes/{name}/drain` from a program that may not want to wait for the end of the drain.
+/// Body of `POST /nodes/{name}/drain`, for a client that may not want to wait until the drain completes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OrderDrain {
     /// `true` if the node should leave the cluster once its replicas have moved to other nodes.
     #[serde(default)]
     pub leave: bool,
-    /// If `true`, the response is a [`Draining`](super::Draining) after the node was drained. If `false`, it is a
-    /// [`DrainProgress`] after the drain was committed. A node with an older version always waits.
+    /// If `true`, the node responds with a [`Draining`](super::Draining) once the drain is complete. If
+    /// `false`, it responds with a [`DrainProgress`] as soon as the decision to drain is committed. A node
+    /// with an older version always waits.
     #[serde(default = "wait_by_default")]
     pub wait: bool,
 }
@@ -31,7 +32,7 @@ const fn wait_by_default() -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DrainProgress {
-    /// Version of the newest snapshot that the answering node knows.
+    /// Version of the newest snapshot that the responding node knows.
     pub version: u64,
     /// Name of the node.
     pub node: String,
@@ -41,11 +42,11 @@ pub struct DrainProgress {
     pub done: bool,
     /// `true` if the node leaves the cluster once it holds no replicas.
     pub leave: bool,
-    /// Number of its primaries that another node can take over.
+    /// Number of the node's primaries that another node can take over.
     pub primaries: u32,
-    /// Number of its other replicas that another node can take over.
+    /// Number of the node's other replicas that another node can take over.
     pub replicas: u32,
-    /// Number of its replicas that stay because no other node can hold them.
+    /// Number of the node's replicas that stay, because no other node can store them.
     pub staying: u32,
     /// Number of replicas, including primaries, that have moved away since the drain began. `null` if it is not known.
     pub moved: Option<u32>,
@@ -53,10 +54,10 @@ pub struct DrainProgress {
     pub bytes_done: u64,
     /// Total number of bytes of the replacements whose transfer has begun.
     pub bytes_total: u64,
-    /// Number of its children and singletons that do not run on another node yet.
+    /// Number of the node's children and singletons that aren't running on another node yet.
     #[serde(default)]
     pub children: u32,
-    /// Number of its children and singletons that no other node can run.
+    /// Number of the node's children and singletons that no other node can run.
     #[serde(default)]
     pub children_staying: u32,
     /// The first five children for which the drain waits, each with the reason.
@@ -68,7 +69,7 @@ pub struct DrainProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Undrained {
-    /// Version of the newest snapshot that the answering node knows.
+    /// Version of the newest snapshot that the responding node knows.
     pub version: u64,
     /// Name of the node.
     pub node: String,
@@ -88,18 +89,18 @@ pub struct SetWeight {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct WeightSet {
-    /// Version of the newest snapshot that the answering node knows.
+    /// Version of the newest snapshot that the responding node knows.
     pub version: u64,
     /// Name of the node.
     pub node: String,
-    /// Present weight of the node.
+    /// Current weight of the node.
     pub weight: u32,
     /// `true` if the node had a different weight before.
     pub changed: bool,
 }
 
-/// Additional fields of `GET /cluster` about nodes that were asked to leave. They supplement [`Cluster`](super::Cluster). An
-/// empty field is missing.
+/// Additional fields in the response to `GET /cluster`, about nodes that were asked to leave. They supplement
+/// [`Cluster`](super::Cluster). Empty fields are omitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Departed {

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// A topic, as the answering node knows it.
+/// A topic, as the responding node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Topic {
     /// Name of the topic.
     pub name: String,
-    /// Number of subscribers on the answering node.
+    /// Number of subscribers on the responding node.
     pub local: usize,
     /// Number of subscribers on all other nodes.
     pub remote: u64,
     /// Number of subscribers on each of the other nodes.
     pub nodes: BTreeMap<String, u32>,
-    /// Nodes that retain a value of the topic, as far as the answering node knows.
+    /// Nodes that retain a value of the topic, as far as the responding node knows.
     pub retained_by: Vec<String>,
 }
 
@@ -29,11 +29,12 @@ pub struct Topics {
     pub count: usize,
 }
 
-/// Response to `POST /topics/{name}`, which publishes its body as JSON. With `?retain=true` the value is kept for later
-/// subscribers. With `?local=true` only subscribers on the answering node receive it.
+/// Response to `POST /topics/{name}`, which publishes the request's body as JSON. With `?retain=true`, the
+/// value is kept for later subscribers. With `?local=true`, only subscribers on the responding node receive
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Said {
-    /// Number of subscribers on the answering node. The message is in the queue of each.
+    /// Number of subscribers on the responding node. The message has been queued for each of them.
     pub local: usize,
     /// Number of subscribers on other nodes to which the message is being sent.
     pub remote: usize,
@@ -43,14 +44,14 @@ pub struct Said {
     pub lost: usize,
 }
 
-/// A group, as the answering node knows it.
+/// A group, as the responding node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     /// Name of the group.
     pub name: String,
     /// Number of members on all nodes.
     pub members: usize,
-    /// Number of members on the answering node.
+    /// Number of members on the responding node.
     pub local: usize,
 }
 

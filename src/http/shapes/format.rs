@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterFormat {
-    /// The format that the cluster writes: 1 is that of tumen 0.1.0, 2 that of 0.1.1, and 3 that of 0.1.2 after the switch.
-    /// `null` before the first snapshot.
+    /// The data format that the cluster writes. tumen 0.1.0 writes format 1, 0.1.1 writes format 2, and 0.1.2
+    /// writes format 3 once the cluster has been switched to it. `null` before the first snapshot.
     pub format: Option<u32>,
-    /// The newest format that the answering node knows.
+    /// The newest format that the responding node supports.
     pub newest: u32,
     /// The members that can't read the newest format, including stopped ones.
     pub older_nodes: Vec<String>,
-    /// The next step towards the newest format, for people. `null` if there is none.
+    /// Human-readable advice on the next step towards the newest format. `null` if no step is needed.
     pub advice: Option<String>,
 }
 
@@ -23,7 +23,7 @@ pub struct ClusterFormat {
 pub struct ClusterUpgraded {
     /// The format that the cluster writes from now on.
     pub format: u32,
-    /// Version of the present snapshot.
+    /// Version of the current snapshot.
     pub version: u64,
     /// `false` if the cluster had this format already.
     pub changed: bool,

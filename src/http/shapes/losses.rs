@@ -8,10 +8,10 @@ use super::LossAccepted;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LossReport {
-    /// The replicas that continue, and those that were given up.
+    /// The replicas that continue, and those that were abandoned.
     #[serde(flatten)]
     pub accepted: LossAccepted,
-    /// Ranges of rows that were given up, because no replica could read them.
+    /// Ranges of rows that were discarded, because no replica could read them.
     #[serde(default)]
     pub given_up_rows: Vec<String>,
 }
@@ -20,6 +20,6 @@ pub struct LossReport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PartitionIds {
-    /// Ids of the partitions, and then of the directories of names.
+    /// Ids of the partitions, followed by the ids of the name directories.
     pub partitions: Vec<String>,
 }

@@ -8,6 +8,6 @@ use crate::node::UndeliveredMessage;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UndeliveredMessages {
-    /// The next messages. Ask for those `after` the last id until there are none.
+    /// The next page of messages. To get further pages, pass the last id as `after`, until a page is empty.
     pub messages: Vec<UndeliveredMessage>,
 }

@@ -6,7 +6,8 @@ use serde_json::Value;
 use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::supervision::Restart;
 
-/// A registered name and its holder. Response to `GET /registry/{name}`, and element of [`Registry`].
+/// A registered name and the actor that holds it. Response to `GET /registry/{name}`, and element of
+/// [`Registry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registered {
     /// The name.
@@ -25,7 +26,8 @@ pub struct Registered {
     pub value: String,
 }
 
-/// Response to `GET /registry?prefix=P&limit=N`: the registered names with this prefix, as the answering node knows them.
+/// Response to `GET /registry?prefix=P&limit=N`: the registered names with this prefix, as the responding
+/// node knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registry {
     /// The names, ordered by their bytes.
@@ -45,14 +47,15 @@ pub struct Child {
     pub kind: String,
     /// State of the child:
     ///
-    /// - `running`: the child runs.
-    /// - `starting`: a node received the order to start it.
-    /// - `waiting`: it is about to be started, or no node can run it.
-    /// - `moving`: it stops on its node and then starts on another one.
-    /// - `stopping`: it is being terminated.
-    /// - `ended`: it has started and already ended. Only the response to its start has this state.
+    /// - `running`: the child is running.
+    /// - `starting`: a node has been told to start the child.
+    /// - `waiting`: the child is about to be started, or no node can run it.
+    /// - `moving`: the child is stopping on its node, and will then start on another node.
+    /// - `stopping`: the child is being terminated.
+    /// - `ended`: the child has started and already exited. This state appears only in the response to the
+    ///   request that started it.
     pub state: String,
-    /// Node that runs the child or received the order to start it. `null` while the child waits.
+    /// The node that runs the child, or that has been told to start it. `null` while the child is waiting.
     pub node: Option<String>,
     /// Boot id of that node, in hexadecimal.
     pub boot: Option<String>,
@@ -62,19 +65,19 @@ pub struct Child {
     pub restarts: u32,
     /// Restart policy: `permanent`, `transient` or `temporary`.
     pub restart: Restart,
-    /// Maximum number of restarts within the window. 4,294,967,295: there is no limit.
+    /// Maximum number of restarts within the window. The value 4,294,967,295 means that there is no limit.
     pub restarts_max: u32,
     /// Length of the window in milliseconds.
     pub window_ms: u64,
-    /// Placement: `uniform`, `uniform_active`, `uniform_quorum`, `least_loaded` or `random`. Any other word is the name of a
-    /// placement in the nodes' own program.
+    /// Placement: `uniform`, `uniform_active`, `uniform_quorum`, `least_loaded` or `random`. Any other value
+    /// is the name of a custom placement that your application has registered.
     pub placing: PlacementStrategy,
     /// Public value of the child.
     pub value: String,
 }
 
-/// Response to `GET /children?prefix=P&limit=N`, and to `GET /singletons` for the permanent ones. The list is as the
-/// answering node knows it.
+/// Response to `GET /children?prefix=P&limit=N`, and to `GET /singletons`, which lists only the permanent
+/// children. The list reflects what the responding node knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Children {
     /// The children, ordered by the bytes of their names.
@@ -93,7 +96,7 @@ pub struct ChildStates {
     pub kept: Vec<crate::names::ChildState>,
     /// See [`Admin::dropped_states`](crate::Admin::dropped_states).
     pub dropped: Vec<crate::names::ChildState>,
-    /// True if the limit has cut one of the lists.
+    /// `true` if one of the lists was truncated at the limit.
     pub more: bool,
 }
 
@@ -111,7 +114,7 @@ pub struct StatesDeleted {
 pub struct StartChild {
     /// Name of the child: 1 to 1,024 bytes.
     pub name: String,
-    /// Kind of the child. The answering node must be able to start it.
+    /// Kind of the child. The responding node must be able to start this kind.
     pub kind: String,
     /// Arguments of the start, in the JSON form of the kind's argument type. The kind `echo` takes a string. At most 16 KiB
     /// when encoded.
@@ -126,8 +129,8 @@ pub struct StartChild {
     /// Length of the window in milliseconds. Default: 30,000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub window_ms: Option<u64>,
-    /// Placement: `uniform` (the default), `uniform_active`, `uniform_quorum`, `least_loaded` or `random`. Any other word is
-    /// the name of a placement in the nodes' own program.
+    /// Placement: `uniform` (the default), `uniform_active`, `uniform_quorum`, `least_loaded` or `random`.
+    /// Any other value is the name of a custom placement that your application has registered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub placing: Option<PlacementStrategy>,
     /// Public value of the child. Default: empty.
@@ -140,13 +143,13 @@ pub struct StartChild {
 pub struct Meta {
     /// The key. Keys are separate from the registered names.
     pub key: String,
-    /// Number of the change that stored the value. It rises with each change of the key.
+    /// Number of the change that stored the value. The number increases with each change to the key.
     pub number: u64,
     /// The value, as any JSON.
     pub value: Value,
 }
 
-/// Response to `GET /meta?prefix=P&limit=N`: the metadata as the answering node knows it.
+/// Response to `GET /meta?prefix=P&limit=N`: the metadata as the responding node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AllMeta {
     /// The entries, ordered by the bytes of their keys.
@@ -162,7 +165,7 @@ pub struct AllMeta {
 pub struct Moving {
     /// Name of the child.
     pub name: String,
-    /// Node that the child leaves. `null` if it runs on none at present.
+    /// The node that the child is leaving. `null` if the child isn't currently running on any node.
     pub from: Option<String>,
 }
 
@@ -180,7 +183,7 @@ pub struct Workers {
 pub struct RegisteredWorker {
     /// Name of the partition.
     pub partition: String,
-    /// Epoch under which it serves.
+    /// Epoch of the partition in which this worker serves.
     pub epoch: u64,
     /// Kind of the worker.
     pub id: String,

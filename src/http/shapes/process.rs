@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// Response to `GET`, `PUT` and `DELETE /log-level`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLevel {
-    /// Present log filter, with directives as in `RUST_LOG`.
+    /// Current log filter, with directives as in `RUST_LOG`.
     pub filter: String,
     /// Log filter with which the node was started.
     pub started_with: String,
@@ -14,8 +14,8 @@ pub struct LogLevel {
 /// Body of `PUT /log-level`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetLogLevel {
-    /// New log filter. `debug` sets the level of all modules without a level of their own, and `MODULE=debug` that of one
-    /// module. Commas separate several directives.
+    /// The new log filter. `debug` sets the level of all modules that don't have their own level, and
+    /// `MODULE=debug` sets the level of one module. Separate several directives with commas.
     pub filter: String,
 }
 

@@ -3,11 +3,11 @@
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::recovery::lost_majority::Kept;
 
-/// Response to `GET /cluster/recovery`: the data that would be kept and given up if the cluster were recovered from the
-/// answering node alone.
+/// Response to `GET /cluster/recovery`: which data would be kept and which would be lost if the cluster were
+/// recovered from the responding node alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
-    /// Name of the answering node.
+    /// Name of the responding node.
     pub node: String,
     /// Name of the cluster.
     pub cluster: String,
@@ -17,9 +17,10 @@ pub struct Recovery {
     pub version: u64,
     /// Members that cannot be reached. `POST` requires a confirmation that all of them are stopped.
     pub missing: Vec<String>,
-    /// Other nodes that can be reached. They discard their data and join again.
+    /// Other nodes that can be reached. After a recovery, they discard their data and rejoin the cluster.
     pub reachable: Vec<String>,
-    /// Reachable node that would keep more data. Recover the cluster there. `null` if there is none.
+    /// A reachable node that would keep more data, so you should recover the cluster from that node instead.
+    /// `null` if there is no such node.
     pub better_node: Option<String>,
     /// `true` if the node knows the cluster-wide configuration (`GET /config/`). If `false`, the recovered cluster starts
     /// with an empty one.
@@ -33,10 +34,10 @@ pub struct Recovery {
 pub struct RemainingPartition {
     /// Id of the partition, such as `partition-7`, or `names-7` for one that stores name directories.
     pub id: String,
-    /// Acknowledged writes that are kept:
+    /// Which acknowledged writes are kept:
     ///
     /// - `all`: all of them.
-    /// - `most`: the last ones before the other replicas were lost may be missing.
+    /// - `most`: the last writes before the other replicas were lost may be missing.
     /// - `some`: this replica had fallen behind or was replaced.
     /// - `nothing`: the partition starts empty.
     pub kept: Kept,

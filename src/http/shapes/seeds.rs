@@ -2,10 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Response to `GET /cluster/seeds`: the addresses at which the answering node found no other node in the last attempt.
+/// Response to `GET /cluster/seeds`: the addresses at which the responding node found no other node in its
+/// last attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seeds {
-    /// The addresses. Those of cluster ports come first.
+    /// The addresses. Cluster ports are listed first.
     pub unreached: Vec<UnreachedSeed>,
     /// Number of addresses.
     pub count: usize,
@@ -16,8 +17,8 @@ pub struct Seeds {
 pub struct UnreachedSeed {
     /// `HOST:PORT` of a cluster port, or `http://HOST:PORT` of an HTTP interface.
     pub address: String,
-    /// Reason why no node was found, for people.
+    /// A human-readable reason why no node was found.
     pub cause: String,
-    /// Maximum time until the next attempt, in milliseconds. 0 while an attempt is under way.
+    /// Maximum time until the next attempt, in milliseconds. 0 while an attempt is in progress.
     pub next_try_ms: u64,
 }

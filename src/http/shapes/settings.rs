@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 /// Response to `GET /cluster/settings`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSettings {
-    /// Version of the present snapshot. 0 before the first one; the values are then those with which the answering node was
-    /// started.
+    /// Version of the current snapshot. Before the first snapshot, the version is 0, and the values are those
+    /// with which the responding node was started.
     pub version: u64,
     /// The settings. All but `partitions` and `partitioner` can be changed.
     pub settings: Vec<ClusterSetting>,
@@ -17,12 +17,12 @@ pub struct ClusterSettings {
 pub struct ClusterSetting {
     /// Name of the setting, as in its flag.
     pub name: String,
-    /// Present value.
+    /// Current value.
     pub value: String,
-    /// Value with which the answering node was started, if it is different.
+    /// The value with which the responding node was started, if it differs from the current value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started_with: Option<String>,
-    /// Advice for people on how to resolve the difference.
+    /// Human-readable advice on how to resolve the difference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<String>,
 }
@@ -30,7 +30,7 @@ pub struct ClusterSetting {
 /// Body of `PUT /cluster/settings/{name}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetClusterSetting {
-    /// New value, as a text or a number.
+    /// The new value, as a string or a number.
     pub value: serde_json::Value,
 }
 
@@ -39,9 +39,9 @@ pub struct SetClusterSetting {
 pub struct ClusterSettingChanged {
     /// Name of the setting.
     pub name: String,
-    /// Present value.
+    /// Current value.
     pub value: String,
-    /// Version of the present snapshot, which contains the value.
+    /// Version of the current snapshot, which contains the new value.
     pub version: u64,
     /// `true` if the setting had a different value before.
     pub changed: bool,
@@ -51,7 +51,8 @@ pub struct ClusterSettingChanged {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterArbiter {
-    /// The arbiter's error if it refuses this node the parts of the copy of the children. Otherwise `null`.
+    /// The arbiter stores its copy of the children in several parts. If the arbiter denies this node access
+    /// to those parts, this field contains its error. Otherwise the field is `null`.
     pub parts_refused: Option<String>,
 }
 
@@ -59,17 +60,18 @@ pub struct ClusterArbiter {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FormerCopies {
-    /// The copies, by place.
+    /// The copies, sorted by `place`.
     pub copies: Vec<FormerCopy>,
 }
 
-/// The arbiter's copy of the children of a former cluster, without which a later cluster began.
+/// The arbiter's copy of the children of a previous cluster. A later cluster started without using this copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FormerCopy {
-    /// Number of the part whose record holds it, 1 to 4.
+    /// Number of the part whose record contains this copy, from 1 to 4.
     pub place: usize,
-    /// The time at which that cluster wrote it. `null` if the copy is unreadable or has no time.
+    /// The time at which the previous cluster wrote the copy, in milliseconds since 1970. `null` if the copy
+    /// is unreadable or has no timestamp.
     pub written_unix_ms: Option<u64>,
 }
 
@@ -77,14 +79,16 @@ pub struct FormerCopy {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterLease {
-    /// The length that the leader grants, in milliseconds.
+    /// Length of the lease that the leader grants, in milliseconds.
     pub length_ms: u64,
-    /// The [reason](crate::LeaseReason) for it: `automatic`, `lengthened`, `set` or `inherited`.
+    /// The [reason](crate::LeaseReason) for this length: `automatic`, `lengthened`, `set` or `inherited`.
     pub reason: String,
-    /// The length after the change that is under way. `null` if there is none.
+    /// The length that the lease will have after the change that is in progress. `null` if no change is in
+    /// progress.
     pub changing_to_ms: Option<u64>,
-    /// The members that are too old to follow a change. The lease can't change while there are any.
+    /// The members whose version is too old to follow a change of the lease. The lease can't change while
+    /// there are any such members.
     pub older_nodes: Vec<String>,
-    /// All of this as a text for people.
+    /// A human-readable summary of the other fields.
     pub message: String,
 }

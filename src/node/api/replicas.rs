@@ -17,7 +17,7 @@ use crate::error::{Error, Result};
 /// Result of comparing the replicas of partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaComparison {
-    /// Results by partition. Partitions without a primary are missing.
+    /// The results, by partition. Partitions without a primary are omitted.
     pub report: Report,
     /// Members that did not answer. The partitions that they lead were not compared.
     pub unreachable: Vec<NodeName>,

@@ -36,7 +36,7 @@ const CONCURRENT_REPORTS: usize = 64;
 /// Result of [`Admin::set_cluster_setting`](crate::node::Admin::set_cluster_setting).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SettingChanged {
-    /// Version of the present snapshot, which contains the setting.
+    /// Version of the current snapshot, which contains the new value.
     pub version: Version,
     /// `true` if the setting had a different value before.
     pub changed: bool,

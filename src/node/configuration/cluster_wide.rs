@@ -35,7 +35,7 @@ pub enum ConfigEvent {
     /// Changes of any keys were left out before the next event, because this subscriber was too slow or its node was
     /// disconnected. The next events contain only the values that still apply.
     Missed {
-        /// Number of changes that were left out.
+        /// Number of changes that were skipped.
         count: u64,
     },
 }

@@ -261,7 +261,7 @@ pub enum EventKind {
     /// Changes of the configuration were left out because they came too fast.
     /// [`ClusterConfig::values`](crate::ClusterConfig::values) returns the present values.
     ConfigMissed {
-        /// Number of changes that were left out.
+        /// Number of changes that were skipped.
         count: u64,
     },
     /// The transfer of a state snapshot from or to this node began.

@@ -25,7 +25,7 @@ pub struct Partition {
     pub primary_node: Option<NodeName>,
     /// The nodes that hold the other replicas.
     pub replica_nodes: Vec<NodeName>,
-    /// Epoch of the partition. It rises each time the primary changes.
+    /// Epoch of the partition, which increases each time the primary changes.
     pub epoch: Epoch,
 }
 
