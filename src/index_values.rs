@@ -24,28 +24,29 @@ pub(crate) const ORDERED: u8 = b'$';
 const FLOAT: u8 = b'f';
 const SIGN_BIT: u64 = 1 << 63;
 
-/// A value of an index, or a part of a tuple. Only tumen implements this trait.
+/// A type that can be an index value, or one part of a tuple in an index. Only tumen implements this trait.
 ///
-/// | Type | Order |
+/// | Type | Sort order |
 /// |---|---|
 /// | an integer of up to 64 bits, `bool`, `SystemTime` | as in Rust |
 /// | `f32`, `f64` | NaN comes first. All NaNs are equal, and `-0.0` is stored as `0.0` |
 /// | `String`, `&str` | by their bytes |
 /// | an enum with [`IndexEnum`](crate::index::IndexEnum) | by the names of its variants |
-/// | an `Option` of those, within a tuple | `None` comes first |
+/// | an `Option` of any of these types, within a tuple | `None` comes first |
 #[diagnostic::on_unimplemented(
     message = "an index cannot sort by `{Self}`",
     note = "use a number, a `bool`, a text or a `SystemTime`, or derive `tumen::index::IndexEnum` for an enum without fields"
 )]
 pub trait IndexPart {
-    /// Its type in the results of a lookup.
+    /// The type that this part has in the results of a lookup.
     type Owned: IndexValue + IndexPart;
 
     #[doc(hidden)]
     fn write_part(&self, into: &mut Vec<u8>);
 }
 
-/// The type of an index's values: an owned [`IndexPart`], or a tuple of up to eight. Only tumen implements this trait.
+/// The type of an index's values: an owned [`IndexPart`], or a tuple of up to eight such parts. Only tumen
+/// implements this trait.
 pub trait IndexValue: Sized + Send + 'static {
     #[doc(hidden)]
     const PARTS: &'static [PartType];
@@ -54,13 +55,13 @@ pub trait IndexValue: Sized + Send + 'static {
     fn read_value(from: &mut &[u8]) -> Option<Self>;
 }
 
-/// The result of an index function. Only tumen implements this trait.
+/// A type that an index function can return. Only tumen implements this trait.
 ///
-/// | It returns | The entity has |
+/// | If the function returns | The entity is indexed under |
 /// |---|---|
-/// | an [`IndexPart`], or a tuple of up to eight | one value |
-/// | an `Option` | one value or none. To find the entities with `None` too, return a tuple: `(self.agent,)` |
-/// | a `Vec`, slice, array, `BTreeSet` or `HashSet` | each of these values once |
+/// | an [`IndexPart`], or a tuple of up to eight parts | one value |
+/// | an `Option` | one value, or no value for `None`. If you also want to find the entities with `None`, return a tuple: `(self.agent,)` |
+/// | a `Vec`, slice, array, `BTreeSet` or `HashSet` | each distinct value in the collection |
 #[diagnostic::on_unimplemented(
     message = "an index cannot have `{Self}` as its values",
     note = "return a number, a `bool`, a text, a `SystemTime`, an enum that derives `tumen::index::IndexEnum` or a tuple of up to eight, or an `Option` or a `Vec` of those"

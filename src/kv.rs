@@ -1,4 +1,5 @@
-//! The built-in worker `kv` stores bytes by key. With it, a cluster is useful before you write any Rust.
+//! The built-in worker `kv` is a key-value store for bytes. It lets you use a cluster before you write any
+//! Rust.
 //!
 //! ```text
 //!  PUT /kv/{key}  ─▶ Put, or CompareAndSet with If-Match ─┐
@@ -6,7 +7,8 @@
 //!  DELETE ..      ─▶ Delete, or CompareAndSet            ─┘
 //! ```
 //!
-//! A node hosts it if its builder calls [`kv()`](crate::Builder::kv). The command `tumen node` always hosts it.
+//! A node hosts this worker if its builder calls [`kv()`](crate::Builder::kv). The command `tumen node`
+//! always hosts it.
 
 pub use crate::worker::kv::{
     CONTENT_TYPE_DEFAULT, CONTENT_TYPE_LEN_MAX, Change, CompareAndSet, Compared, Delete, Get, Kept, Kv,

@@ -40,7 +40,7 @@ struct Levels {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Filter {
-    /// The directives in force, as in `RUST_LOG`.
+    /// The directives that are currently in effect, as in `RUST_LOG`.
     pub filter: String,
     /// The directives that the program was started with.
     pub started_with: String,
@@ -128,9 +128,9 @@ pub fn filter() -> Result<Filter, LogError> {
     Ok(Filter { filter: current.to_string(), started_with: levels.started_with.to_string() })
 }
 
-/// Changes log levels until the process ends. `debug` sets the level of all modules without a level of their own.
-/// `MODULE=debug` sets the level of one module and its submodules. Several directives are separated by commas. Other levels
-/// stay unchanged.
+/// Changes log levels until the process exits. `debug` sets the level of all modules that don't have their
+/// own level. `MODULE=debug` sets the level of one module and its submodules. Separate several directives
+/// with commas. All other levels stay unchanged.
 ///
 /// # Errors
 /// [`LogError::NotOurs`], or a directive without a valid level.

@@ -36,9 +36,9 @@ thread_local! {
 
 /// A request to a worker, and the type of its reply.
 ///
-/// Messages and replies are encoded with the names of their fields and variants, so that nodes with different versions of a
-/// type can communicate. A node skips unknown fields, and a missing field gets its `#[serde(default)]`. A message or a reply
-/// has at most 8 MiB.
+/// Messages and replies are encoded with the names of their fields and variants, so that nodes with different
+/// versions of a type can communicate. A node skips unknown fields, and a missing field gets its
+/// `#[serde(default)]`. A message or a reply is limited to 8 MiB.
 ///
 /// ```
 /// # use tumen::prelude::*;
@@ -63,12 +63,12 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     /// Default: `false`.
     const IDEMPOTENT: bool = false;
 
-    /// `true` if the key of the call travels with the message, so that a worker can read it with
-    /// [`Context::key`](crate::worker::Context::key). Default: `false`.
+    /// Set this to `true` to send the call's key along with the message, so that a worker can read the key
+    /// with [`Context::key`](crate::worker::Context::key). Default: `false`.
     const WITH_KEY: bool = false;
 
-    /// Time for which a call waits for the reply, unless it has a deadline of its own. Default: `None`, which leaves that to
-    /// [`Config::call_deadline`](crate::config::Config).
+    /// How long a call waits for the reply, unless the caller sets a deadline. Default: `None`, which means
+    /// that [`Config::call_deadline`](crate::config::Config) applies.
     const CALL_DEADLINE: Option<Duration> = None;
 
     /// If `true`, tumen skips a call whose caller has stopped waiting, and the calls that the handler makes get no more

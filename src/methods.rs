@@ -1,5 +1,5 @@
-//! The traits behind [`entity`](macro@crate::entity), [`child`](macro@crate::child) and [`worker`](macro@crate::worker). Only
-//! generic code has to name them.
+//! The traits behind the macros [`entity`](macro@crate::entity), [`child`](macro@crate::child) and
+//! [`worker`](macro@crate::worker). You need these traits only in code that is generic over actors.
 
 pub(crate) mod advice;
 pub(crate) mod delivery;
@@ -15,9 +15,9 @@ pub use crate::contexts::timers::Timer;
     note = "put #[tumen::entity(\"kind\")], #[tumen::child(\"kind\")] or #[tumen::worker(\"kind\")] on its `impl` block"
 )]
 pub trait ActorMethods: 'static {
-    /// Has the typed calls of a reference `R`.
+    /// The type that provides the actor's methods on a reference of type `R`.
     type CallsOf<R>: ?Sized;
-    /// Has the actor's methods, which reach it by way of `V`.
+    /// The type that provides the actor's methods for the delivery mechanism `V`, such as a cast or a timer.
     type MethodsVia<V>;
 
     #[doc(hidden)]

@@ -54,7 +54,8 @@ pub use saved::SavedState;
 pub use schedules::{Schedule, ScheduledRun};
 pub use spec::ChildSpec;
 pub(crate) use tree::tree_error;
-/// Reason why a name was not claimed, or a child was not started. Used in [`Error::Name`](crate::Error::Name).
+/// The reason why a name could not be claimed, or a child could not be started. Used in
+/// [`Error::Name`](crate::Error::Name).
 pub use tumen_actors::names::NameFailure;
 /// Maximum time that a child may take to start, and to run its final methods when it stops.
 pub use tumen_actors::names::children::child::{START_WITHIN, STOP_WITHIN};

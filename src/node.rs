@@ -1,4 +1,5 @@
-//! A running node: its handle, and the parts behind it.
+//! A running node. You start a node with a [`Builder`], and use it through the handle [`Node`]. [`Admin`] has
+//! the methods for operators.
 //!
 //! ```text
 //!  Node::builder ─▶ Config ─▶ ports bound ─▶ runtime ─▶ HTTP ─▶ Node
@@ -7,10 +8,13 @@
 //!                                                         drop: nothing stops, `stop` does
 //! ```
 //!
-//! [`Node`] and [`Admin`] have the public methods, in `api` and `hand_written`. The work behind them is done by
-//! parts, with one folder for each feature. `assembly.rs` creates the parts and `handle.rs` lists them. A part has private fields and
-//! holds the parts that it needs, never the node. The files form no circle: parts, then the handle, the tasks that hold it, the API,
-//! and the assembly.
+//! # Source layout
+//!
+//! The public methods are defined in `api` and `hand_written`. They delegate to components, with one folder
+//! for each feature. `assembly.rs` creates the components, and `handle.rs` lists them. A component has
+//! private fields and refers to the other components that it needs, but never to the node. The files have no
+//! dependency cycles, and are layered in this order: the components, the handle, the tasks that use the
+//! handle, the API, and the assembly.
 
 pub(crate) mod application;
 mod assembly;

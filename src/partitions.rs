@@ -1,4 +1,5 @@
-//! Partitions and their replicas: which one has a key, which nodes have it, and how far its log is.
+//! Partitions and their replicas: which partition a key belongs to, which nodes store that partition, and
+//! positions in its log.
 //!
 //! ```no_run
 //! use tumen::partitions::PartitionId;

@@ -60,8 +60,9 @@ impl<R> ReplyTo<R> {
         self.kept.send(reply) && is_encoded
     }
 
-    /// Answers with an error, as if the handler had returned it. The result is that of [`Self::send`].
-    /// If a task or a timer answers, the error's [`changed`](Error::changed) is `None`.
+    /// Replies with an error, as if the handler had returned it. The return value has the same meaning as for
+    /// [`Self::send`]. If you call this method from a task or a timer, the error's
+    /// [`changed`](Error::changed) is `None`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

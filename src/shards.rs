@@ -26,9 +26,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 pub use tumen_core::names::children::shards::{COUNT_MAX, Mapping};
 
-/// Returns the index of the shard that owns a key in a set of `count` shards, or `None` for a count of 0. The result is the same
-/// on every platform and in every version, so a producer can use it to pick a queue. For a set that has chosen another
-/// mapping, use [`Mapping::index_of`].
+/// Returns the index of the shard that owns a key in a set of `count` shards, or `None` if `count` is 0. The
+/// result is the same on every platform and in every version, so a producer can use it to pick a queue. For a
+/// set with a non-default mapping, use [`Mapping::index_of`].
 ///
 /// ```
 /// assert_eq!(tumen::shards::index_of("ann", 1), Some(0));
@@ -75,25 +75,26 @@ impl Shard {
 pub struct ShardSet {
     /// Name of the set.
     pub name: String,
-    /// Kind of its children.
+    /// Kind of the set's children.
     pub kind: String,
     /// Number of shards, as set by the last deploy or command. 0 means that the set is paused.
     pub count: u32,
     /// The most recent count that all declaring nodes agreed on.
     pub declared: u32,
-    /// The rule by which it divides keys.
+    /// How the set maps keys to shards.
     #[serde(default)]
     pub mapping: Mapping,
-    /// The count that [`Admin::resume_shards`](crate::Admin::resume_shards) sets. `None`: the set is not paused.
+    /// The count that [`Admin::resume_shards`](crate::Admin::resume_shards) will set, or `None` if the set is
+    /// not paused.
     pub resumes_with: Option<u32>,
     /// True while instances with the previous count are stopping.
     pub is_resizing: bool,
-    /// The reason why no shard can run, such as an older node.
+    /// The reason why no shard can run, such as a node with an older version.
     pub waits_for: Option<String>,
     /// The shards, by index.
     pub shards: Vec<ShardInfo>,
-    /// Indexes from `count` on that still have saved state or schedules, or whose children do. See
-    /// [`Admin::purge_shards`](crate::Admin::purge_shards).
+    /// The indexes of removed shards (`count` and above) that still have saved state or schedules, or whose
+    /// children do. See [`Admin::purge_shards`](crate::Admin::purge_shards).
     pub removed_with_state: Vec<u32>,
 }
 
@@ -108,17 +109,17 @@ impl ShardSet {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ShardInfo {
-    /// Its index.
+    /// The shard's index.
     pub index: u32,
-    /// Its name as a child.
+    /// The shard's name as a child.
     pub name: String,
-    /// The node of its instance, unless it waits.
+    /// The node of the shard's instance. `None` while the shard is waiting.
     pub node: Option<String>,
-    /// Its stage.
+    /// The shard's status.
     pub status: ShardStatus,
 }
 
-/// The stage of a shard.
+/// The status of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

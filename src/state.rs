@@ -46,7 +46,7 @@ pub struct ClusterState {
     pub computed_at_ms: u64,
     /// Durability mode, which defines what the acknowledgement of a write guarantees: `async`, `sync` or `strong`.
     pub mode: String,
-    /// Wanted number of replicas of each partition.
+    /// Desired number of replicas of each partition.
     pub replication: u32,
     /// Name of the strategy that places the replicas.
     pub strategy: String,
@@ -64,16 +64,17 @@ pub struct ClusterState {
 pub struct NodeState {
     /// Name of the node.
     pub name: String,
-    /// `up`, `silent`, `leaving`, `away` or `lost`. The state is `unreachable` if the answering node is cut off from the majority and
-    /// from this node, and `restarted` if a new process of the node runs that is not admitted yet.
+    /// `up`, `silent`, `leaving`, `away` or `lost`. The state is `unreachable` if the responding node can
+    /// reach neither this node nor the majority. It is `restarted` if the node has a new process, which has
+    /// not been admitted yet.
     pub state: String,
-    /// Address of its cluster port.
+    /// Address of the node's cluster port.
     pub address: String,
-    /// Its failure domain, if one is configured.
+    /// The node's failure domain, if one is configured.
     pub zone: Option<String>,
-    /// Its share of the partitions, relative to the weights of the other nodes.
+    /// The node's share of the partitions, relative to the weights of the other nodes.
     pub weight: u32,
-    /// Kinds of worker that it hosts.
+    /// The kinds of worker that the node hosts.
     pub services: Vec<String>,
 }
 
@@ -189,11 +190,11 @@ impl Admin<'_> {
         )
     }
 
-    /// Returns the same as [`Admin::state`] and the data of the worker `kv`. It reads the primaries one after the other and
-    /// holds all data in memory.
+    /// Like [`Admin::state`], but also returns the data of the worker `kv`. The method reads from the
+    /// primaries one at a time, and keeps all data in memory.
     ///
     /// # Errors
-    /// A primary does not answer, no snapshot is known yet, or this node does not host `kv`. Nothing changed.
+    /// A primary doesn't respond, no snapshot is known yet, or this node doesn't host `kv`. Nothing changed.
     pub async fn export_state(self) -> Result<ClusterState> {
         let mut state = self.state();
         for partition in self.list_partitions() {
@@ -202,14 +203,17 @@ impl Admin<'_> {
         Ok(state)
     }
 
-    /// Writes the data of `kv` from another cluster into this one, by ordinary writes. Each key goes to its partition in
-    /// this cluster and gets a new version. Without `overwrite`, the import first checks that none of the keys has a value
-    /// here.
+    /// Imports the data of `kv` from another cluster into this one, using ordinary writes. Each key goes to
+    /// its partition in this cluster, and gets a new version. Without `overwrite`, the import first checks
+    /// that none of the keys has a value here.
     ///
     /// # Errors
-    /// Without `overwrite`, some keys have a value already. If the first check finds them, nothing is written. If another
-    /// client writes a key during the import, that value is kept. A primary does not answer. [`Error::changed`] returns
-    /// whether anything was written. Repeat the import with `overwrite` to write the rest.
+    /// - `overwrite` is `false`, and some keys already have a value. If the initial check finds these keys,
+    ///   nothing is written. If another client writes a key during the import, that client's value is kept.
+    /// - A primary doesn't respond.
+    ///
+    /// [`Error::changed`] returns whether anything was written. To write the rest, retry the import with
+    /// `overwrite`.
     pub async fn import_state(self, state: &ClusterState, overwrite: bool) -> Result<Imported> {
         state.check()?;
         if !overwrite {

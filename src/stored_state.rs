@@ -10,8 +10,9 @@ use tumen_core::encoding::{self, DecodedValue, Encoding};
 
 use crate::error::{Error, Result};
 
-/// State of a worker that an earlier version of the application has stored.
-/// [`Replicated::migrate`](crate::worker::Replicated::migrate) converts it to the present state.
+/// The state of a worker or an entity, as an earlier version of your application stored it.
+/// [`Replicated::migrate`](crate::worker::Replicated::migrate) converts a worker's stored state to the
+/// current type.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredState<'a> {
     pub(crate) bytes: &'a [u8],
@@ -19,7 +20,7 @@ pub struct StoredState<'a> {
 }
 
 impl StoredState<'_> {
-    /// Decodes the state as a value of its former type.
+    /// Decodes the state as a value of its previous type.
     ///
     /// # Errors
     /// The state is not a value of this type.

@@ -1,7 +1,8 @@
-//! What happens when the application's code fails, hangs or is slow.
+//! What happens when your code fails, hangs or is slow.
 //!
-//! A kind of worker, child or entity sets its [`Supervision`]. [`Admin::troubled_actors`](crate::Admin::troubled_actors) lists
-//! the actors that health reports, and [`Admin::restart_actor`](crate::Admin::restart_actor) restarts one.
+//! Each kind of worker, child or entity sets its own [`Supervision`].
+//! [`Admin::troubled_actors`](crate::Admin::troubled_actors) lists the unhealthy actors that the health check
+//! reports, and [`Admin::restart_actor`](crate::Admin::restart_actor) restarts an actor.
 //!
 //! ```
 //! use std::time::Duration;

@@ -149,7 +149,7 @@ macro_rules! task_methods {
             self.$($spawner).+.cancel(name)
         }
 
-        /// Returns whether a task or a linked actor with this name runs, or is about to begin.
+        /// Returns whether a task or a linked actor with this name is running or about to start.
         pub fn has_task(&self, name: &str) -> bool {
             self.$($spawner).+.has(name)
         }

@@ -1,6 +1,8 @@
-//! The application's own metrics on `GET /metrics` (feature `metrics`), and the export of traces (feature `otlp`).
+//! Your application's own metrics on `GET /metrics` (Cargo feature `metrics`), and the export of traces
+//! (Cargo feature `otlp`).
 //!
-//! Spans need no feature. They have the target `tumen::trace` and the level trace; see docs/operations/watch.md.
+//! Spans are available without any feature. They have the target `tumen::trace` and the level trace. See
+//! docs/operations/watch.md.
 
 #[cfg(feature = "otlp")]
 pub(crate) mod otlp;
@@ -17,7 +19,8 @@ pub use otlp::otlp_layer;
 #[cfg(feature = "metrics")]
 pub use recorder::install_metrics;
 
-/// Keeps work that runs elsewhere in the present trace, as a span with this name. Linked tasks don't need it.
+/// Makes work that runs elsewhere part of the current trace, as a span with this name. Linked tasks don't
+/// need this function.
 ///
 /// ```no_run
 /// # async fn send_receipt() {}

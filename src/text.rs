@@ -1,5 +1,6 @@
-//! Reads text files in UTF-8, with or without a byte-order mark, and in UTF-16 with a byte-order mark, as Windows writes it.
-//! Also removes from a value what editors and env files leave around it.
+//! Reads text files in UTF-8, with or without a byte-order mark, and in UTF-16 with a byte-order mark, as
+//! Windows writes them. This module also trims the characters that editors and env files leave around a
+//! value.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -11,26 +12,27 @@ pub(crate) const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Opening and closing quotes, including those that a word processor makes of the plain ones.
 pub(crate) const QUOTES: [(char, char); 4] = [('"', '"'), ('\'', '\''), ('“', '”'), ('‘', '’')];
 
-/// Why there is no text. The message continues a sentence about the source.
+/// The reason why a text could not be read. The message is the second half of a sentence that begins with the
+/// source.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TextError {
     /// The source cannot be opened or read.
     #[error("cannot be read: {0}")]
     Unreadable(#[from] io::Error),
-    /// It begins with the byte-order mark of UTF-32.
+    /// The source begins with the byte-order mark of UTF-32.
     #[error("is UTF-32 text; save it as UTF-8")]
     Utf32,
-    /// It may be UTF-16 without a byte-order mark.
+    /// The source contains null bytes, so it may be UTF-16 without a byte-order mark.
     #[error("is not UTF-8 text, because it contains null bytes; if it is UTF-16, save it as UTF-8")]
     NullBytes,
-    /// It is invalid UTF-8.
+    /// The source is invalid UTF-8.
     #[error("is not UTF-8 text from line {line} on; save it as UTF-8")]
     DamagedUtf8 {
         /// The first invalid line, counted from 1.
         line: usize,
     },
-    /// It is invalid UTF-16.
+    /// The source is invalid UTF-16.
     #[error("begins like UTF-16 text, but is damaged; save it as UTF-8")]
     DamagedUtf16,
 }

@@ -1,5 +1,5 @@
-//! Messages to many receivers. A [`Topic`] reaches its subscribers, and a [`Group`] calls its members, on all nodes.
-//! [`Presence`] lists who is online.
+//! Sending messages to many receivers, on all nodes. A [`Topic`] publishes values to its subscribers, and a
+//! [`Group`] calls its members. [`Presence`] lists who is online.
 //!
 //! ```no_run
 //! use tumen::TopicEvent;

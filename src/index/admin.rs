@@ -22,19 +22,19 @@ const CHECKED_TOGETHER: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct IndexStatus {
-    /// Its kind of entity.
+    /// The entity kind that has the index.
     pub kind: String,
-    /// Its name.
+    /// Name of the index.
     pub name: String,
     /// Number of the cluster's partitions.
     pub partitions: u32,
-    /// Number of those that answer lookups.
+    /// Number of partitions in which the index is ready for lookups.
     pub ready: u32,
-    /// Number of entities that the builds in the other partitions have processed so far.
+    /// Number of entities that have been indexed so far in the partitions that are still building the index.
     pub indexed: u64,
-    /// Estimate of the number of all entities in these builds.
+    /// Estimated total number of entities in the partitions that are still building the index.
     pub entities: u64,
-    /// Up to 10 entities at which builds have stopped.
+    /// Up to 10 entities that couldn't be indexed, and that have therefore stopped a build.
     pub failed: Vec<FailedEntity>,
     /// A human-readable reason why lookups are rejected.
     pub reason: Option<String>,
@@ -44,9 +44,9 @@ pub struct IndexStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FailedEntity {
-    /// Its key.
+    /// The entity's key.
     pub key: String,
-    /// The reason, for people.
+    /// A human-readable reason.
     pub error: String,
 }
 
@@ -54,22 +54,22 @@ pub struct FailedEntity {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct IndexCheck {
-    /// Its kind of entity.
+    /// The entity kind that has the index.
     pub kind: String,
-    /// Its name.
+    /// Name of the index.
     pub name: String,
     /// Number of entities that were compared.
     pub entities: u64,
-    /// Number of partitions in which it was wrong. They rebuild it.
+    /// Number of partitions in which the index was wrong. These partitions rebuild the index.
     pub wrong: u32,
-    /// The first entity with a missing or wrong value in up to 10 of them.
+    /// For up to 10 of those partitions, the key of the first entity with a missing or wrong value.
     pub wrong_keys: Vec<String>,
-    /// Number of partitions in which it is not ready.
+    /// Number of partitions that were not checked, because the index is not ready there.
     pub unchecked: u32,
 }
 
 impl IndexStatus {
-    /// Returns whether the index answers lookups.
+    /// Returns whether the index is ready for lookups.
     pub const fn is_ready(&self) -> bool {
         self.reason.is_none()
     }
@@ -90,7 +90,7 @@ impl Admin<'_> {
     /// meantime.
     ///
     /// # Errors
-    /// A partition did not answer: see [`Node::call`](crate::Node::call).
+    /// A partition did not respond. See [`Node::call`](crate::Node::call).
     pub async fn verify_indexes(&self) -> Result<Vec<IndexCheck>> {
         let indexes: Vec<_> = self.node.indexes().all().collect();
         let mut checks = Vec::new();

@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::{Error, Result};
 
-/// The end of a [`Page`](super::Page). It works on any node, until the index's function changes.
+/// Marks the end of a [`Page`](super::Page), so that you can request the next page. A cursor works on any
+/// node, until the index's function changes.
 ///
 /// The cursor's text is URL-safe. It contains the last value and key, and is not encrypted. A forged cursor can't widen
 /// a lookup.

@@ -12,7 +12,7 @@ use crate::entity::indexes::Declared;
 use crate::entity::{Entity, EntityHandlers};
 use crate::node::Node;
 
-/// An index of the entity `E` with values of the type `V`. `#[index]` writes one for you.
+/// An index on the entity `E`, with values of the type `V`. `#[index]` generates one for you.
 ///
 /// ```no_run
 /// use tumen::index::Index;
@@ -54,12 +54,13 @@ pub struct Values<V> {
 }
 
 impl<E: Entity, V: IndexValue> Index<E, V> {
-    /// Declares an index with a [pure function](super#the-function). Its name has 1 to 128 letters, digits and `._-@:`.
+    /// Declares an index with a [pure function](super#the-function). The name consists of 1 to 128 letters,
+    /// digits and `._-@:`.
     pub const fn new(name: &'static str, function: fn(&E, &mut Values<V>)) -> Self {
         Self::of(name, Function::OfState(function))
     }
 
-    /// As [`Self::new`], for a function that also reads the entity's key.
+    /// Like [`Self::new`], but for a function that also reads the entity's key.
     pub const fn with_key(name: &'static str, function: fn(&E, &str, &mut Values<V>)) -> Self {
         Self::of(name, Function::WithKey(function))
     }
@@ -74,13 +75,14 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
         Self { version, ..self }
     }
 
-    /// Declares that the index had another name. It keeps its rows, and nodes with either name answer each other.
+    /// Declares that the index was renamed from `first_name`. The index keeps its rows, and nodes that use
+    /// either name can serve each other's lookups.
     #[must_use]
     pub const fn was(self, first_name: &'static str) -> Self {
         Self { first_name, ..self }
     }
 
-    /// Offers lookups over HTTP.
+    /// Makes lookups in this index available over HTTP.
     #[must_use]
     pub const fn http(self) -> Self {
         Self { is_http: true, ..self }
@@ -99,7 +101,7 @@ impl<E: Entity, V: IndexValue> Index<E, V> {
         Self { source, ..self }
     }
 
-    /// Returns the lookup of the entities with matching values.
+    /// Returns a lookup for the entities with matching values.
     #[allow(clippy::needless_pass_by_value, reason = "callers pass literals and ranges")]
     pub fn find(&self, node: &Node, values: impl Match<V>) -> Lookup<V> {
         Lookup::new(node, E::KIND, self.info(), values.rows(&[]), |_, from| V::read_value(from))

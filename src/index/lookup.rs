@@ -23,10 +23,12 @@ const BOUND_LEN_MAX: usize = VALUE_LEN_MAX + KEY_LEN_MAX + 1;
 /// Takes a value with these parts from the beginning of a row.
 type ReadValue<V> = fn(&[PartType], &mut &[u8]) -> Option<V>;
 
-/// A search in an index. Await it for a [`Page`], or call [`count`](Self::count), [`stream`](Self::stream) or [`query`](Self::query).
+/// A search in an index. Await it to get a [`Page`], or call [`count`](Self::count), [`stream`](Self::stream)
+/// or [`query`](Self::query).
 ///
-/// Results are sorted by value, and then by key. An entity appears once for each of its matching values. If its value changes
-/// during a lookup or between two pages, it may appear with the former value, the new one, both or neither.
+/// Results are sorted by value, and then by key. An entity appears once for each of its matching values. If
+/// an entity's value changes during a lookup or between two pages, the entity may appear with the old value,
+/// the new value, both or neither.
 ///
 /// ```no_run
 /// # async fn print(lookup: tumen::index::Lookup<u64>) -> tumen::Result<()> {
@@ -39,9 +41,11 @@ type ReadValue<V> = fn(&[PartType], &mut &[u8]) -> Option<V>;
 /// ```
 ///
 /// # Errors
-/// A result is never incomplete. If a partition doesn't answer, the lookup fails as [`Node::call`] does.
-/// [`Error::IndexNotReady`]: the index is being built, or the nodes have different versions of it. [`Error::BadLookup`]: the limit or
-/// the cursor is invalid.
+/// A lookup never returns a partial result.
+///
+/// - If a partition doesn't respond, the lookup fails in the same way as [`Node::call`].
+/// - [`Error::IndexNotReady`]: the index is being built, or the nodes have different versions of the index.
+/// - [`Error::BadLookup`]: the limit or the cursor is invalid.
 #[derive(Clone)]
 #[must_use = "a lookup does nothing until it is awaited"]
 pub struct Lookup<V> {
@@ -61,13 +65,13 @@ pub(crate) struct Request {
     after: Option<Cursor>,
 }
 
-/// The first results of a [`Lookup`].
+/// One page of the results of a [`Lookup`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Page<V> {
     /// The results, in order.
     pub found: Vec<Found<V>>,
-    /// The argument of [`Lookup::after`] for the next page. `None`: this page is the last.
+    /// The cursor to pass to [`Lookup::after`] for the next page, or `None` if this is the last page.
     pub next: Option<Cursor>,
 }
 
@@ -77,12 +81,13 @@ pub struct Page<V> {
 pub struct Found<V> {
     /// The entity's key.
     pub key: String,
-    /// Its matching value.
+    /// The entity's value that matched.
     pub value: V,
 }
 
 impl Node {
-    /// Returns the lookups of a kind of entity: one method `by_…` for each [`#[index]`](crate::index).
+    /// Returns the lookups for an entity kind. There is one `by_…` method for each
+    /// [`#[index]`](crate::index).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -120,7 +125,8 @@ impl<V: Send + 'static> Lookup<V> {
         Self { request, read_value }
     }
 
-    /// Sets the maximum number of results. A page has 1 to [`PAGE_LEN_MAX`], and by default [`PAGE_LEN_DEFAULT`].
+    /// Sets the maximum number of results. For a page, the limit must be between 1 and [`PAGE_LEN_MAX`], and
+    /// defaults to [`PAGE_LEN_DEFAULT`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -133,7 +139,7 @@ impl<V: Send + 'static> Lookup<V> {
         self
     }
 
-    /// Begins with the greatest value.
+    /// Returns the results in descending order, starting with the greatest value.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -146,13 +152,15 @@ impl<V: Send + 'static> Lookup<V> {
         self
     }
 
-    /// Continues after a page. With `None` it begins at the first result.
+    /// Continues after the page that returned this cursor. With `None`, the lookup starts at the first
+    /// result.
     pub fn after(mut self, cursor: impl Into<Option<Cursor>>) -> Self {
         self.request.after = cursor.into();
         self
     }
 
-    /// Counts the results, whatever the limit is. The primaries read each matching row, within the deadline of one call.
+    /// Counts all results, ignoring the limit. The primaries read every matching row, and must finish within
+    /// the deadline of a single call.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

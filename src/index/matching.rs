@@ -10,15 +10,15 @@ use crate::index_values::{IndexPart, IndexValue, ORDERED};
 /// Follows all that can follow a part or the beginning of a text, because no tag and no UTF-8 has this byte.
 const BEHIND: u8 = u8::MAX;
 
-/// The values of type `V` that a lookup asks for. Only tumen implements this trait.
+/// What a lookup can search for in an index with values of type `V`. Only tumen implements this trait.
 ///
 /// | Argument | Matches |
 /// |---|---|
-/// | `7`, `"ann"`, `true`, `Status::Open` | this value. An optional part also takes `Some(7)`, `Some("ann")` and `None` |
-/// | `..now`, `3..=9`, `"a".."n"` | a range. `None` and NaN are in none, and make it empty as its bound |
-/// | `..` | all |
-/// | [`Prefix::new("an")`](Prefix) | the texts that begin so |
-/// | `("ann", 7)`, `("ann", ..now)`, `("ann", ..)`, `(Prefix::new("an"),)` | tuples by their first parts. The last given part is any of the above |
+/// | `7`, `"ann"`, `true`, `Status::Open` | exactly this value. For an optional part, you can also pass `Some(7)`, `Some("ann")` or `None` |
+/// | `..now`, `3..=9`, `"a".."n"` | the values in this range. No range contains `None` or NaN, and a range that has one of them as a bound is empty |
+/// | `..` | all values |
+/// | [`Prefix::new("an")`](Prefix) | the strings that start with this prefix |
+/// | `("ann", 7)`, `("ann", ..now)`, `("ann", ..)`, `(Prefix::new("an"),)` | the tuples whose leading parts match. The last part that you give can have any of the forms above |
 #[diagnostic::on_unimplemented(
     message = "`{Self}` matches no values of the type `{V}`",
     note = "pass a value, a range or a `Prefix`; for a tuple pass its first parts, as in `(\"ann\", ..)`"
@@ -32,15 +32,16 @@ pub trait Match<V> {
 /// A `V` or a reference to one, such as a `&str` for a `String`. Only tumen implements this trait.
 pub trait Equals<V>: IndexPart {}
 
-/// A part whose `Option` a lookup takes as it is. A text is borrowed instead: with both forms, a bare `None` would have no type.
+/// A part of an index value for which a lookup takes an `Option` by value. Strings are borrowed instead,
+/// because the compiler couldn't infer the type of a bare `None` if both forms were allowed.
 pub trait PlainPart: IndexPart {}
 
-/// Matches the texts that begin with this one.
+/// Matches the strings that start with this prefix.
 #[derive(Clone, Copy, Debug)]
 pub struct Prefix<T>(T);
 
 impl<T: AsRef<str>> Prefix<T> {
-    /// Creates the argument of a lookup.
+    /// Creates a prefix to pass to a lookup.
     pub const fn new(beginning: T) -> Self {
         Self(beginning)
     }

@@ -15,15 +15,17 @@ use crate::error::{Error, Result};
 use crate::message::{Message, NamedMessage, named_body};
 use crate::node::{ReplyBody, read_named_reply};
 
-/// A [`Lookup`] with a query that replies `R` or fails with `E`. Await it for a [`QueryPage`], or call [`stream`](Self::stream).
+/// A [`Lookup`] combined with a query that returns `R` or fails with `E`. Await it to get a [`QueryPage`], or
+/// call [`stream`](Self::stream).
 ///
 /// Each query runs on its entity's primary, without activating the entity. A query runs only if the entity still has
 /// the value by which it was found, so each reply comes from a state that matches the lookup. Entities that no longer
 /// match are omitted.
 ///
 /// # Errors
-/// As [`Lookup`], and if a query can't run, or the queries of a page outlast the deadline of one call. A query that returns an error or
-/// panics fails only its own [result](Queried::reply).
+/// It fails in the same cases as a [`Lookup`]. It also fails if a query can't run, or if the queries of one
+/// page take longer than the deadline of a single call. If a query returns an error or panics, only that
+/// query's [result](Queried::reply) is affected.
 #[must_use = "a lookup does nothing until it is awaited"]
 pub struct QueryLookup<V, R, E = Error> {
     lookup: Lookup<V>,
@@ -32,7 +34,7 @@ pub struct QueryLookup<V, R, E = Error> {
     reply: PhantomData<fn() -> (R, E)>,
 }
 
-/// The first results of a [`QueryLookup`].
+/// One page of the results of a [`QueryLookup`].
 ///
 /// A page can have fewer results than the limit, or none, if entities have changed in the meantime or the replies reach
 /// [`REPLIES_LEN_MAX`](super::REPLIES_LEN_MAX). Only `next` tells you whether this is the last page.
@@ -41,7 +43,7 @@ pub struct QueryLookup<V, R, E = Error> {
 pub struct QueryPage<V, R, E = Error> {
     /// The results, in order.
     pub found: Vec<Queried<V, R, E>>,
-    /// The argument of [`Lookup::after`] for the next page. `None`: this page is the last.
+    /// The cursor to pass to [`Lookup::after`] for the next page, or `None` if this is the last page.
     pub next: Option<Cursor>,
 }
 
@@ -51,9 +53,9 @@ pub struct QueryPage<V, R, E = Error> {
 pub struct Queried<V, R, E = Error> {
     /// The entity's key.
     pub key: String,
-    /// Its matching value.
+    /// The entity's value that matched.
     pub value: V,
-    /// The result of its query.
+    /// The result of the query on this entity.
     pub reply: Result<R, E>,
 }
 
@@ -61,7 +63,8 @@ pub struct Queried<V, R, E = Error> {
 pub struct EachFound<V, K>(Lookup<V>, PhantomData<fn() -> K>);
 
 impl<V: Send + 'static> Lookup<V> {
-    /// Returns the queries of the lookup's kind of entity. The one that you call runs for each result; see [`QueryLookup`].
+    /// Runs a query on each entity that the lookup finds. This method returns the queries of the entity kind,
+    /// and the query that you call runs for each result. See [`QueryLookup`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -80,7 +83,8 @@ impl<V: Send + 'static> Lookup<V> {
         K::methods(EachFound(self, PhantomData))
     }
 
-    /// As [`Self::query`], for a query that is a type of its own: `lookup.query_with::<Invoice, _>(Total)`.
+    /// Like [`Self::query`], but for a query that is a hand-written message type:
+    /// `lookup.query_with::<Invoice, _>(Total)`.
     pub fn query_with<K: EntityAsyncQuery<M>, M: Message>(self, message: M) -> QueryLookup<V, M::Reply> {
         EachFound::<V, K>(self, PhantomData).query(message)
     }

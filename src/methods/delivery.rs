@@ -23,7 +23,8 @@ pub(crate) fn deliveries<A: ActorMethods, D>(way: D) -> Deliveries<A, D> {
     A::methods_via(Delivered(way))
 }
 
-/// A cast through a reference `R` that waits for room. The reference itself casts without waiting.
+/// A cast through a reference `R` that waits if the queue is full. A cast through the reference itself never
+/// waits.
 pub struct CastWithin<'a, R> {
     pub(crate) receiver: &'a R,
     pub(crate) within: Duration,

@@ -13,7 +13,8 @@ use super::message::Returns;
 use crate::error::{Error, Result, sources};
 use crate::json::{ErrorSchema, schema_of};
 
-/// The error of a method: [`Error`], or an enum with [`typed_error`](crate::typed_error).
+/// The error type of an actor's method: either [`Error`], or an enum with
+/// [`typed_error`](crate::typed_error).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` cannot be the error of a method",
     label = "callers cannot receive this error",

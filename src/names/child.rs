@@ -15,10 +15,11 @@ use crate::error::Result;
 use crate::message::Message;
 use crate::tasks::{AsChild, Handles};
 
-/// A kind of child. The cluster runs one instance for each name under which it is started.
+/// A kind (type) of child. A child is a supervised actor, which the cluster places and restarts. The cluster
+/// runs one instance for each name under which you start the child.
 ///
-/// The memory of an instance is lost when the instance ends. The next instance begins with [`Child::start`], the same
-/// arguments, and the state that was [saved](ChildContext::save) last.
+/// When an instance exits, its in-memory state is lost. The next instance begins with [`Child::start`], the
+/// same arguments, and the state that was last [saved](ChildContext::save).
 ///
 /// ```
 /// # use tumen::prelude::*;
@@ -53,8 +54,9 @@ use crate::tasks::{AsChild, Handles};
     note = "put #[tumen::child(\"kind\")] on its `impl` block, or write `impl Child for {Self}` with its `KIND`, `Args` and `start`"
 )]
 pub trait Child: Sized + Send + 'static {
-    /// Name of the kind, unique in the cluster, such as `billing`: 1 to 128 letters, digits and `._-@:`. Call
-    /// [`Builder::child`](crate::Builder::child) on each node that should run children of this kind.
+    /// Name of the kind, such as `billing`. It must be unique in the cluster, and consists of 1 to 128
+    /// letters, digits and `._-@:`. Call [`Builder::child`](crate::Builder::child) on each node that should
+    /// run children of this kind.
     const KIND: &'static str;
 
     /// The start arguments. Every instance receives the same arguments. They are encoded like messages, and may have at
@@ -119,7 +121,8 @@ pub trait Child: Sized + Send + 'static {
     }
 }
 
-/// Handler of a child for messages of one type. A child handles one message at a time, so `&mut self` needs no lock.
+/// A child's handler for messages of one type. A child handles one message at a time, so `&mut self` needs no
+/// lock.
 ///
 /// See [`Child`] for an example.
 #[diagnostic::on_unimplemented(
@@ -131,9 +134,12 @@ pub trait Receive<M: Message>: Child {
     /// Handles the message or rejects it.
     ///
     /// # Errors
-    /// [`Error::rejected`](crate::Error::rejected) means that nothing changed. The caller receives the reason, and the child
-    /// keeps running. After a panic the caller receives [`CallError::WorkerFailed`](crate::CallError::WorkerFailed), and the
-    /// child has failed. Its [`Restart`](super::Restart) policy decides whether it is started again.
+    /// Return [`Error::rejected`](crate::Error::rejected) to tell the caller that nothing changed. The caller
+    /// receives the reason, and the child keeps running.
+    ///
+    /// If the handler panics, the caller receives
+    /// [`CallError::WorkerFailed`](crate::CallError::WorkerFailed), and the child has failed. The child's
+    /// [`Restart`](super::Restart) policy decides whether it is restarted.
     fn receive(
         &mut self,
         message: M,

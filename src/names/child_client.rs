@@ -48,8 +48,9 @@ struct Address {
 
 /// # Children and singletons
 ///
-/// [`Builder::singleton`](crate::Builder::singleton) declares a singleton, and [`Self::spawn_child`] starts a child while the
-/// program runs. [`Self::child`] reaches both.
+/// A child is a supervised actor, which the cluster places and restarts.
+/// [`Builder::singleton`](crate::Builder::singleton) declares a singleton, and [`Self::spawn_child`] starts a
+/// child at run time. [`Self::child`] returns a reference to either.
 impl Node {
     /// Returns a reference to the child or singleton with this name:
     /// `node.child::<Importer>("importer").report().await?`. Creating the reference sends no message and doesn't start
@@ -70,7 +71,8 @@ impl Node {
 }
 
 impl<C: Child> ChildRef<C> {
-    /// Returns a reference with the child's methods, which sends through `node`: `importer.via(&node).report().await?`.
+    /// Returns a reference on which you can call the child's methods. The calls are sent through `node`:
+    /// `importer.via(&node).report().await?`.
     pub fn via(&self, node: &Node) -> ChildClient<C> {
         ChildClient::new(node, Ok(self.name().clone()))
     }
@@ -159,8 +161,9 @@ impl<C: Child> ChildClient<C> {
 // These are methods of the node, because a new method of the reference would hide an actor's method with the same name.
 /// # Hand-written casts to children and shards
 impl Node {
-    /// Sends a hand-written message to a child, a singleton or a [shard](Self::shard), and waits for no reply. Use it for a
-    /// [ractor actor](crate::Ractor), which has no methods for [`ChildClient::cast`].
+    /// Sends a hand-written message to a child, a singleton or a [shard](Self::shard), without waiting for a
+    /// reply. Use this method for a [ractor actor](crate::Ractor), which has no methods that you could call
+    /// through [`ChildClient::cast`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -178,7 +181,7 @@ impl Node {
         self.name_client().cast(recipient_of(child)?, message)
     }
 
-    /// As [`Self::cast_to`], but waits up to `within` if too many casts are queued.
+    /// Like [`Self::cast_to`], but waits up to `within` if too many casts are queued.
     ///
     /// # Errors
     /// As [`Node::cast_name`].

@@ -36,7 +36,8 @@ use crate::methods::describe_route;
 use crate::node::children::child_kind::ChildKind;
 use crate::node::{Application, NodeCell};
 
-/// The messages that a child handles. The builder passes it to a closure: `.child::<Billing>(|c| c.receives::<Charge>())`.
+/// The messages that a child handles. The builder passes this list to your closure:
+/// `.child::<Billing>(|c| c.receives::<Charge>())`.
 pub struct ChildHandlers<C> {
     table: MessageTable,
     routes: Vec<JsonRoute>,
@@ -48,7 +49,7 @@ impl<C: Child> ChildHandlers<C> {
         Self { table: MessageTable::empty(), routes: Vec::new(), child: PhantomData }
     }
 
-    /// Registers messages of type `M`. A repeated registration has no further effect.
+    /// Registers messages of type `M`. Registering the same type again has no effect.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -67,8 +68,9 @@ impl<C: Child> ChildHandlers<C> {
         self
     }
 
-    /// As [`Self::receives`], and accepts the message as JSON at `POST /children/{kind}/{name of the child}/{name}`. The
-    /// name has 1 to 128 letters, digits and `._-@:`.
+    /// Like [`Self::receives`], but also accepts the message as JSON at
+    /// `POST /children/{kind}/{name of the child}/{name}`. The message's name consists of 1 to 128 letters,
+    /// digits and `._-@:`.
     #[must_use]
     pub fn receives_http<M: Message>(mut self, name: &'static str) -> Self
     where

@@ -36,9 +36,10 @@ impl<C: Child> ChildRef<C> {
         Self { name, child: PhantomData }
     }
 
-    /// Sends the child a message through `node` and waits for the reply. While the child moves or restarts, the call waits
-    /// within [`Config::call_deadline`](crate::config::Config). Messages of one sender arrive in the order in which they
-    /// were sent, or not at all.
+    /// Sends the child a message through `node`, and waits for the reply. If the child is moving or
+    /// restarting, the call waits for the next instance, up to
+    /// [`Config::call_deadline`](crate::config::Config). Messages from one sender arrive in the order in
+    /// which they were sent, or not at all.
     ///
     /// # Errors
     /// As [`Node::call_name`].

@@ -31,7 +31,7 @@ use crate::timers::{Checkpoint, Timers};
 pub(super) type RunHandler<C> =
     for<'a> fn(&'a mut C, &'a mut ChildContext<C>, Bytes, Encoding) -> BoxFuture<'a, Reply>;
 
-/// Context of an instance of a child. It stays the same from the start to the end of the instance.
+/// The context of one instance of a child. An instance has the same context for its whole lifetime.
 pub struct ChildContext<C> {
     pub(super) info: ChildStartInfo,
     pub(super) shard: Option<Shard>,
@@ -125,7 +125,7 @@ impl<C> ChildContext<C> {
         &self.info.name
     }
 
-    /// Returns the index of this child and the count of its set, if it is a [shard](crate::shards).
+    /// If this child is a [shard](crate::shards), returns its index and the number of shards in its set.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -1,5 +1,6 @@
-//! The built-in kind of child `echo`. It returns the node on which it runs and the number of messages that it has received.
-//! With it you can try children and singletons before you write any Rust.
+//! The built-in child kind `echo`. An echo replies with the node on which it runs and the number of messages
+//! that it has received. It lets you try out children (supervised actors) and singletons before you write any
+//! Rust.
 //!
 //! ```text
 //!  POST /children {"name":"a","kind":"echo"}   ─▶ runs on some node
@@ -8,7 +9,8 @@
 //!                         stop                 ─▶ it answers and ends in good order, and its restart policy applies
 //! ```
 //!
-//! A node can run it if its builder calls [`echo()`](crate::Builder::echo). The command `tumen node` always can.
+//! A node can run echoes if its builder calls [`echo()`](crate::Builder::echo). The command `tumen node` can
+//! always run them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -41,8 +43,9 @@ pub struct Echoed {
     pub node: String,
     /// Fencing token of the instance. Each later instance has a larger one.
     pub fence: u64,
-    /// Number of messages that were answered under this name, including this one. It includes the messages of earlier
-    /// instances that handed their count over. An instance that crashed, or whose node died, did not hand it over.
+    /// Number of messages that were handled under this name, including this one. The count includes the
+    /// messages of earlier instances that handed their count over. An instance doesn't hand its count over if
+    /// it crashes or its node dies.
     pub count: u64,
     /// The received text.
     pub text: String,
@@ -58,7 +61,7 @@ impl Message for Say {
     }
 }
 
-/// An echo. Its argument is any text, which it only returns.
+/// The echo actor. Its argument can be any text, which the echo only includes in its replies.
 #[derive(Debug)]
 pub struct Echo {
     args: String,

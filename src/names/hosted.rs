@@ -109,12 +109,13 @@ pub struct RemoteRef<M> {
 
 /// # Actors and servers of your own
 impl Node {
-    /// Makes an actor of this process reachable from all nodes. `into` converts each received message into the actor's own
-    /// message type. When the actor ends, its names become free, and callers of [`monitor`](RemoteRef::monitor) receive the
-    /// reason.
+    /// Makes a ractor actor in this process reachable from all nodes. `into` converts each received message
+    /// into the actor's own message type. When the actor exits, its names are released, and callers of
+    /// [`monitor`](RemoteRef::monitor) receive the reason.
     ///
-    /// Up to 16,384 messages can wait for the actor. Further messages fail with [`CallError::Overloaded`]. Health and metrics
-    /// show it under the name of `T` as its kind, without modules.
+    /// Up to 16,384 messages can be queued for the actor. Further messages fail with
+    /// [`CallError::Overloaded`]. The health check and the metrics use the name of `T`, without its module
+    /// path, as the actor's kind.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -232,7 +233,8 @@ impl<M: Message> HostedActor<M> {
     /// Changes the public value of a name, which every lookup returns.
     ///
     /// # Errors
-    /// The actor does not hold the name, or the value has more than [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX) bytes.
+    /// The actor doesn't hold the name, or the value is longer than [`VALUE_LEN_MAX`](super::VALUE_LEN_MAX)
+    /// bytes.
     pub async fn update(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<()> {
         let name = Name::new(name)?;
         let value = value.into();
@@ -280,11 +282,11 @@ impl<M: Message> HostedActor<M> {
 }
 
 impl<M: Message> RemoteRef<M> {
-    /// Sends the actor a message through `node` and waits for the reply, within
-    /// [`Config::call_deadline`](crate::config::Config).
+    /// Sends the actor a message through `node`, and waits up to
+    /// [`Config::call_deadline`](crate::config::Config) for the reply.
     ///
     /// # Errors
-    /// [`CallError::Fenced`]: the actor has ended, and nothing changed. See [`CallError`] for the others.
+    /// [`CallError::Fenced`]: the actor has exited, and nothing changed. See [`CallError`] for the other errors.
     pub async fn call(&self, node: &Node, message: M) -> Result<M::Reply> {
         let encoded = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);
@@ -349,7 +351,8 @@ impl<M> RemoteRef<M> {
         Self { address, message_type: PhantomData }
     }
 
-    /// Returns the node and the boot on which the actor runs.
+    /// Returns the node on which the actor runs, with its boot id, which identifies one run of the node's
+    /// process.
     pub const fn node(&self) -> &NodeBoot {
         &self.address.node
     }

@@ -25,7 +25,8 @@ const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);
 
 /// Describes how the cluster starts a ractor actor. [`Ractor<Self>`] is then a [`Child`].
 ///
-/// Implement it for the actor's type, or for a type of your own if the actor comes from another crate.
+/// Implement this trait for the actor's type. If the actor comes from another crate, implement it for a type
+/// that you define.
 pub trait RactorChild: Sized + 'static {
     /// See [`Child::KIND`].
     const KIND: &'static str;
@@ -36,8 +37,8 @@ pub trait RactorChild: Sized + 'static {
     /// See [`Child::Args`].
     type Args: Serialize + DeserializeOwned + Send + 'static;
 
-    /// Returns the actor and the arguments of its `pre_start`, for each instance. The context has the fencing token and the
-    /// node's resources.
+    /// Returns the actor and the arguments for its `pre_start`. tumen calls this function for each instance.
+    /// The context provides the fencing token and the node's resources.
     ///
     /// # Errors
     /// As [`Child::start`].
@@ -66,9 +67,9 @@ pub trait RactorChild: Sized + 'static {
 
 /// Converts a message from any node into a message of a ractor actor.
 pub trait Forward<M: Message>: RactorChild {
-    /// The caller receives the reply as soon as the actor sends it, also if the handler keeps working. The actor may keep the
-    /// port and reply later. If the reply is `()`, this function may drop the port: the call then returns
-    /// when the actor has handled the message.
+    /// Converts the message. The caller receives the reply as soon as the actor sends it, even if the handler
+    /// is still running. The actor may also keep the port and reply later. If the reply type is `()`, this
+    /// function may drop the port. The call then returns once the actor has handled the message.
     fn forward(message: M, reply: RpcReplyPort<M::Reply>) -> <Self::Actor as Actor>::Msg;
 }
 

@@ -70,7 +70,7 @@ impl<C> ChildContext<C> {
         self.saved_state().get()
     }
 
-    /// Returns a handle by which a task or a ractor actor saves for this instance.
+    /// Returns a handle that a task or a ractor actor can use to save state for this instance.
     pub fn saved_state(&self) -> SavedState {
         SavedState {
             node: self.node_handle().clone(),

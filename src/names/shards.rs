@@ -29,7 +29,8 @@ impl Node {
         ChildClient::of_shard(self, set.as_ref(), Target::Index(index), &[])
     }
 
-    /// Returns a reference for each index of a set, by the count that this node knows now.
+    /// Returns a reference to each shard of a set, based on the number of shards that this node currently
+    /// knows of.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -44,7 +45,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// There is no such set, or the node can't know that yet.
+    /// The set doesn't exist, or this node can't tell yet whether it exists.
     pub fn shards<C: Child>(&self, set: impl AsRef<str>) -> Result<Vec<ChildClient<C>>> {
         let set = set.as_ref();
         let count = self.shard_client().sets.count_of(set)?;

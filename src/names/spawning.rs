@@ -44,7 +44,7 @@ impl Node {
         self.spawn_child_with(name, args, ChildSpec::new()).await
     }
 
-    /// As [`Self::spawn_child`], with another restart policy or placement.
+    /// Like [`Self::spawn_child`], but with a different restart policy or placement.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -147,7 +147,8 @@ impl<C> ChildContext<C> {
         self.spawn_child_with(name, args, ChildSpec::new())
     }
 
-    /// As [`Self::spawn_child`], with a specification. See [`ChildSpec::all_for_one`] and [`ChildSpec::escalate`].
+    /// Like [`Self::spawn_child`], but with a specification. See [`ChildSpec::all_for_one`] and
+    /// [`ChildSpec::escalate`].
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -52,9 +52,9 @@ impl Default for ChildSpec {
 }
 
 impl ChildSpec {
-    /// Maximum number of restarts if only a window is set.
+    /// The default maximum number of restarts, which applies if you set only a window.
     pub const RESTARTS_MAX: u32 = RestartLimit::DEFAULT.restarts_max;
-    /// Window if only a maximum number of restarts is set.
+    /// The default window, which applies if you set only a maximum number of restarts.
     pub const WINDOW: Duration = RestartLimit::DEFAULT.window;
 
     /// Creates the default specification: the child is always restarted, on the node that its name determines.
@@ -72,7 +72,7 @@ impl ChildSpec {
         }
     }
 
-    /// Sets the restart policy, which applies when the child ends. Default: always restart.
+    /// Sets the restart policy, which applies when the child exits. Default: always restart.
     pub const fn restart(mut self, restart: Restart) -> Self {
         self.restart = restart;
         self
@@ -90,7 +90,8 @@ impl ChildSpec {
         self
     }
 
-    /// Sets the window in which restarts are counted. Default: 30 s. Without [`Self::restarts_max`] it allows 5 restarts.
+    /// Sets the time window in which restarts are counted. Default: 30 s. Unless you also set
+    /// [`Self::restarts_max`], 5 restarts are allowed within the window.
     pub const fn window(mut self, window: Duration) -> Self {
         self.window = Some(window);
         self
@@ -107,8 +108,8 @@ impl ChildSpec {
         self
     }
 
-    /// Sets a placement by its name. This is one that you registered with [`Builder::placement`](crate::Builder::placement),
-    /// or a built-in one. An invalid name causes an error when the child is started.
+    /// Selects a placement by name: either a built-in placement, or one that you registered with
+    /// [`Builder::placement`](crate::Builder::placement). If the name is invalid, starting the child fails.
     pub fn placed_by(mut self, name: impl AsRef<str>) -> Self {
         self.placing = name.as_ref().parse();
         self
@@ -135,14 +136,15 @@ impl ChildSpec {
         self
     }
 
-    /// As [`Self::prefers`], for a [zone](crate::Builder::zone). A later call replaces the zone.
+    /// Like [`Self::prefers`], but for a [zone](crate::Builder::zone). Calling this method again replaces the
+    /// zone.
     pub fn prefers_zone(mut self, zone: impl Into<String>) -> Self {
         self.needs.prefers_zone = Some(zone.into());
         self
     }
 
-    /// Sets the public value of the child, which every lookup of its name returns. It has at most [`VALUE_LEN_MAX`] bytes.
-    /// Default: empty. The value is ignored if the child is running already.
+    /// Sets the public value of the child, which every lookup of its name returns. The value is limited to
+    /// [`VALUE_LEN_MAX`] bytes, and is empty by default. It is ignored if the child is already running.
     pub fn value(mut self, value: impl Into<Bytes>) -> Self {
         self.value = value.into();
         self
@@ -196,8 +198,9 @@ impl ChildSpec {
         self
     }
 
-    /// Chooses how a new [set of shards](crate::Builder::shards_with) divides its keys. An existing set keeps its mapping, and
-    /// health reports the difference. A set with another mapping than the default runs only while all members have 0.1.9.
+    /// Chooses how a new [set of shards](crate::Builder::shards_with) maps keys to shards. An existing set
+    /// keeps its mapping, and the health check reports the difference. A set with a non-default mapping runs
+    /// only while all members run at least tumen 0.1.9.
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().mapping(tumen::shards::Mapping::Consistent);

@@ -43,8 +43,9 @@ impl<T> TaskContext<T> {
         }
     }
 
-    /// Completes when the function should return, because the task moves or its node stops. tumen drops a function that still
-    /// runs 4 s later. The future does not borrow the context.
+    /// Completes when the function should return, because the task is moving or its node is stopping. If the
+    /// function is still running 4 s later, tumen drops its future. The returned future doesn't borrow the
+    /// context.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<T> {
         self.stop_signal.stopping()
     }
@@ -62,8 +63,9 @@ impl<T> TaskContext<T> {
         }
     }
 
-    /// Returns a number that is larger for each later instance of the task. Send it with writes to other systems, and let
-    /// them reject lower numbers. That protects them from a process that was frozen while another node took over.
+    /// Returns a number that is larger for each later instance of the task. Send this token with your writes
+    /// to external systems, and have those systems reject lower tokens. This protects them from a process
+    /// that was frozen while another node took over.
     pub const fn fencing_token(&self) -> FencingToken {
         self.fencing_token
     }

@@ -64,8 +64,9 @@ impl<C> ChildContext<C> {
 
 /// # Groups
 impl<C> ChildContext<C> {
-    /// Adds this instance to a [group](Node::group) until it leaves or ends. Call it in
-    /// [`Child::start`], so that each instance joins. Returns `false` if it was a member before.
+    /// Adds this instance to a [group](Node::group), until the instance leaves the group or exits. Call this
+    /// method in [`Child::start`], so that every instance joins. Returns `false` if the instance was already
+    /// a member.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -81,8 +82,8 @@ impl<C> ChildContext<C> {
         Ok(node.exchange().open()?.join(node.names(), &Name::new(group)?, self.info.actor))
     }
 
-    /// Waits until all nodes know the groups that this instance has joined, and its subscriptions. After such a wait in
-    /// [`Child::start`], any node that finds the child also finds it in its groups.
+    /// Waits until all nodes know about this instance's group memberships and subscriptions. If you await
+    /// this in [`Child::start`], any node that finds the child also finds it in its groups.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -112,7 +113,8 @@ impl Node {
         self.names().table().owner_of(&Name::new(child).ok()?)
     }
 
-    /// Returns the names of the children that a child [owns](ChildContext::spawn_child), sorted. This is a local read.
+    /// Returns the sorted names of the children that the child `owner` has [started as their
+    /// parent](ChildContext::spawn_child). This is a local read.
     pub fn children_of(&self, owner: impl AsRef<[u8]>) -> Vec<Name> {
         self.name_client().children_of(owner)
     }

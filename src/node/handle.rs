@@ -289,7 +289,7 @@ impl Node {
 }
 
 impl Node {
-    /// Returns the node's name with its boot id.
+    /// Returns the node's name together with its boot id, which identifies this run of the node's process.
     pub fn id(&self) -> &NodeBoot {
         self.inner.runtime.id()
     }
@@ -304,12 +304,12 @@ impl Node {
         &self.inner.config
     }
 
-    /// Returns the address at which other nodes reach its cluster port, as `host:port`.
+    /// Returns the address at which other nodes reach this node's cluster port, as `host:port`.
     pub fn address(&self) -> &str {
         &self.inner.runtime.info().address
     }
 
-    /// Returns the address of its HTTP interface, if it has one.
+    /// Returns the address of this node's HTTP interface, if it has one.
     pub fn http_address(&self) -> Option<SocketAddr> {
         let mut address = self.inner.http.get().map(Server::address)?;
         // Programs connect to this address, and a container may have no IPv6 on its loopback interface.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Response to `GET /cluster`: the cluster as the answering node knows it.
+/// Response to `GET /cluster`: the cluster as the responding node knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// Name of the cluster. All its nodes are configured with it.
@@ -10,9 +10,10 @@ pub struct Cluster {
     /// Random identity of the cluster, 16 hexadecimal digits. It distinguishes two clusters with the same name. `null`
     /// before the first snapshot.
     pub id: Option<String>,
-    /// Version of the newest snapshot that the answering node knows. 0 before the first snapshot.
+    /// Version of the newest snapshot (the committed partition assignment) that the responding node knows. 0
+    /// before the first snapshot.
     pub version: u64,
-    /// Term of the leader that the answering node follows.
+    /// Term of the leader that the responding node follows.
     pub term: u64,
     /// Name of the leader. `null` if there is none.
     pub leader: Option<String>,
@@ -27,23 +28,24 @@ pub struct Cluster {
 pub struct Node {
     /// Name of the node. It survives restarts.
     pub name: String,
-    /// State of the node: `up`, `silent`, `leaving`, `away`, `lost`, or `joining` before it is a committed member. The state is
-    /// `unreachable` if the answering node is cut off from the majority of the voters and from this node. It is `restarted`
-    /// if a new process of the node runs, which the leader has not admitted yet.
+    /// State of the node: `up`, `silent`, `leaving`, `away`, `lost`, or `joining` before the node is a
+    /// committed member. The state is `unreachable` if the responding node can reach neither this node nor a
+    /// majority of the voters. It is `restarted` if the node has a new process, which the leader has not
+    /// admitted yet.
     pub state: String,
     /// `true` if the node is a voter, as last reported by the leader.
     pub votes: bool,
-    /// Boot id, which identifies one process run of the node. In hexadecimal, because many readers would lose digits of a
-    /// JSON number.
+    /// Boot id, which identifies one run of the node's process. It is a hexadecimal string, because many JSON
+    /// parsers would lose digits of such a large number.
     pub boot: String,
-    /// Address of its cluster port, as `host:port`.
+    /// Address of the node's cluster port, as `host:port`.
     pub address: String,
-    /// Address of its HTTP interface, as `host:port`. `null` if it has none.
+    /// Address of the node's HTTP interface, as `host:port`. `null` if the node has none.
     pub http: Option<String>,
-    /// Its failure domain. `null` if none is configured.
+    /// The node's failure domain. `null` if none is configured.
     pub zone: Option<String>,
-    /// Its share of the partitions, relative to the weights of the other nodes.
+    /// The node's share of the partitions, relative to the weights of the other nodes.
     pub weight: u32,
-    /// Kinds of worker that it hosts, sorted.
+    /// The kinds of worker that the node hosts, sorted.
     pub services: Vec<String>,
 }

@@ -14,9 +14,9 @@ pub struct ErrorBody {
 /// Error of a request. It says whether anything changed, and the message says what to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
-    /// Code for programs, such as `no_quorum`, `not_found` or `not_ready`.
+    /// A machine-readable code, such as `no_quorum`, `not_found` or `not_ready`.
     pub code: String,
-    /// Message for people: what happened and what to do next.
+    /// A human-readable message, which says what happened and what to do next.
     pub message: String,
     /// `true` if the request changed anything. `null` if the node cannot know.
     pub changed: Option<bool>,

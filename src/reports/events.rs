@@ -8,13 +8,13 @@ use tumen_core::cluster::health::Status;
 pub struct Rejoined {
     /// Time that the node was away, in milliseconds.
     pub away_ms: u64,
-    /// Number of partitions of which it was the primary.
+    /// Number of partitions for which the node was the primary.
     pub primaries_held: u64,
-    /// Number of partitions of which it held another replica.
+    /// Number of partitions for which the node had a replica other than the primary.
     pub replicas_held: u64,
-    /// Names of the partitions of which it was the primary, at most 256.
+    /// The names of up to 256 partitions for which the node was the primary.
     pub primaries: Vec<String>,
-    /// Names of the partitions of which it held another replica, at most 256.
+    /// The names of up to 256 partitions for which the node had a replica other than the primary.
     pub replicas: Vec<String>,
 }
 
@@ -30,8 +30,8 @@ pub enum Event {
         node: String,
         /// Boot id of the node, in hexadecimal.
         boot: String,
-        /// Information about the time before, if the answering node has seen the node as a member earlier. Otherwise the
-        /// field is missing.
+        /// Details of the node's absence, if the responding node has seen it as a member before. Otherwise
+        /// the field is omitted.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         rejoined: Option<Rejoined>,
     },
@@ -41,20 +41,22 @@ pub enum Event {
         node: String,
         /// Boot id of the node, in hexadecimal.
         boot: String,
-        /// Reason: `lost` (the node disappeared), `away` (it stopped in good order and is expected back), `left`,
-        /// `restarted` (it has a new boot id), or `unreachable` (the answering node is cut off from the majority of the
-        /// voters and from this node). Empty if a node with an older version sent the event.
+        /// The reason: `lost` (the node disappeared), `away` (it shut down gracefully and is expected to
+        /// return), `left`, `restarted` (it has a new boot id), or `unreachable` (the responding node can
+        /// reach neither this node nor a majority of the voters). Empty if a node with an older version sent
+        /// the event.
         #[serde(default)]
         reason: String,
     },
-    /// A node that was lost or away was removed from the members. Other nodes create its replicas again.
+    /// A node that was lost or away has been removed from the membership. Other nodes rebuild its replicas.
     NodeRemoved {
         /// Name of the node.
         node: String,
         /// Boot id of the node, in hexadecimal.
         boot: String,
     },
-    /// There is a new snapshot. A new listener first receives this event for the present snapshot.
+    /// There is a new snapshot, which is the committed partition assignment. A new listener first receives
+    /// this event for the current snapshot.
     Snapshot {
         /// Version of the snapshot.
         version: u64,
@@ -67,7 +69,7 @@ pub enum Event {
     PartitionMoved {
         /// Id of the partition.
         partition: String,
-        /// Name of the former primary node. `null` if there was none.
+        /// Name of the previous primary node. `null` if there was none.
         from: Option<String>,
         /// Name of the new primary node. `null` if no node can take over.
         to: Option<String>,
@@ -78,8 +80,8 @@ pub enum Event {
         /// Reachable nodes that already held replicas. New replicas get their data from them.
         #[serde(default)]
         copies_from: Vec<String>,
-        /// Reason, derived from the former primary: `node_lost`, `node_away`, `node_left`, `node_restarted`, `drain`,
-        /// `balance`, `served_again` or `unserved`.
+        /// The reason, which is derived from what happened to the previous primary: `node_lost`, `node_away`,
+        /// `node_left`, `node_restarted`, `drain`, `balance`, `served_again` or `unserved`.
         #[serde(default)]
         reason: String,
     },
@@ -96,8 +98,8 @@ pub enum Event {
         /// Version of the snapshot that contains the change.
         version: u64,
     },
-    /// A rebalance began: a snapshot moves replicas or primaries. The rebalance includes all changes until
-    /// `rebalance_completed`, even if they come with later snapshots.
+    /// A rebalance has started, because a snapshot moves replicas or primaries. The rebalance includes all
+    /// changes until `rebalance_completed`, even those that come with later snapshots.
     RebalanceStarted {
         /// Cause of the rebalance: `node_up`, `node_down`, `drain`, or `balance` if no member changed.
         trigger: String,
@@ -108,7 +110,7 @@ pub enum Event {
         /// Version of the snapshot.
         version: u64,
     },
-    /// The rebalance is complete, as far as the answering node knows.
+    /// The rebalance is complete, as far as the responding node knows.
     RebalanceCompleted {
         /// Cause of the rebalance.
         trigger: String,
@@ -129,13 +131,13 @@ pub enum Event {
         /// `true` if the key was deleted.
         deleted: bool,
     },
-    /// Changes of the configuration were left out because they came too fast. Request `GET /config?prefix=` to get the
-    /// present values.
+    /// Some changes to the configuration were skipped, because they came too quickly. Request
+    /// `GET /config?prefix=` to get the current values.
     ConfigMissed {
         /// Number of changes that were skipped.
         count: u64,
     },
-    /// The transfer of a state snapshot from or to the answering node began.
+    /// The transfer of a state snapshot from or to the responding node has started.
     HandoverStarted {
         /// Id of the partition.
         partition: String,
@@ -146,7 +148,8 @@ pub enum Event {
         /// Length of the state snapshot in bytes.
         bytes: u64,
     },
-    /// The transfer of a state snapshot ended. A failed transfer is repeated as long as the replica is wanted.
+    /// The transfer of a state snapshot has completed or failed. A failed transfer is retried for as long as
+    /// the replica is needed.
     HandoverFinished {
         /// Id of the partition.
         partition: String,
@@ -158,7 +161,7 @@ pub enum Event {
         bytes: u64,
         /// Duration in milliseconds.
         took_ms: u64,
-        /// Reason of the failure. `null` if the transfer succeeded.
+        /// The reason for the failure. `null` if the transfer succeeded.
         failed: Option<String>,
     },
     /// A partition is lost because too few of its replicas are left. It is not served until a replica returns or an operator
@@ -174,17 +177,18 @@ pub enum Event {
         /// Id of the partition.
         partition: String,
     },
-    /// The health of the cluster or of a member changed, as seen by the answering node. Each change causes one event.
+    /// The health of the cluster or of a member changed, as seen by the responding node. Each change causes
+    /// one event.
     Health {
         /// Name of the member. `null` if the event is about the cluster.
         node: Option<String>,
         /// New status. `null` if the node is not a member now.
         status: Option<Status>,
-        /// Former status. `null` if it was not known.
+        /// The previous status. `null` if it was not known.
         was: Option<Status>,
         /// For the cluster: codes of the new reasons. For a member: codes of all its reasons.
         reasons: Vec<String>,
-        /// Codes of the reasons that have ended.
+        /// Codes of the reasons that no longer apply.
         cleared: Vec<String>,
     },
     /// The cluster has a different leader.
@@ -194,9 +198,10 @@ pub enum Event {
         /// Term of the leader.
         term: u64,
     },
-    /// The listener was too slow, and events were left out. Request `GET /cluster` to get the present state.
+    /// The listener was too slow, so some events were skipped. Request `GET /cluster` to get the current
+    /// state.
     Missed {
-        /// Number of events that were left out.
+        /// Number of events that were skipped.
         count: u64,
     },
     /// An actor registered a name. Only listeners that request it (`?names=true`) receive this event and all those below.
@@ -219,11 +224,11 @@ pub enum Event {
         /// Fencing token of the claim.
         fence: u64,
     },
-    /// A name became free.
+    /// A name was released.
     NameUnregistered {
         /// The name.
         name: String,
-        /// Node on which the former holder ran.
+        /// Node of the actor that held the name.
         node: Option<String>,
         /// Fencing token of the claim.
         fence: u64,
@@ -249,12 +254,12 @@ pub enum Event {
         name: String,
         /// Kind of the child.
         kind: String,
-        /// Node that it leaves.
+        /// The node that the child is leaving.
         from: Option<String>,
-        /// Fencing token of the instance that ended.
+        /// Fencing token of the instance that exited.
         fence: u64,
     },
-    /// A child ended, or its start failed.
+    /// A child exited, or failed to start.
     ChildEnded {
         /// Name of the child.
         name: String,
@@ -262,17 +267,17 @@ pub enum Event {
         kind: String,
         /// Node on which it ran, if it ran.
         node: Option<String>,
-        /// Fencing token of the instance that ended.
+        /// Fencing token of the instance that exited.
         fence: u64,
         /// Reason, such as `normal`, `crashed: ...`, `node down` or `given up: ...`.
         reason: String,
-        /// `true` if the child is started again.
+        /// `true` if the child will be restarted.
         goes_on: bool,
     },
-    /// The listener was too slow, and events of names and children were left out. No other events were. Request
-    /// `GET /registry` and `GET /children` to get the present state.
+    /// The listener was too slow, so some events about names and children were skipped. No other events were
+    /// skipped. Request `GET /registry` and `GET /children` to get the current state.
     NamesMissed {
-        /// Number of events that were left out.
+        /// Number of events that were skipped.
         count: u64,
     },
 }

@@ -2,13 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Data that a backup or an export lacks.
+/// Data that is missing from a backup or an export.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MissingData {
-    /// Its partition, such as `partition-3` or `names-0`, or `cluster`.
+    /// The data's partition, such as `partition-3` or `names-0`, or `cluster`.
     pub partition: String,
-    /// The data and the reason, for people.
+    /// A human-readable description of the data, and of the reason why it is missing.
     pub what: String,
 }
 
@@ -19,7 +19,7 @@ impl MissingData {
     }
 }
 
-/// A line among the records of `GET /backup/..?gaps=true`, and a further field of an incomplete export.
+/// A line among the records of `GET /backup/..?gaps=true`, and an additional field in an incomplete export.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]

@@ -21,9 +21,9 @@ pub struct ClusterHealth {
     pub interval_ms: u64,
     /// The members.
     pub nodes: HealthTally,
-    /// The users' partitions.
+    /// The partitions for application data.
     pub partitions: HealthTally,
-    /// The replicas of the users' partitions.
+    /// The replicas of the partitions for application data.
     pub replicas: ReplicaHealth,
     /// Lag of the replicas behind their primaries.
     pub lag: LagHealth,
@@ -34,11 +34,11 @@ pub struct ClusterHealth {
 /// A reason why the cluster, a node or a partition is not healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthReason {
-    /// Code for programs, such as `node_lost`, `partitions_lost` or `copies_missing`.
+    /// A machine-readable code, such as `node_lost`, `partitions_lost` or `copies_missing`.
     pub code: String,
     /// Severity for the cluster: `degraded` or `critical`.
     pub status: Status,
-    /// Message for people.
+    /// A human-readable message.
     pub message: String,
     /// Node that the reason concerns. The field is missing if it concerns none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -54,7 +54,8 @@ pub struct HealthReason {
 /// Number of nodes or partitions by status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthTally {
-    /// Worst status of the reasons that concern them, and at least `degraded` if one of them is not healthy.
+    /// The worst status among the reasons that concern these nodes or partitions. It is at least `degraded`
+    /// if any of them is not healthy.
     pub status: Status,
     /// Total number.
     pub total: u64,
@@ -69,13 +70,14 @@ pub struct HealthTally {
 /// Number of replicas of the partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaHealth {
-    /// Number of replicas that are wanted.
+    /// Desired number of replicas.
     pub total: u64,
     /// Number of replicas that are reachable and count for quorums.
     pub healthy: u64,
 }
 
-/// Lag of replicas. Values of partitions with a primary on another node are as old as that node's last report.
+/// Replication lag. If a partition's primary is on another node, its values date from that node's last
+/// report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LagHealth {
     /// Worst status of the reasons that concern the lag.
@@ -84,13 +86,15 @@ pub struct LagHealth {
     pub entries: u64,
     /// Partition of that replica. `null` if no replica lags.
     pub partition: Option<String>,
-    /// Highest number of entries in one partition that too few replicas have acknowledged for a write quorum.
+    /// The highest number of entries in any one partition that are still waiting for a write quorum of
+    /// acknowledgements.
     pub waiting: u64,
-    /// Limit for that number. Beyond it the partition rejects writes as overloaded.
+    /// The limit for `waiting`. Beyond this limit, the partition rejects writes as overloaded.
     pub limit: u64,
 }
 
-/// Balance of the users' partitions between the nodes, as computed for the certificate of the assignment.
+/// How evenly the partitions for application data are spread over the nodes, as computed for the assignment's
+/// certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BalanceHealth {
     /// Worst status of the reasons that concern the balance. An imbalance counts only after a while, because moves take
@@ -98,9 +102,9 @@ pub struct BalanceHealth {
     pub status: Status,
     /// `true` if the strategy guarantees balance. If `false`, the numbers are computed but do not affect the status.
     pub judged: bool,
-    /// Minimum number of primaries that must move until every node leads its share.
+    /// Minimum number of primaries that must move for every node to have its share of primaries.
     pub primary_moves: u64,
-    /// Minimum number of replicas that must move until every node has its share.
+    /// Minimum number of replicas that must move for every node to have its share of replicas.
     pub copy_moves: u64,
     /// Difference between the highest and the lowest number of primaries on a node.
     pub imbalance_primaries: u32,
@@ -126,19 +130,19 @@ pub struct NodesHealth {
 pub struct NodeHealth {
     /// Name of the node.
     pub name: String,
-    /// Status of the node. It is `critical` if the node is lost. The answering node also reports itself as `critical` while
-    /// it has no lease.
+    /// Status of the node. It is `critical` if the node is lost. The responding node also reports itself as
+    /// `critical` while it has no lease.
     pub status: Status,
-    /// State of the node in the cluster: `up`, `silent`, `leaving`, `away` or `lost`. The state is `unreachable` if the answering node
-    /// is cut off from the majority and from this node.
+    /// State of the node in the cluster: `up`, `silent`, `leaving`, `away` or `lost`. The state is
+    /// `unreachable` if the responding node can reach neither this node nor the majority.
     pub state: String,
     /// Boot id of the node, in hexadecimal.
     pub boot: String,
     /// Reasons why the node is not healthy.
     pub reasons: Vec<HealthReason>,
-    /// Number of partitions in all groups of which it is the primary.
+    /// Number of partitions, in all groups, for which the node is the primary.
     pub primaries: u64,
-    /// Number of partitions in all groups of which it holds another replica.
+    /// Number of partitions, in all groups, for which the node has a replica other than the primary.
     pub replicas: u64,
 }
 
@@ -147,9 +151,9 @@ pub struct NodeHealth {
 pub struct PartitionsHealth {
     /// Worst status of the partitions.
     pub status: Status,
-    /// Number of replicas that are wanted, in all partitions.
+    /// Desired number of replicas, summed over all partitions.
     pub total_replicas: u64,
-    /// Number of them that are reachable and count for quorums.
+    /// Number of replicas that are reachable and count for quorums.
     pub healthy_replicas: u64,
     /// The partitions, by index.
     pub partitions: Vec<PartitionHealth>,
@@ -166,9 +170,9 @@ pub struct PartitionHealth {
     pub status: Status,
     /// `serving`, `releasing`, `opening`, `stalled`, `unserved` or `lost`. See `GET /partitions/{id}`.
     pub state: String,
-    /// Number of replicas that are wanted.
+    /// Desired number of replicas.
     pub total_replicas: u32,
-    /// Number of them that are reachable and count for quorums.
+    /// Number of replicas that are reachable and count for quorums.
     pub healthy_replicas: u32,
     /// Number of entries by which the slowest reachable replica lags, as last reported by the primary.
     pub lag_entries: u64,

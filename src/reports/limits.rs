@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 use tumen_core::NodeName;
 
-/// The settings for overload that are in force. As JSON it is the response to `GET /cluster/limits`.
+/// The overload settings that are currently in effect. The JSON form is the response to
+/// `GET /cluster/limits`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LimitSettings {
@@ -11,9 +12,9 @@ pub struct LimitSettings {
     pub limits: Vec<LimitSetting>,
     /// False if load shedding is off for the whole cluster.
     pub shedding: bool,
-    /// The kinds for which it is off in any case.
+    /// The kinds for which load shedding is off, regardless of `shedding`.
     pub shedding_off_for: Vec<String>,
-    /// The limits that have an operator's size, and that this node doesn't declare.
+    /// The limits that an operator has resized, but that this node doesn't declare.
     #[serde(default)]
     pub undeclared: Vec<String>,
 }
@@ -22,57 +23,61 @@ pub struct LimitSettings {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LimitSetting {
-    /// Its name.
+    /// Name of the limit.
     pub name: String,
-    /// Number of its permits.
+    /// Number of permits.
     pub concurrent: u32,
-    /// Number of those that one tenant may hold. `None`: all.
+    /// Number of permits that one tenant may hold. `None` means all of them.
     pub per_tenant: Option<u32>,
-    /// True if an operator's size replaces the declared one.
+    /// `true` if an operator has set a size that overrides the declared size.
     pub is_resized: bool,
-    /// Number of permits that this node's program declares. `None`: the node's release doesn't report it.
+    /// Number of permits that this node's program declares. `None` if the node's version of tumen doesn't
+    /// report this number.
     pub declared_concurrent: Option<u32>,
-    /// The same for one tenant. `None` also if it may hold all.
+    /// Number of permits per tenant that this node's program declares. `None` if the node doesn't report this
+    /// number, or if one tenant may hold all permits.
     pub declared_per_tenant: Option<u32>,
 }
 
-/// The load of one concurrency limit on one node. Its rates are those of the last 5 to 10 s.
+/// The load on one concurrency limit on one node. The rates cover the last 5 to 10 s.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopLimit {
-    /// Its name, or the method that the node limits as a last resort.
+    /// Name of the limit. If the node limits an overloaded method automatically, as a last resort, this is
+    /// the name of that method.
     pub name: String,
-    /// For the last resort, the kind of that method. `None`: the limit is declared.
+    /// If this is an automatic last-resort limit, the kind of actor that has the method. `None` for a
+    /// declared limit.
     pub last_resort_for: Option<String>,
     /// The node.
     pub node: NodeName,
-    /// Number of its permits.
+    /// Number of permits.
     pub concurrent: u32,
-    /// Number of permits that are held now.
+    /// Number of permits that are currently in use.
     pub running: u32,
-    /// Number of handlers and effects that wait now.
+    /// Number of handlers and effects that are currently waiting for a permit.
     pub waiting: u32,
-    /// The share of its permits that were held, from 0 to 1.
+    /// The fraction of the permits that were in use, from 0 to 1.
     pub utilisation: f64,
     /// Granted permits per second.
     pub per_second: f64,
-    /// Mean wait for those permits, in milliseconds.
+    /// Mean time that the granted permits were waited for, in milliseconds.
     pub wait_ms: Option<f64>,
-    /// Refused calls per second.
+    /// Calls per second that the limit rejected.
     pub refused_per_second: f64,
-    /// The five tenants that hold and await the most permits now, the heaviest first.
+    /// The five tenants that currently hold and wait for the most permits, in descending order.
     pub tenants: Vec<TopTenant>,
 }
 
-/// The present load of one tenant of a [`TopLimit`].
+/// The current load of one tenant of a [`TopLimit`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopTenant {
-    /// Its name, cut after 256 characters. The calls without a tenant appear as `(anonymous)`, and all other work without one
-    /// as `(background)`.
+    /// The tenant's name, truncated to 256 characters. Calls without a tenant appear as `(anonymous)`, and
+    /// all other work without a tenant appears as `(background)`.
     pub name: String,
-    /// Number of permits that it holds.
+    /// Number of permits that the tenant holds.
     pub running: u32,
-    /// Number of its handlers and effects that wait.
+    /// Number of the tenant's handlers and effects that are waiting for a permit.
     pub waiting: u32,
 }

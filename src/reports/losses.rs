@@ -2,40 +2,42 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Response to `GET /partitions/{id}/accept-loss`: what accepting the loss would keep and give up.
+/// Response to `GET /partitions/{id}/accept-loss`: which data would be kept and which would be discarded if
+/// you accepted the loss.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LossPreview {
     /// Id of the partition.
     pub partition: String,
-    /// What the partition lacks.
+    /// What the partition is missing.
     pub state: LossState,
-    /// The replicas with the newest log. A lost partition without any starts empty.
+    /// The replicas with the newest log. If a lost partition has no such replica, it starts empty.
     pub continues_from: Vec<FoundReplica>,
-    /// Further replicas, which have less and catch up.
+    /// Other replicas, which are behind and will catch up.
     pub behind: Vec<FoundReplica>,
-    /// Nodes whose counted replicas are given up, because they are away or have lost their data.
+    /// Nodes whose replicas count for quorums and would be abandoned, because the nodes are away or have lost
+    /// their data.
     pub given_up: Vec<String>,
-    /// Nodes that are not present, and may have a better replica.
+    /// Nodes that are currently absent, and that may have a better replica.
     pub absent: Vec<String>,
-    /// Ranges of rows that are given up, because no replica can read them.
+    /// Ranges of rows that would be discarded, because no replica can read them.
     pub given_up_rows: Vec<String>,
 }
 
-/// What a partition lacks whose loss can be accepted.
+/// The state of a partition whose loss can be accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum LossState {
-    /// Too few counted replicas are left to know its last writes.
+    /// Too few of the replicas that count for quorums are left to know the partition's last writes.
     Lost,
-    /// It has all writes, and too few replicas for the next one.
+    /// The partition has all its writes, but too few replicas to accept another write.
     Stalled,
-    /// No replica can read some of its rows.
+    /// Some of the partition's rows can't be read on any replica.
     Damaged,
 }
 
-/// A replica on a present node.
+/// A replica on a node that is currently present.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FoundReplica {
@@ -43,7 +45,7 @@ pub struct FoundReplica {
     pub node: String,
     /// `true` if the replica counts for quorums.
     pub counted: bool,
-    /// Epoch of its last log entry.
+    /// Epoch of the replica's last log entry.
     pub epoch: u64,
     /// Sequence number of that entry.
     pub sequence: u64,

@@ -12,16 +12,16 @@ pub struct ClusterPurge {
     pub nodes: BTreeMap<String, NodePurge>,
 }
 
-/// The last purge of one node. It is complete if it doesn't run and nothing is left.
+/// The last purge on one node. The purge is complete if `running` is `false` and `left` is empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodePurge {
-    /// True until it has ended.
+    /// `true` while the purge is in progress.
     pub running: bool,
-    /// The places that may still have deleted data, each with the reason.
+    /// The locations that may still contain deleted data, each with the reason.
     pub left: Vec<String>,
-    /// Number of idempotency keys in the node's replicas that keep their reply.
+    /// Number of idempotency keys in the node's replicas whose replies are still stored.
     pub kept_replies: u64,
-    /// Number of delayed messages and dead letters in them.
+    /// Number of delayed messages and dead letters in the node's replicas.
     pub kept_messages: u64,
 }

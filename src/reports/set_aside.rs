@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct SetAsideList {
     /// The entries, by node and name.
     pub entries: Vec<SetAside>,
-    /// The live nodes that sent no list, such as those that are too old to have one.
+    /// The live nodes that sent no list, for example because their version is too old to have one.
     pub unanswered: Vec<String>,
 }
 
@@ -20,9 +20,9 @@ pub struct SetAside {
     pub node: String,
     /// Name of the entry on that node.
     pub name: String,
-    /// Its path on that node's machine.
+    /// Path of the entry on that node's machine.
     pub path: String,
-    /// Size of its files. Those that the node still uses take their room only once.
+    /// Size of the entry's files. Files that the node still uses take up disk space only once.
     pub bytes: u64,
     /// The reason, if one was recorded.
     pub why: Option<String>,

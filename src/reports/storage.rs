@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterStorage {
-    /// The nodes that answered, by name. Those that are too old to report their storage are missing.
+    /// The nodes that responded, by name. Nodes whose version is too old to report their storage are omitted.
     pub nodes: BTreeMap<String, NodeStorage>,
 }
 
@@ -26,10 +26,10 @@ pub struct NodeStorage {
     /// Size of the cached rows.
     #[serde(default)]
     pub cache_bytes: u64,
-    /// Lookups in tables with files that memory answered.
+    /// Number of lookups in file-backed tables that were served from memory.
     #[serde(default)]
     pub cache_hits: u64,
-    /// Lookups that went to the files.
+    /// Number of lookups that had to read the files.
     #[serde(default)]
     pub cache_misses: u64,
     /// The part of the states that is in memory.
@@ -38,8 +38,8 @@ pub struct NodeStorage {
     /// Memory for caches, write buffers, logs and active entities.
     #[serde(default)]
     pub memory_budget_bytes: u64,
-    /// Size of each kind of entity with its collections, of `kv`, of sent messages (`tumen.messages`), of idempotency keys
-    /// (`tumen.keys`) and of indexes (`tumen.indexes`).
+    /// The size of each entity kind including its collections, and the sizes of `kv`, sent (durable) messages
+    /// (`tumen.messages`), idempotency keys (`tumen.keys`) and indexes (`tumen.indexes`).
     pub kinds: BTreeMap<String, u64>,
     /// Size of the 16 largest partitions, by name.
     pub largest_partitions: BTreeMap<String, u64>,
@@ -53,7 +53,7 @@ pub struct NodeStorage {
 pub struct ResourceRoom {
     /// The amount that the node may use.
     pub limit_bytes: u64,
-    /// The part of it that the node doesn't have.
+    /// The part of that amount that is unused.
     pub free_bytes: u64,
     /// The amount by which data may grow before writes are rejected.
     pub room_bytes: u64,

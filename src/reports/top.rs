@@ -11,17 +11,17 @@ use super::limits::TopLimit;
 #[serde(default)]
 #[non_exhaustive]
 pub struct TopQuery {
-    /// Only what runs on this node.
+    /// Includes only what runs on this node.
     pub node: Option<String>,
-    /// Only actors of this kind.
+    /// Includes only actors of this kind.
     pub kind: Option<String>,
-    /// The figure by which the lists are sorted, the highest first.
+    /// The metric by which the lists are sorted, in descending order.
     pub sort: TopOrder,
     /// Length of each list. Default 10, at most 1,000.
     pub limit: Option<usize>,
 }
 
-/// A figure of a [`TopEntry`].
+/// A metric of a [`TopEntry`] to sort by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -41,15 +41,16 @@ pub enum TopOrder {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterTop {
-    /// The members, sorted by name. The lists lack the work of those that have an error.
+    /// The members, sorted by name. If a member has an error, its work is missing from the other lists.
     pub nodes: Vec<TopNode>,
     /// Entities, workers, children, shards and hosted actors.
     pub actors: Vec<TopEntry>,
-    /// The keys of workers and shards. A key gets the figures of its actor in proportion to its messages.
+    /// The keys of workers and shards. An actor's figures are attributed to its keys in proportion to their
+    /// messages.
     pub keys: Vec<TopEntry>,
     /// The methods of each kind, over all nodes.
     pub methods: Vec<TopEntry>,
-    /// The concurrency limits of each node. It is empty if the query names a kind.
+    /// The concurrency limits of each node. The list is empty if the query selects a kind.
     #[serde(default)]
     pub limits: Vec<TopLimit>,
 }
@@ -63,11 +64,11 @@ pub struct TopNode {
     /// The share of the node's threads or CPU limit that is in use. While the node as a whole is shedding load, the
     /// value is between 1 and 2.
     pub fullness: Option<f64>,
-    /// Messages per second that its actors handle.
+    /// Messages per second that the node's actors handle.
     pub per_second: Option<f64>,
-    /// Messages per second that it refuses.
+    /// Messages per second that the node sheds.
     pub refused_per_second: Option<f64>,
-    /// Why it has not answered, for people.
+    /// A human-readable reason why the node did not respond.
     pub error: Option<String>,
 }
 
@@ -75,23 +76,24 @@ pub struct TopNode {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopEntry {
-    /// Role of its kind.
+    /// The role of the actor's kind.
     pub role: Role,
-    /// Its kind.
+    /// The actor's kind.
     pub kind: String,
     /// The key or the method. For an actor: a worker's partition, a child's name or an entity's key.
     pub name: String,
     /// For a key, the name of the actor that owns it.
     pub actor: Option<String>,
-    /// The node that has handled most of its messages. `None` if none was handled.
+    /// The node that handled most of the messages. `None` if no message was handled.
     pub node: Option<NodeName>,
     /// Handled messages per second.
     pub per_second: f64,
-    /// Seconds in handlers per second, including what they await. At 1 an actor is never free.
+    /// Seconds spent in handlers per second, including the time for which the handlers await. A value of 1
+    /// means that an actor is never idle.
     pub busy: f64,
-    /// Mean time from the arrival of a call to its handler, in milliseconds. For an actor with waiting casts, it is at least
-    /// the time that those will take.
+    /// Mean time between the arrival of a call and the start of its handler, in milliseconds. If an actor has
+    /// queued casts, the value is at least the time that those casts will take.
     pub wait_ms: Option<f64>,
-    /// Messages per second that were refused, or have expired before their turn.
+    /// Messages per second that were shed, or that expired in the queue.
     pub refused_per_second: f64,
 }

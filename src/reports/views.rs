@@ -10,7 +10,8 @@ use super::health::HealthReason;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct NodeViews {
-    /// The view of the answering node, followed by those that its connected nodes sent within 1 s. An older node may send none.
+    /// The view of the responding node, followed by the views that its connected nodes sent within 1 s. A
+    /// node with an older version may not send a view.
     pub views: Vec<NodeView>,
 }
 
@@ -22,35 +23,39 @@ pub struct NodeView {
     pub name: String,
     /// Boot id of the node, in hexadecimal.
     pub boot: String,
-    /// Id of its cluster. `null` before its first snapshot.
+    /// Id of the node's cluster. `null` before the node's first snapshot.
     pub cluster_id: Option<String>,
-    /// Version of the newest snapshot that it knows.
+    /// Version of the newest snapshot that the node knows.
     pub version: u64,
-    /// The leader. `null` if it knows none.
+    /// The leader. `null` if the node knows of no leader.
     pub leader: Option<String>,
-    /// Other members to which it has a connection.
+    /// Other members to which the node is connected.
     pub connected: Vec<String>,
-    /// Other members to which it has none.
+    /// Other members to which the node is not connected.
     pub disconnected: Vec<String>,
-    /// Reason why it is not ready. `null` if it is ready.
+    /// The reason why the node is not ready. `null` if the node is ready.
     pub not_ready: Option<String>,
-    /// Number of violations of invariants that it has detected.
+    /// Number of invariant violations that the node has detected.
     pub violations: u64,
-    /// Reasons of its last health check.
+    /// The reasons that the node's last health check reported.
     pub reasons: Vec<HealthReason>,
-    /// `true` if it has no writable directory for the record by which it finds code that crashes it.
+    /// `true` if the node has no writable directory for its crash record, which it uses to identify code that
+    /// crashes the process.
     #[serde(default)]
     pub lacks_crash_record: bool,
-    /// Its own calls by receiver: those of the last 3 s, or of up to 15 s if they fail.
+    /// The calls that the node has made, by receiver. They cover the last 3 s, or up to 15 s if the calls are
+    /// failing.
     #[serde(default)]
     pub calls: Vec<RecentCalls>,
-    /// Share of its threads or of its CPUs that was in use in the last 5 s, in percent.
+    /// The percentage of the node's threads or CPUs that was in use during the last 5 s.
     #[serde(default)]
     pub threads_busy_percent: u8,
-    /// Number of its connections to each node that delivered nothing and were replaced, in the last 10 minutes.
+    /// For each peer, the number of connections that delivered nothing and were replaced during the last 10
+    /// minutes.
     #[serde(default)]
     pub dead_connections: BTreeMap<String, u32>,
-    /// Its background work that is only rejected, or has failed lately without being a reason of health, for people.
+    /// Human-readable notes on the node's background work: work for which every run is rejected, and work
+    /// that has failed recently but that the health check doesn't report.
     #[serde(default)]
     pub work_notes: Vec<String>,
 }
@@ -65,11 +70,11 @@ pub struct RecentCalls {
     pub role: String,
     /// Kind of the actors.
     pub kind: String,
-    /// Number of calls. If they fail, it counts from the beginning of the failures.
+    /// Number of calls. If the calls are failing, the count begins when the failures began.
     pub calls: u64,
-    /// Number of them that failed, or are about to. 0 if that is less than 5 %.
+    /// Number of calls that failed or are about to fail. 0 if they are less than 5 % of all calls.
     pub failed: u64,
-    /// For entities: the key and the error of a call that failed, for people.
+    /// For entities, a human-readable example: the key and the error of one failed call.
     #[serde(default)]
     pub example: Option<String>,
 }

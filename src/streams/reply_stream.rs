@@ -15,9 +15,10 @@ use crate::node::Node;
 
 type ReadItem<T> = fn(&[u8], Encoding) -> Result<T, JsonError>;
 
-/// The items that a method sends to its [`StreamTo`](super::StreamTo), in order and without gaps. Dropping it closes the stream.
+/// The items that a method sends to its [`StreamTo`](super::StreamTo), in order and without gaps. Dropping
+/// this value closes the stream.
 ///
-/// An error is the last item. So a stream that ends without one is complete.
+/// If an error occurs, it is the last item. A stream that ends without an error is therefore complete.
 #[must_use = "dropping a stream closes it"]
 pub struct ReplyStream<T> {
     /// `None` after the end.

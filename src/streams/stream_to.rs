@@ -29,11 +29,12 @@ impl<T> StreamTo<T> {
         Self { sender, reads_fields, item: PhantomData }
     }
 
-    /// Sends an item, and waits while the reader is behind. If the future is dropped, the item is not sent. In the handler
-    /// that opens the stream, this is [`Self::send_now`].
+    /// Sends an item, and waits if the reader has fallen behind. If you drop the future, the item is not
+    /// sent. Inside the handler that opens the stream, this method behaves like [`Self::send_now`].
     ///
     /// # Errors
-    /// [`Error::StreamClosed`]: the reader has left, or the stream is cut. A task that returns this error has not failed.
+    /// [`Error::StreamClosed`]: the reader has gone, or the stream was aborted. If a task returns this error, tumen doesn't count that as a failure.
+    ///
     /// An item that exceeds 1 MiB or can't be encoded closes the stream, and the reader receives the reason.
     pub fn send(&self, item: T) -> impl Future<Output = Result<()>> + Send + use<'_, T>
     where

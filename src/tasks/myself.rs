@@ -26,12 +26,13 @@ impl<A> Myself<A> {
         Self { tasks, actor: PhantomData }
     }
 
-    /// Calls a handler and waits for its reply, without a deadline. The reply of a replicated worker or an entity arrives
-    /// when its changes are stored.
+    /// Calls a handler and waits for its reply, without a deadline. A replicated worker or an entity replies
+    /// once its changes are stored.
     ///
     /// # Errors
-    /// The handler failed, the instance has ended, or one of its own handlers makes this call. Or the lease ended
-    /// before the reply: the call may have been carried out then.
+    /// The handler failed, the instance has exited, or the call comes from one of the instance's own
+    /// handlers. The call also fails if the node's lease expires before the reply. In that case, the call may
+    /// have been executed.
     pub fn call<M: Message, R>(
         &self,
         message: M,
@@ -56,11 +57,13 @@ impl<A> Myself<A> {
         request(self.tasks.clone(), message)
     }
 
-    /// Sends a message without waiting for its handler. The handler's error is logged. The message is not stored.
+    /// Sends a message without waiting for its handler. If the handler returns an error, tumen logs it. The
+    /// message is not persisted.
     ///
     /// # Errors
-    /// The instance has ended. [`CallError::Overloaded`](crate::CallError::Overloaded): 4,096 messages or 32 MiB wait, or
-    /// the node's budget for queues has no room; see [`Self::wait_for_room`].
+    /// The instance has exited, or the call fails with
+    /// [`CallError::Overloaded`](crate::CallError::Overloaded). That error means that 4,096 messages or 32
+    /// MiB are queued, or that the node's memory budget for queues is used up. See [`Self::wait_for_room`].
     pub fn cast_message<M: Message, R>(&self, message: M) -> Result<()>
     where
         A: Handles<M, R>,
@@ -76,7 +79,7 @@ impl<A> Myself<A> {
         Ok(self.tasks.wait_for_room().await?)
     }
 
-    /// Returns whether the tasks should finish, or the instance has ended.
+    /// Returns whether the instance's tasks should finish, or the instance has already exited.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -26,12 +26,14 @@ const EXPORT_WITHIN: Duration = Duration::from_secs(5);
 
 static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 
-/// Returns a layer that exports spans, for a program with its own `tracing` subscriber. Its filter must include
-/// `tumen::trace=trace`. [`logs::init`](crate::logs::init) adds the layer by itself.
+/// Returns a layer that exports spans, for a program that installs its own `tracing` subscriber. The
+/// subscriber's filter must include `tumen::trace=trace`. [`logs::init`](crate::logs::init) adds this layer
+/// automatically.
 ///
-/// The standard variables configure it, such as `OTEL_EXPORTER_OTLP_ENDPOINT`, `OTEL_SERVICE_NAME` and
-/// `OTEL_TRACES_SAMPLER`. `None`: no endpoint is set, `OTEL_SDK_DISABLED` is `true`, or `OTEL_TRACES_EXPORTER` is `none`.
-/// At most 2,048 spans wait for the collector; further ones are dropped.
+/// You configure the layer with the standard environment variables, such as `OTEL_EXPORTER_OTLP_ENDPOINT`,
+/// `OTEL_SERVICE_NAME` and `OTEL_TRACES_SAMPLER`. The function returns `None` if no endpoint is set,
+/// `OTEL_SDK_DISABLED` is `true`, or `OTEL_TRACES_EXPORTER` is `none`. Up to 2,048 spans are queued for the
+/// collector, and further spans are dropped.
 ///
 /// ```
 /// use tracing_subscriber::prelude::*;

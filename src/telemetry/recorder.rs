@@ -25,7 +25,7 @@ static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 /// ```
 ///
 /// # Errors
-/// The process has a recorder already, which stays. Or no thread can be started.
+/// The process already has a recorder, which stays installed, or a thread can't be started.
 pub fn install_metrics() -> Result<()> {
     let durations = metrics_exporter_prometheus::Matcher::Suffix("_seconds".into());
     let builder = PrometheusBuilder::new()

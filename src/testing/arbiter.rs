@@ -15,9 +15,10 @@ const LATENCY: Duration = Duration::from_millis(2);
 /// The longest copy of the children in bytes, as in Postgres.
 const COPY_LEN_MAX: usize = 8 << 20;
 
-/// The [arbiter](crate::arbiter) of a [`TestCluster`](super::TestCluster). Clones share the record and the copy of the children.
+/// The [arbiter](crate::arbiter) (external tie-breaker) of a [`TestCluster`](super::TestCluster). Clones
+/// share the same record and the same copy of the children.
 ///
-/// Splits and freezes of the cluster's network don't affect it.
+/// Partitions and freezes of the cluster's network don't affect the arbiter.
 ///
 /// ```
 /// # use tumen::testing::TestCluster;
@@ -56,12 +57,12 @@ impl Store {
 }
 
 impl TestArbiter {
-    /// Fails all requests until [`Self::heal`].
+    /// Makes all requests fail until you call [`Self::heal`].
     pub fn stop(&self) {
         self.store.lock().is_down = true;
     }
 
-    /// Leaves the requests of one node unanswered until [`Self::heal`].
+    /// Stops responding to one node's requests until you call [`Self::heal`].
     pub fn cut_off(&self, number: usize) {
         self.store.lock().cut_off.insert(number);
     }
@@ -71,7 +72,7 @@ impl TestArbiter {
         self.store.lock().loses_answers = true;
     }
 
-    /// Ends all faults.
+    /// Removes all faults.
     pub fn heal(&self) {
         let mut store = self.store.lock();
         *store = Store { text: store.text.take(), copy: std::mem::take(&mut store.copy), ..Store::default() };
@@ -82,18 +83,20 @@ impl TestArbiter {
         self.store.lock().text.clone()
     }
 
-    /// Replaces or deletes the record, as a store does that loses writes.
+    /// Replaces or deletes the record, to simulate a store that loses writes.
     pub fn set_record(&self, text: Option<String>) {
         self.store.lock().text = text;
     }
 
-    /// Returns the text of the copy of the children, with a further line for each part. It changes with each write.
+    /// Returns the text of the arbiter's copy of the children, with an additional line for each part. The
+    /// text changes with each write.
     pub fn copy(&self) -> Option<String> {
         let lines = self.store.lock().copy.clone().map(Option::unwrap_or_default).join("\n");
         Some(lines.trim_end().to_owned()).filter(|text| !text.is_empty())
     }
 
-    /// Replaces or deletes that copy. Without it and the record, the next cluster begins empty.
+    /// Replaces or deletes the arbiter's copy of the children. If you delete both the copy and the record,
+    /// the next cluster starts empty.
     pub fn set_copy(&self, text: Option<String>) {
         let text = text.unwrap_or_default();
         let mut lines = text.lines();

@@ -148,8 +148,9 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Gives each node a simulated disk, which keeps its data over restarts and can [stall](TestCluster::stall_disk).
-    /// [`Builder::data_dir`] in the setup does the same, whatever its path is. No file is written.
+    /// Gives each node a simulated disk, which keeps its data across restarts and can
+    /// [stall](TestCluster::stall_disk). Calling [`Builder::data_dir`] in the setup has the same effect,
+    /// regardless of the path. No real file is written.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -164,7 +165,7 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Gives one node these labels, in place of those that the application sets.
+    /// Gives one node these labels, instead of the labels that the application sets.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -185,7 +186,8 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Gives all nodes one [`TestArbiter`], in place of the arbiter in their settings. They find each other through it.
+    /// Gives all nodes a shared [`TestArbiter`], instead of the arbiter in their settings. The nodes discover
+    /// each other through this arbiter.
     pub const fn arbiter(mut self) -> Self {
         self.has_arbiter = true;
         self
@@ -214,8 +216,9 @@ impl TestClusterBuilder {
         self
     }
 
-    /// Pauses tokio's clock, starts the nodes and waits until they have settled. `setup` registers the application on each
-    /// node, at each of its starts. It may change the defaults: 8 partitions, up to three replicas, mode `sync`.
+    /// Pauses tokio's clock, starts the nodes, and waits until they have settled. `setup` registers your
+    /// application on a node, and runs each time a node starts. It may change the defaults, which are 8
+    /// partitions, up to three replicas, and mode `sync`.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};
@@ -225,7 +228,8 @@ impl TestClusterBuilder {
     /// ```
     ///
     /// # Panics
-    /// The runtime has several threads, unlike that of `#[tokio::test]`. A node doesn't start, or there is none.
+    /// The tokio runtime is multi-threaded (the default runtime of `#[tokio::test]` is not), a node fails to
+    /// start, or the cluster has no nodes.
     pub async fn start(self, setup: impl Fn(Builder) -> Builder + Send + Sync + 'static) -> TestCluster {
         let cluster = self.start_nodes(Arc::new(setup), None).await;
         cluster.settle().await;
@@ -391,7 +395,7 @@ impl TestCluster {
         self.number_of(&partition.primary_node.expect("the partition has a primary; call `settle` first"))
     }
 
-    /// Returns the number of the node with this name, for example that of a child.
+    /// Returns the number of the node with this name, for example of the node that runs a child.
     ///
     /// # Panics
     /// There is no such node.
@@ -439,7 +443,7 @@ impl TestCluster {
         self.network.sent_by(self.node(number).id()).dials
     }
 
-    /// Starts a further node and returns its number.
+    /// Starts an additional node and returns its number.
     pub async fn add_node(&self) -> usize {
         let number = self.count();
         let member = self.boot(number).await;
@@ -447,7 +451,8 @@ impl TestCluster {
         number
     }
 
-    /// Replaces the application for nodes that start from now on. With [`Self::rolling_restart`] this is a rolling deploy.
+    /// Replaces the application for nodes that start from now on. Follow it with [`Self::rolling_restart`] to
+    /// simulate a rolling deploy.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};

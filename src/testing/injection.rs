@@ -59,13 +59,14 @@ impl Injection {
         Self::of(Effect::Panic)
     }
 
-    /// The code returns an error before its first line. A hook without a result is skipped, and a hosted actor ends.
+    /// The code returns an error before its first line. A hook that returns no result is skipped, and a
+    /// hosted actor exits.
     pub const fn error() -> Self {
         Self::of(Effect::Error)
     }
 
-    /// The code waits before its first line, until the failure [ends](super::Injected::end). An entity's synchronous query
-    /// does not wait.
+    /// The code blocks before its first line, until you [end](super::Injected::end) the failure. An entity's
+    /// synchronous query is not affected.
     pub const fn hang() -> Self {
         Self::of(Effect::Hang)
     }
@@ -89,7 +90,8 @@ impl Injection {
         }
     }
 
-    /// Only in actors with this `KIND`. That of a hosted actor is the name of its message type, without modules.
+    /// Injects the failure only into actors with this `KIND`. The kind of a hosted actor is the name of its
+    /// message type, without the module path.
     ///
     /// ```
     /// # use tumen::testing::Injection;
@@ -100,19 +102,19 @@ impl Injection {
         self
     }
 
-    /// Only in actors with this role.
+    /// Injects the failure only into actors with this role.
     pub const fn role(mut self, role: Role) -> Self {
         self.role = Some(role);
         self
     }
 
-    /// Only in the child or hosted actor with this name, or the entity with this key.
+    /// Injects the failure only into the child or hosted actor with this name, or the entity with this key.
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
         self
     }
 
-    /// Only on the node with this number, also after its restarts.
+    /// Injects the failure only on the node with this number, including after the node restarts.
     ///
     /// ```
     /// # use {std::time::Duration, tumen::testing::Injection};
@@ -123,7 +125,7 @@ impl Injection {
         self
     }
 
-    /// Only in this hook.
+    /// Injects the failure only into this hook.
     ///
     /// ```
     /// # use tumen::testing::Injection;
@@ -134,25 +136,27 @@ impl Injection {
         self
     }
 
-    /// Only in the handlers of this type of message.
+    /// Injects the failure only into the handlers for this message type.
     pub fn message<M: Message>(mut self) -> Self {
         self.message = Some(M::name());
         self
     }
 
-    /// Only in this method of a [`#[tumen::entity]`](macro@crate::entity), given as `kind.method`. A renamed one keeps its first name.
+    /// Injects the failure only into this method of a [`#[tumen::entity]`](macro@crate::entity), given as
+    /// `kind.method`. For a renamed method, use its original name.
     pub const fn method(mut self, name: &'static str) -> Self {
         self.message = Some(name);
         self
     }
 
-    /// Only this often, in the whole cluster.
+    /// Injects the failure only this many times, counted across the whole cluster.
     pub const fn times(mut self, times: u64) -> Self {
         self.times = Some(times);
         self
     }
 
-    /// Only in one of `runs` runs on average. The cluster's seed chooses them.
+    /// Injects the failure into only one in `runs` runs on average. The cluster's seed chooses which runs
+    /// fail.
     ///
     /// # Panics
     /// `runs` is zero.

@@ -84,8 +84,8 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
         self.record(key, Call::Write(value), call, |_| Reply::Done).await
     }
 
-    /// Runs and records any operation. A call that fails counts as not carried out if its error says that nothing changed.
-    /// Otherwise, and if it is cancelled, it may take effect at any later time.
+    /// Runs and records any operation. A failed call counts as not executed if its error says that nothing
+    /// changed. Any other failed call, and any cancelled call, may take effect at any later time.
     ///
     /// # Errors
     /// The error of the call.
@@ -114,12 +114,13 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
     /// Checks that the history is linearizable.
     ///
     /// # Errors
-    /// The first key whose replies no order explains, or whose search took too long.
+    /// The error identifies the first key whose replies can't be explained by any order of the operations, or
+    /// for which the search took too long.
     pub fn check(&self) -> Result<HistorySummary, Violation<String, V>> {
         self.state.lock().0.check(EFFORT_MAX)
     }
 
-    /// As [`Self::check`].
+    /// Like [`Self::check`], but panics instead of returning an error.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};

@@ -32,10 +32,10 @@ pub struct Group<M> {
 
 /// Replies of the members of a group, each with a reference to the member, in the order of [`Group::members`].
 pub struct GroupReplies<M: Message> {
-    /// Members that answered, with their replies.
+    /// Members that replied, with their replies.
     pub replies: Vec<(RemoteRef<M>, M::Reply)>,
-    /// Members that rejected the message or did not answer in time, with the error. [`Error::changed`] returns whether a
-    /// member may have carried it out.
+    /// Members that rejected the message or did not reply in time, each with the error. [`Error::changed`]
+    /// returns whether the member may have executed the message.
     pub silent: Vec<(RemoteRef<M>, Error)>,
 }
 
@@ -44,9 +44,9 @@ pub struct GroupReplies<M: Message> {
 #[serde(bound = "")]
 #[non_exhaustive]
 pub enum GroupEvent<M> {
-    /// An actor is a member.
+    /// An actor has joined the group, or was already a member when you subscribed.
     Joined(RemoteRef<M>),
-    /// An actor has left or ended, or this node has lost the connection to its node.
+    /// An actor has left the group or exited, or this node has lost the connection to the actor's node.
     Left(RemoteRef<M>),
 }
 
@@ -54,26 +54,26 @@ pub enum GroupEvent<M> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum MemberEvent {
-    /// An actor is a member.
+    /// An actor has joined the group, or was already a member when you subscribed.
     Joined(ActorAddress),
-    /// An actor has left or ended, or this node has lost the connection to its node.
+    /// An actor has left the group or exited, or this node has lost the connection to the actor's node.
     Left(ActorAddress),
 }
 
 /// Number of members to which a message was sent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CastReport {
-    /// Number of members to which the message is on its way.
+    /// Number of members to which the message is in flight.
     pub sent: usize,
-    /// Number of members to which the message was not sent. They have ended, their node cannot be reached, or its queue is
-    /// full.
+    /// Number of members to which the message was not sent, because the member has exited, its node is
+    /// unreachable, or the queue is full.
     pub not_sent: usize,
 }
 
 /// # Groups, presence and topics
 impl Node {
-    /// Returns the group with this name of 1 to 1,024 bytes. A group exists as long as it has members. A member is removed
-    /// when its actor ends or its node is gone.
+    /// Returns the group with this name, which must be 1 to 1,024 bytes long. A group exists for as long as
+    /// it has members. A member is removed when its actor exits or its node is gone.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -148,10 +148,11 @@ impl Admin<'_> {
 }
 
 impl<M: Message> Group<M> {
-    /// Adds an actor to the group until it leaves or ends. The actor's node knows the new member immediately, and other
-    /// nodes know it before any later call or cast from that node. See also [`Self::await_visible`].
+    /// Adds an actor to the group, until the actor leaves the group or exits. The actor's node sees the new
+    /// member immediately. Other nodes see the member before they receive any later call or cast from that
+    /// node. See also [`Self::await_visible`].
     ///
-    /// Returns `false` if the actor was a member before.
+    /// Returns `false` if the actor was already a member.
     ///
     /// # Errors
     /// The node has stopped.
@@ -171,7 +172,8 @@ impl<M: Message> Group<M> {
         members.into_iter().map(RemoteRef::of).collect()
     }
 
-    /// As [`Node::group_events`], with references that take the group's message.
+    /// Like [`Node::group_events`], but the events contain references to which you can send the group's
+    /// message.
     pub fn events(&self) -> Subscription<GroupEvent<M>> {
         Subscription::new(self.node.watch_group(&self.name).map(|event| match event {
             MemberEvent::Joined(member) => GroupEvent::Joined(RemoteRef::of(member)),
@@ -185,8 +187,8 @@ impl<M: Message> Group<M> {
         members.into_iter().map(RemoteRef::of).collect()
     }
 
-    /// Sends a message to all members concurrently and waits for their replies. It has the deadline of a call, by default
-    /// [`Config::call_deadline`](crate::config::Config).
+    /// Sends a message to all members concurrently, and waits for their replies. The deadline is the same as
+    /// for a call, by default [`Config::call_deadline`](crate::config::Config).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -207,7 +209,7 @@ impl<M: Message> Group<M> {
         self.ask_within(message, options.within).await
     }
 
-    /// Does the same with a different deadline.
+    /// Like [`Group::ask`], but with a different deadline.
     ///
     /// # Errors
     /// As [`Group::ask`].

@@ -60,19 +60,19 @@ pub struct PresenceEntry<T> {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PresenceEvent<T> {
-    /// All entries of the room. They replace those of earlier events.
+    /// All entries in the room. This list replaces the entries from earlier events.
     Present(Vec<PresenceEntry<T>>),
-    /// An entry is new, or its node is connected again.
+    /// An entry was added, or the entry's node has reconnected.
     Joined(PresenceEntry<T>),
-    /// An entry has another value.
+    /// An entry's value has changed.
     Updated(PresenceEntry<T>),
-    /// An entry was dropped, or this node has lost the connection to its node.
+    /// An entry was dropped, or this node has lost the connection to the entry's node.
     Left(PresenceEntry<T>),
 }
 
 impl Node {
-    /// Returns the room with this name of 1 to 1,024 bytes, which lists who is online. A room exists as long as it has
-    /// entries, and is independent of a topic or group with the same name.
+    /// Returns the room with this name, which must be 1 to 1,024 bytes long. A room lists who is online. It
+    /// exists for as long as it has entries, and is independent of any topic or group with the same name.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -108,8 +108,8 @@ impl<T: Serialize + DeserializeOwned> Presence<T> {
     /// ```
     ///
     /// # Errors
-    /// The key has more than 255 bytes, or the encoded value more than 1,024. This node has 65,536 entries in all rooms, or
-    /// it has stopped. Nothing changed.
+    /// The key is longer than 255 bytes, the encoded value is longer than 1,024 bytes, this node already has
+    /// 65,536 entries across all rooms, or the node has stopped. Nothing changed.
     pub fn track(&self, key: impl Into<String>, value: T) -> Result<Tracked<T>> {
         let key = key.into();
         let entry =
@@ -146,7 +146,7 @@ impl<T: Serialize + DeserializeOwned> Presence<T> {
 }
 
 impl<T> Presence<T> {
-    /// Waits until all nodes know this node's present entries and their values.
+    /// Waits until all nodes know this node's current entries and their values.
     ///
     /// # Errors
     /// As [`Topic::await_visible`](super::Topic::await_visible).
@@ -166,7 +166,8 @@ impl<T> Presence<T> {
 }
 
 impl<T: Serialize> Tracked<T> {
-    /// Replaces the entry's value. Of several quick updates, other nodes may see only the last. An equal value causes no event.
+    /// Replaces the entry's value. If you make several updates in quick succession, other nodes may see only
+    /// the last one. Setting the same value again causes no event.
     ///
     /// ```no_run
     /// # fn f(me: tumen::topics::Tracked<String>) -> tumen::Result<()> {
@@ -175,7 +176,8 @@ impl<T: Serialize> Tracked<T> {
     /// ```
     ///
     /// # Errors
-    /// The encoded value has more than 1,024 bytes, or the node has stopped. The entry keeps its former value.
+    /// The encoded value is longer than 1,024 bytes, or the node has stopped. The entry keeps its previous
+    /// value.
     pub fn update(&self, value: T) -> Result<()> {
         self.node.exchange().open()?;
         self.entry.set(encode(&self.key, value)?);

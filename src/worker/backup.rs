@@ -57,16 +57,17 @@ use crate::message::{EncodeError, check_key};
 /// }
 /// ```
 pub trait Backup: Replicated {
-    /// Returns the state as parts. Each part consists of a key by which calls reach this worker, and the change that
-    /// restores the data of this key.
+    /// Returns the state as parts. Each part consists of a key by which calls reach this worker, and the
+    /// change that restores the data of that key.
     ///
-    /// - The keys must be in ascending order of their bytes, and each key occurs once. A wrong order fails the backup.
-    /// - Parts up to and including the key `after` may be left out; they are skipped otherwise. `after` is empty in the
-    ///   first call. The method is called once for each 256 KiB of changes, so a large state should start at `after`, as
-    ///   `BTreeMap::range` does.
-    /// - Applying a change twice must have the same effect as applying it once, because a part may be restored again after a
-    ///   failure.
-    /// - A change has at most 8 MiB.
+    /// - The keys must be in ascending byte order, and each key must occur only once. If the order is wrong,
+    ///   the backup fails.
+    /// - You may omit the parts up to and including the key `after`. If you don't, tumen skips them. `after`
+    ///   is empty in the first call. tumen calls the method once for each 256 KiB of changes, so a large
+    ///   state should start at `after`, as `BTreeMap::range` does.
+    /// - Applying a change twice must have the same effect as applying it once, because a part may be
+    ///   restored again after a failure.
+    /// - A change is limited to 8 MiB.
     ///
     /// The primary calls the method between two handlers. Other messages to this kind in the partition wait meanwhile.
     fn parts(&self, after: &[u8]) -> impl Iterator<Item = (Vec<u8>, Self::Change)>;

@@ -134,14 +134,15 @@ impl<W> Context<W> {
         self.info.fence
     }
 
-    /// Returns the fencing token of this worker, which fits a `BIGINT`. Each later primary has a larger one.
-    /// Send it with every write to a system outside the cluster, and let that system reject lower tokens.
+    /// Returns the fencing token of this worker, which fits into a `BIGINT` column. Each later primary has a
+    /// larger token. Send the token with every write to an external system, and have that system reject lower
+    /// tokens.
     #[doc(alias = "fence")]
     pub fn fencing_token(&self) -> FencingToken {
         self.node_handle().runtime().worker_table().fencing_token(self.fence())
     }
 
-    /// Returns the epoch of the partition. It rises each time the primary changes.
+    /// Returns the epoch of the partition, which increases each time the primary changes.
     pub const fn epoch(&self) -> Epoch {
         self.info.fence.epoch
     }

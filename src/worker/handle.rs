@@ -10,17 +10,19 @@ use crate::error::Result;
 use crate::message::Message;
 use crate::tasks::{AsWorker, Handles};
 
-/// A kind of worker. The primary of each partition runs one worker of each kind.
+/// A kind (type) of worker. The primary of each partition runs one worker of each kind.
 ///
-/// [`Handle`] defines the messages that it handles. The state of a worker is lost when it ends, and a partition that moves
-/// starts with a new worker. Implement [`Replicated`](super::Replicated), too, if the state must survive.
+/// [`Handle`] defines the messages that the worker handles. A worker's state is lost when the worker exits,
+/// and a partition that moves starts with a new worker. If the state must survive, also implement
+/// [`Replicated`](super::Replicated).
 #[diagnostic::on_unimplemented(
     message = "`{Self}` is not a worker",
     label = "not a worker",
     note = "put #[tumen::worker(\"kind\")] on its `impl` block, or write `impl Worker for {Self}` with its `KIND`"
 )]
 pub trait Worker: Sized + Send + 'static {
-    /// Name of the kind, unique in the cluster, such as `carts`: 1 to 128 letters, digits and `._-@:`.
+    /// Name of the kind, such as `carts`. It must be unique in the cluster, and consists of 1 to 128 letters,
+    /// digits and `._-@:`.
     const KIND: &'static str;
 
     /// The backoff between restarts, and the timeouts for starts, handlers and stops. A failed worker restarts without
@@ -64,7 +66,8 @@ pub trait Worker: Sized + Send + 'static {
     }
 }
 
-/// Handler of a worker for messages of one type. A worker runs one handler at a time, so `&mut self` needs no lock.
+/// A worker's handler for messages of one type. A worker runs one handler at a time, so `&mut self` needs no
+/// lock.
 ///
 /// ```
 /// # use tumen::prelude::*;
@@ -94,10 +97,12 @@ pub trait Handle<M: Message>: Worker {
     /// Handles the message or rejects it.
     ///
     /// # Errors
-    /// [`Error::rejected`](crate::Error::rejected) means that nothing changed. The caller receives the reason. If a call
-    /// that the handler made itself fails, the caller receives that error as text, and the runtime does not repeat the
-    /// message. After a panic the caller receives [`CallError::WorkerFailed`](crate::CallError::WorkerFailed), and the
-    /// worker is restarted.
+    /// Return [`Error::rejected`](crate::Error::rejected) to tell the caller that nothing changed. The caller
+    /// receives the reason.
+    ///
+    /// If a nested call from the handler fails, the caller receives that error as text, and tumen doesn't
+    /// retry the message. If the handler panics, the caller receives
+    /// [`CallError::WorkerFailed`](crate::CallError::WorkerFailed), and the worker is restarted.
     fn handle(&mut self, message: M, cx: &mut Context<Self>)
     -> impl Future<Output = Result<M::Reply>> + Send;
 }

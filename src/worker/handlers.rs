@@ -42,7 +42,8 @@ use crate::node::Application;
 /// Answers a message of one type without changing the worker.
 pub(super) type AnswerQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;
 
-/// The messages that a worker handles. The builder passes it to a closure: `.worker::<Carts>(|w| w.handles::<Add>())`.
+/// The messages that a worker handles. The builder passes this list to your closure:
+/// `.worker::<Carts>(|w| w.handles::<Add>())`.
 pub struct WorkerHandlers<W> {
     table: MessageTable,
     merge: Option<MergeFunction<W>>,
@@ -54,7 +55,7 @@ impl<W: Worker> WorkerHandlers<W> {
         Self { table: MessageTable::empty(), merge: None, routes: Vec::new() }
     }
 
-    /// Registers messages of type `M`. A repeated registration has no further effect.
+    /// Registers messages of type `M`. Registering the same type again has no effect.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -73,7 +74,8 @@ impl<W: Worker> WorkerHandlers<W> {
         self
     }
 
-    /// Registers messages of type `M` that change nothing. The primary answers them, and any other replica can.
+    /// Registers read-only messages of type `M`. The primary serves these queries, and any other replica can
+    /// serve them too.
     #[must_use]
     pub fn queries<M: Message>(mut self) -> Self
     where
@@ -85,8 +87,8 @@ impl<W: Worker> WorkerHandlers<W> {
         self
     }
 
-    /// As [`Self::handles`], and accepts the message as JSON at `POST /workers/{kind}/{key}/{name}`. The name has 1 to 128
-    /// letters, digits and `._-@:`.
+    /// Like [`Self::handles`], but also accepts the message as JSON at `POST /workers/{kind}/{key}/{name}`.
+    /// The name consists of 1 to 128 letters, digits and `._-@:`.
     #[must_use]
     pub fn handles_http<M: Message>(mut self, name: &'static str) -> Self
     where

@@ -60,18 +60,18 @@ pub struct Kept {
     pub version: u64,
 }
 
-/// Stores or deletes a value, but only if the key's present value is the expected one.
+/// Stores or deletes a value, but only if the key's current value is the expected one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompareAndSet {
     /// The key.
     pub key: Bytes,
-    /// Condition on the present value.
+    /// The condition that the current value must meet.
     pub expected: Precondition,
     /// New value. `None` deletes the key.
     pub value: Option<Value>,
 }
 
-/// Condition on the present value of a key.
+/// A condition on the current value of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Precondition {
     /// The key has no value.
@@ -89,7 +89,8 @@ pub enum Compared {
     Stored(Stored),
     /// The key has no value now. It may have had none before.
     Removed,
-    /// The condition does not hold. Nothing changed. Contains the version of the present value, or `None` if there is none.
+    /// The condition was not met, so nothing changed. Contains the version of the current value, or `None` if
+    /// the key has no value.
     Differs(Option<u64>),
 }
 

@@ -49,7 +49,7 @@ use crate::message::encode;
 /// ```
 /// # use std::collections::BTreeMap;
 /// # use tumen::prelude::*;
-/// /// When it was written, by the writer's clock, and what: the greater of two wins, so equal times are decided alike too.
+/// /// The time of the write by the writer's clock, and the value. The greater pair wins, which also breaks ties.
 /// type Written = (u64, Option<String>);
 ///
 /// #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ use crate::message::encode;
 ///
 /// impl Merge for Settings {
 ///     fn merge(&self, other: Self) -> Vec<Self::Change> {
-///         // What is newer there than here, or not here at all.
+///         // The other state's entries that are newer than ours, or that we don't have.
 ///         other.0.into_iter().filter(|(key, theirs)| self.0.get(key).is_none_or(|ours| ours < theirs)).collect()
 ///     }
 /// }
@@ -92,7 +92,7 @@ use crate::message::encode;
 ///
 /// Node::builder("shop", "node-1").replicated::<Settings>(|w| w.handles::<Put>().merges());
 ///
-/// // What the rules above say:
+/// // The requirements above:
 /// fn join(mut one: Settings, other: &Settings) -> Settings {
 ///     one.merge(other.clone()).into_iter().for_each(|change| one.apply(change));
 ///     one
@@ -106,13 +106,16 @@ use crate::message::encode;
 ///
 /// A set that only grows returns the missing elements: `other.0.difference(&self.0).cloned().collect()`.
 pub trait Merge: Replicated {
-    /// Returns the changes after which this state also contains the data of the other one. The method itself changes
-    /// nothing. The worker commits the changes afterwards, as if a handler had made them.
+    /// Returns the changes that add the other state's data to this state. The method itself changes nothing.
+    /// The worker commits the changes afterwards, as if a handler had made them. Each change is limited to 8
+    /// MiB.
     ///
-    /// The primary calls the method between two handlers. Other messages to this kind of worker in the partition wait
-    /// meanwhile. A large state is merged on a thread that delays no other work. If the method panics, or the other state
-    /// cannot be read, the node logs an error and discards that state. The worker then continues unchanged. A change has at
-    /// most 8 MiB.
+    /// The primary calls this method between two handlers. Other messages to this kind of worker in the
+    /// partition wait in the meantime. A large state is merged on a separate thread, so that it doesn't delay
+    /// other work.
+    ///
+    /// If the method panics, or the other state can't be decoded, the node logs an error and discards the
+    /// other state. The worker then continues unchanged.
     fn merge(&self, other: Self) -> Vec<Self::Change>;
 }
 

@@ -95,9 +95,9 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
 
     /// Version of the state's type. Default: 0.
     ///
-    /// Fields and variants are identified by their names. For most changes serde's attributes are enough:
-    /// `#[serde(default)]` for a new field, and `#[serde(alias = "..")]` for a renamed one. For other changes, raise this
-    /// number and convert older states in [`Self::migrate`].
+    /// Fields and variants are identified by their names. For most changes, serde's attributes are enough:
+    /// `#[serde(default)]` for a new field, and `#[serde(alias = "..")]` for a renamed one. For other
+    /// changes, increase this number and convert old states in [`Self::migrate`].
     const STATE_VERSION: u32 = 0;
 
     /// Whether tumen checks that each change can be decoded, before it commits the change. [`Context::commit`] then
@@ -212,8 +212,8 @@ pub trait Replicated: Worker + Default + Serialize + DeserializeOwned + Sync {
     }
 }
 
-/// A message that only reads. The primary answers it. Any other replica can answer it, too, if the caller accepts slightly
-/// older data.
+/// A read-only message. The primary serves it. Any other replica can serve it too, if the caller accepts
+/// slightly stale data.
 #[diagnostic::on_unimplemented(
     message = "the worker `{Self}` has no query for this message",
     label = "no query",

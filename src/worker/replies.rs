@@ -6,19 +6,19 @@ use crate::replies::ReplyTo;
 
 /// # Later replies
 impl<W> Context<W> {
-    /// As [`ChildContext::reply_later`](crate::ChildContext::reply_later).
+    /// Works like [`ChildContext::reply_later`](crate::ChildContext::reply_later).
     ///
     /// # Errors
-    /// Always: [`Error::ReplyLater`], or as [`Self::keep_reply`].
+    /// The method always returns an error: either [`Error::ReplyLater`], or an error of [`Self::keep_reply`].
     pub fn reply_later<R: 'static>(&mut self, keep: impl FnOnce(ReplyTo<R>)) -> Result<R> {
         keep(self.keep_reply()?);
         Err(Error::ReplyLater)
     }
 
-    /// As [`ChildContext::keep_reply`](crate::ChildContext::keep_reply).
+    /// Works like [`ChildContext::keep_reply`](crate::ChildContext::keep_reply).
     ///
     /// # Errors
-    /// As there, or the worker is replicated.
+    /// The method fails in the same cases as for a child, and also if the worker is replicated.
     pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
         if self.is_replicated() {
             return Err(Error::refused(

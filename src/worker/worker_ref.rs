@@ -97,7 +97,7 @@ impl<W: Worker> WorkerRef<W> {
         Self { node: node.clone(), address, options: node.call_options(), worker: PhantomData }
     }
 
-    /// Returns a reference whose calls have another deadline, or an idempotency key.
+    /// Returns a reference whose calls have a different deadline, or an idempotency key.
     #[must_use]
     pub fn with_options(&self, options: CallOptions) -> Self {
         Self { options, ..self.clone() }
@@ -126,7 +126,8 @@ impl<W: Replicated> WorkerRef<W> {
         self.with_options(CallOptions { idempotency_key: Some(key), ..self.options })
     }
 
-    /// As [`Self::with_idempotency_key`], with a text or bytes as the key: `carts.once_for("order-7")?.add(item)`.
+    /// Like [`Self::with_idempotency_key`], but takes a string or bytes as the key:
+    /// `carts.once_for("order-7")?.add(item)`.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -144,8 +145,8 @@ impl<W: Replicated> WorkerRef<W> {
         Ok(self.with_idempotency_key(IdempotencyKey::new(key).map_err(Error::invalid)?))
     }
 
-    /// Calls a query on a replica that is at most `max_age` old: `carts.replica(max_age).count()`. It needs a reference by
-    /// key. See [`Node::read_replica`].
+    /// Runs a query on a replica whose data is at most `max_age` old: `carts.replica(max_age).count()`. This
+    /// works only for a reference that you created from a key. See [`Node::read_replica`].
     pub fn replica(&self, max_age: Duration) -> W::MethodsVia<WorkerReplica<'_, W>>
     where
         W: ActorMethods,

@@ -30,15 +30,19 @@ enum Source {
 }
 
 impl Schedule {
-    /// Runs at a period of at least 100 ms, counted from the time at which the child first set the schedule.
+    /// Runs periodically. The period must be at least 100 ms, and is counted from the time at which the child
+    /// first set the schedule.
     pub const fn every(period: Duration) -> Self {
         Self { source: Source::Every(period), lateness_max: Duration::MAX }
     }
 
-    /// Runs at the times of a cron expression in UTC. `"30 4 * * MON"` is each Monday at 04:30, and a sixth field in front is
-    /// the second. The dialect is Vixie cron's, so Sunday is 0 or 7, with steps such as `0/15`. Needs the feature `cron`.
+    /// Runs according to a cron expression, in UTC. For example, `"30 4 * * MON"` means every Monday at
+    /// 04:30. An optional sixth field at the front gives the second. This method requires the Cargo feature
+    /// `cron`.
     ///
-    /// Write weekdays by name, because Quartz gives them other numbers. The node logs the next three runs.
+    /// The syntax is that of Vixie cron, so Sunday is 0 or 7, and you can use steps such as `0/15`. Write
+    /// weekdays by name, because Quartz numbers them differently. The node logs the times of the next three
+    /// runs.
     ///
     /// ```
     /// let mondays = tumen::Schedule::cron("30 4 * * MON");
@@ -261,7 +265,8 @@ impl ScheduledRun {
         UNIX_EPOCH + Duration::from_millis(self.due_ms)
     }
 
-    /// Returns the number of this attempt, from 1. Earlier ones may have done none, some or all of the work.
+    /// Returns the number of this attempt, starting at 1. Earlier attempts may have done none, some or all of
+    /// the work.
     pub const fn attempt(&self) -> u32 {
         self.attempt
     }

@@ -57,10 +57,11 @@ impl Admin<'_> {
         Ok(balance)
     }
 
-    /// As [`Self::load_balance`], and adds the moves of [`Self::rebalance_partitions`] and [`Self::rebalance_children`].
+    /// Like [`Self::load_balance`], but also includes the moves that [`Self::rebalance_partitions`] and
+    /// [`Self::rebalance_children`] would make.
     ///
     /// # Errors
-    /// The leader does not answer.
+    /// The leader doesn't respond.
     pub async fn preview_rebalance(self) -> Result<LoadBalance> {
         let snapshot = self.node.cluster().require_snapshot()?;
         let mut balance = self.load_balance().await?;

@@ -37,7 +37,7 @@ pub struct RebalanceOutcome {
     pub version: Version,
     /// `true` if there is a new snapshot, `false` if nothing had to change.
     pub changed: bool,
-    /// Number of moves, with the lower bound for any assignment.
+    /// The number of moves, together with a lower bound on the moves that any assignment would need.
     pub certificate: Certificate,
 }
 
@@ -108,7 +108,7 @@ impl Admin<'_> {
     /// Returns the moves that would result if `add` nodes joined and the nodes in `remove` left. The method changes nothing.
     ///
     /// # Errors
-    /// There are no partitions yet, a name in `remove` is not that of a member, or the cluster has no leader.
+    /// There are no partitions yet, a node in `remove` is not a member, or the cluster has no leader.
     pub async fn preview(self, add: u32, remove: Vec<NodeName>) -> Result<Preview> {
         match self
             .node

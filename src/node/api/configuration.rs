@@ -22,8 +22,8 @@ pub struct ClusterConfig<'a> {
 
 /// # Shared configuration
 impl Node {
-    /// Returns the configuration that all nodes share, for values such as feature switches. [`Node::config`] has this node's
-    /// settings.
+    /// Returns the configuration that all nodes share, for values such as feature flags. For this node's own
+    /// settings, see [`Node::config`].
     pub const fn cluster_config(&self) -> ClusterConfig<'_> {
         ClusterConfig { node: self }
     }
@@ -64,11 +64,11 @@ impl Node {
         Ok(FencingToken(number + self.runtime().lease_guard().restore_pause().number_floor()))
     }
 
-    /// Returns the metadata under a key, as far as this node knows. This is a local read. `None` if there is none.
+    /// Returns the metadata under a key as this node knows it, or `None` if the key has no value. This is a
+    /// local read.
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`. A node that has no
-    /// value and can't know whether there is one returns the error of [`Node::informed`].
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`. If this node has no value for the key and can't tell whether one exists, the method returns the same error as [`Node::informed`].
     pub fn get_meta<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>> {
         let key = Name::new(key)?;
         let meta = self.names().meta(&key);
@@ -79,10 +79,10 @@ impl Node {
         decoded.map_err(|why| Error::refused(format!("the metadata under {key} has a different type: {why}")))
     }
 
-    /// Deletes the metadata under a key. Returns whether there was any.
+    /// Deletes the metadata under a key. Returns whether the key had a value.
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Name`]: the directory of the key does not answer.
+    /// [`Error::BadName`]: the key is invalid. [`Error::Name`]: the name directory (the shard of the registry) that stores the key doesn't respond.
     pub async fn delete_meta(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         let key = Name::new(key)?;
         self.names().remove_meta(&key, self.config().call_deadline).await.explained(self.runtime())
@@ -150,8 +150,8 @@ impl ClusterConfig<'_> {
     /// Returns the value of a key as this node knows it, or `None` if there is none. This is a local read that never waits.
     ///
     /// # Errors
-    /// The value has a different type. Or the node has no value and can't know whether there is one, because it has not joined
-    /// or reaches no majority.
+    /// The value is not a `T`. The method also fails if this node has no value for the key and can't tell
+    /// whether one exists, because the node hasn't joined yet or can't reach a majority.
     pub fn get<T: DeserializeOwned>(self, key: &str) -> Result<Option<T>> {
         let runtime = self.node.runtime();
         match runtime.configuration().with_entry(key, |entry| entry.map(decode_entry)) {

@@ -64,11 +64,11 @@ impl Admin<'_> {
         }
     }
 
-    /// Begins to drain a node and returns once the drain is committed. [`Admin::drain_progress`] returns the progress. A
-    /// repeated call has no further effect.
+    /// Starts draining a node, and returns once the cluster has committed that decision.
+    /// [`Admin::drain_progress`] returns the progress. Calling this method again has no further effect.
     ///
     /// # Errors
-    /// No member has this name, or the cluster has no leader: nothing changed.
+    /// No member has this name, or the cluster has no leader. Nothing changed.
     pub async fn begin_drain(self, node: &NodeName, leave: bool) -> Result<()> {
         if !self.node.orders().supports_node_orders(node) {
             let orders = self.node.orders().clone();

@@ -156,10 +156,11 @@ impl Admin<'_> {
         Ok(preview)
     }
 
-    /// Returns the partitions and directories that are lost or stalled, have no primary, or have rows that no replica can read.
+    /// Returns the partitions and name directories (shards of the registry) that are lost or stalled, have no
+    /// primary, or have rows that no replica can read.
     ///
     /// # Errors
-    /// This node knows no snapshot, or reaches no majority of the voters.
+    /// This node doesn't know a partition assignment (snapshot) yet, or can't reach a majority of the voters.
     pub async fn partitions_with_losses(self) -> Result<Vec<PartitionId>> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
         self.node.cluster().check_majority()?;

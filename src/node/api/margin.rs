@@ -9,7 +9,8 @@ use crate::error::{Error, Result};
 
 /// # The margin
 impl Admin<'_> {
-    /// Returns how many nodes and zones may fail while the cluster continues to serve everything.
+    /// Returns the cluster's margin: how many nodes and zones can fail while the cluster continues to serve
+    /// everything.
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -19,7 +20,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// This node reaches no leader, or the leader runs an older version.
+    /// This node can't reach a leader, or the leader runs an older version.
     pub async fn margin(self) -> Result<Margin> {
         self.node.inquiries().margins.margin().await
     }

@@ -51,16 +51,18 @@ pub struct MessageGap {
     pub from: String,
     /// The receiving partition.
     pub to: String,
-    /// Number of messages that have arrived, although the change that sent them is lost.
+    /// Number of messages that have arrived, although the change that sent them was lost.
     pub without_cause: u64,
-    /// Number of messages that were sent, and that the receiving partition has lost with their effects.
+    /// Number of messages that were sent, but that the receiving partition has lost, together with the
+    /// changes that they caused.
     pub missing: u64,
 }
 
 /// # Messages and effects
 impl Admin<'_> {
-    /// Compares the outboxes and inboxes of all partitions. They differ only if acknowledged writes were lost, as in a recovery
-    /// or an accepted loss. The numbers cover all losses since the last restore. The application may run meanwhile.
+    /// Compares the outboxes and inboxes of all partitions. They differ only if acknowledged writes were
+    /// lost, for example in a recovery or when an operator accepted a loss. The numbers cover all losses
+    /// since the last restore. Your application can keep running during the check.
     ///
     /// # Errors
     /// This node has no snapshot yet.

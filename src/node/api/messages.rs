@@ -13,10 +13,11 @@ use tumen_core::cluster::backup::restore::Note;
 use tumen_core::cluster::feature::Feature;
 
 impl Admin<'_> {
-    /// Counts the messages that entities have [sent](crate::EntityContext::send) and that are not handled yet.
+    /// Counts the durable messages that entities have [sent](crate::EntityContext::send) and that have not
+    /// been handled yet.
     ///
     /// # Errors
-    /// A partition did not answer: see [`Node::call`].
+    /// A partition did not respond. See [`Node::call`].
     pub async fn message_backlog(&self) -> Result<MessageBacklog> {
         let all: Backlog = self.node.message_client().backlogs().await?.into_iter().sum();
         let age = all.age(self.node.runtime().lease_guard().clock().unix());
@@ -34,7 +35,8 @@ impl Admin<'_> {
         self.node.message_client().list_letters(false, after, limit).await
     }
 
-    /// As [`Self::failing_messages`], for the messages that no handler accepted.
+    /// Like [`Self::failing_messages`], but lists the dead letters, which are the messages that no handler
+    /// accepted.
     ///
     /// # Errors
     /// As [`Self::failing_messages`].
@@ -81,8 +83,9 @@ impl Admin<'_> {
         self.node.message_client().order_letter(id, Order::Discard).await
     }
 
-    /// Lists up to `limit` unfinished effects, in pages as [`Self::failing_messages`]. With `entity`, such as `order/7`, it
-    /// lists only those of that entity, even if it was deleted.
+    /// Lists up to `limit` unfinished effects. Paging works as in [`Self::failing_messages`]. If you pass
+    /// `entity`, such as `order/7`, the method lists only that entity's effects, even if the entity was
+    /// deleted.
     ///
     /// # Errors
     /// As [`Self::delayed_messages`].
@@ -95,10 +98,11 @@ impl Admin<'_> {
         self.node.message_client().list_effects(entity, after, limit).await
     }
 
-    /// Lists the [projections](crate::entity::Projected) with their lag. A partition that doesn't answer counts as not started.
+    /// Lists the [projections](crate::entity::Projected) with their lag. A partition that doesn't respond
+    /// counts as not started.
     ///
     /// # Errors
-    /// This node is in no cluster yet.
+    /// This node hasn't joined a cluster yet.
     pub async fn projections(&self) -> Result<Vec<ProjectionStatus>> {
         self.node.message_client().list_projections().await
     }

@@ -57,10 +57,10 @@ pub enum NameEvent {
         name: Name,
         /// Fencing token of the claim.
         fence: FencingToken,
-        /// The new value, as far as this node knows. `None` if the name has no holder now.
+        /// The new value, as far as this node knows. `None` if no actor currently holds the name.
         value: Option<Bytes>,
     },
-    /// A name has lost its holder.
+    /// The actor that held a name no longer holds it.
     Unregistered {
         /// The name.
         name: Name,
@@ -70,12 +70,12 @@ pub enum NameEvent {
         node: Option<NodeBoot>,
         /// The reason.
         reason: Reason,
-        /// `true` if the name belongs to a child that is started again.
+        /// `true` if the name belongs to a child that will be restarted.
         goes_on: bool,
     },
     /// This subscriber was too slow, so events were dropped. Call [`Node::registered`] to get the current names.
     Missed {
-        /// Number of events that were left out.
+        /// Number of events that were skipped.
         count: u64,
     },
 }
@@ -86,9 +86,11 @@ pub enum NameEvent {
 pub struct Down {
     /// The name.
     pub name: Name,
-    /// The reason. A node that had fallen far behind doesn't know it, and reports [`Reason::Normal`].
+    /// The reason. If this node had fallen far behind, it doesn't know the reason, and reports
+    /// [`Reason::Normal`].
     pub reason: Reason,
-    /// `true` if the name belongs to a child that restarts or moves. Otherwise the monitor has ended.
+    /// `true` if the name belongs to a child that is restarting or moving. If `false`, the monitor has been
+    /// removed.
     pub will_restart: bool,
 }
 

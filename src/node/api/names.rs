@@ -43,8 +43,8 @@ impl Node {
         self.names().table().lookup_with(name.as_ref(), |name, found| registration(name.clone(), found))
     }
 
-    /// Returns at most `limit` names that have this prefix and a holder, ordered by name. This is a local read: see
-    /// [`Node::informed`].
+    /// Returns at most `limit` registered names with this prefix, ordered by name. Only names that an actor
+    /// currently holds are included. This is a local read: see [`Node::informed`].
     pub fn registered(&self, prefix: impl AsRef<[u8]>, limit: usize) -> Vec<Registration> {
         let has_holder = |_: &Name, standing: &NameEntry| standing.holder_node().is_some();
         let found = self.names().table().select(prefix.as_ref(), limit, has_holder);
@@ -162,9 +162,10 @@ impl Admin<'_> {
         deleted
     }
 
-    /// Returns the children whose saved state or schedules were deleted by [`escalate`](crate::ChildSpec::escalate), or because
-    /// another kind took their name, sorted. Health reports them until they are [dismissed](Self::dismiss_dropped_states). This is
-    /// a local read.
+    /// Returns a sorted list of the children whose saved state or schedules were deleted, either by
+    /// [`escalate`](crate::ChildSpec::escalate) or because a child of another kind took their name. The
+    /// health check reports these children until you [dismiss](Self::dismiss_dropped_states) them. This is a
+    /// local read.
     pub fn dropped_states(&self) -> Vec<ChildState> {
         self.node.names().table().notes(Register::Dropped).iter().map(ChildState::of).collect()
     }

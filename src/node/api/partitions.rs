@@ -46,8 +46,9 @@ impl Node {
 
 /// # Partitions
 impl Admin<'_> {
-    /// Returns the version of the newest snapshot that this node knows. Zero before the first one. Do not confuse it with
-    /// [`Partition::epoch`], which counts the primaries of one partition.
+    /// Returns the version of the newest snapshot (the committed partition assignment) that this node knows,
+    /// or zero before the first snapshot. Don't confuse this version with [`Partition::epoch`], which counts
+    /// the primaries of one partition.
     pub fn current_epoch(self) -> Version {
         self.node.runtime().snapshots().version()
     }

@@ -19,7 +19,7 @@ use crate::error::{Error, Result};
 pub struct ReplicaComparison {
     /// The results, by partition. Partitions without a primary are omitted.
     pub report: Report,
-    /// Members that did not answer. The partitions that they lead were not compared.
+    /// Members that did not respond. The partitions for which they are the primary were not compared.
     pub unreachable: Vec<NodeName>,
 }
 
@@ -29,14 +29,14 @@ impl ReplicaComparison {
         Self { report, unreachable }
     }
 
-    /// Returns whether all members answered, and all replicas were compared and are equal.
+    /// Returns whether all members responded, and all replicas were compared and are equal.
     pub fn is_equal(&self) -> bool {
         self.unreachable.is_empty() && self.report.is_equal()
     }
 }
 
-/// A running comparison, which also brings the replicas up to date. Await it to get the report. The work continues if it is
-/// dropped.
+/// A comparison in progress, which also brings the replicas up to date. Await this value to get the report.
+/// The work continues even if you drop it.
 #[derive(Debug)]
 pub struct SyncTask(JoinHandle<Option<Report>>);
 
@@ -54,12 +54,13 @@ impl Future for SyncTask {
 
 /// # Replicas
 impl Admin<'_> {
-    /// Brings every replica of each partition that this node leads up to date, and compares them. The method returns
-    /// immediately. Await its result to get the report.
+    /// Brings every replica up to date and compares the replicas, for each partition whose primary is on this
+    /// node. The method returns immediately. Await its result to get the report.
     ///
-    /// The partitions are compared one after the other, each at a single position of its log. Writes continue meanwhile. The
-    /// hash covers the state as written by [`Replicated::snapshot`](crate::Replicated::snapshot), and the record of the
-    /// requests that were carried out. It is meaningful only if equal states are always written in the same way.
+    /// The partitions are compared one at a time, each at a single position in its log. Writes continue
+    /// during the comparison. The hash covers the state as written by
+    /// [`Replicated::snapshot`](crate::Replicated::snapshot), and the record of the requests that were
+    /// executed. The comparison is meaningful only if equal states are always serialised in the same way.
     ///
     /// # Panics
     /// The method was called outside a tokio runtime.
@@ -82,10 +83,11 @@ impl Admin<'_> {
         Ok(ReplicaComparison::run(self.node.runtime(), &members, None).await)
     }
 
-    /// Brings every replica of one partition up to date and compares them. Any node can lead the partition.
+    /// Brings every replica of one partition up to date, and compares the replicas. The partition's primary
+    /// can be on any node.
     ///
     /// # Errors
-    /// The partition does not exist, there is no snapshot yet, or the partition has no primary that answers.
+    /// The partition doesn't exist, there is no snapshot yet, or the partition has no primary that responds.
     pub async fn push_partition(self, partition: PartitionId) -> Result<ReplicaComparison> {
         let missing = || Error::NotFound(format!("there is no partition {partition}"));
         let snapshot = self.node.snapshot().ok_or_else(missing)?;
@@ -98,8 +100,8 @@ impl Admin<'_> {
         }
     }
 
-    /// Returns the transfers of state snapshots and of missed log entries in the cluster, including waiting ones, and the
-    /// members that did not answer.
+    /// Returns the cluster's transfers of state snapshots and of missed log entries, both in progress and
+    /// queued. The second list contains the members that did not respond.
     pub async fn moves(self) -> (Vec<Shown>, Vec<NodeName>) {
         let members =
             self.node.cluster().serving_members().unwrap_or_else(|_| vec![self.node.name().clone()]);

@@ -49,11 +49,13 @@ pub struct LeaseStatus {
 pub enum LeaseReason {
     /// The lease is automatic, and has its minimum length.
     Automatic,
-    /// The lease is automatic, and longer because of slow round trips or disks, late renewals, many members or older nodes.
+    /// The lease is automatic, and was lengthened because of slow round trips, slow disks, late renewals, a
+    /// large number of members, or nodes with an older version.
     Lengthened,
     /// A user has set the length.
     Set,
-    /// The cluster keeps the lease that it had before its upgrade, or it began in an older format.
+    /// The cluster has kept the lease that it had before an upgrade, or it was bootstrapped with an older
+    /// data format.
     Inherited,
 }
 
@@ -70,7 +72,7 @@ pub struct UpgradeOutcome {
 }
 
 impl LeaseReason {
-    /// Returns the name in JSON and metrics.
+    /// Returns the name that this reason has in JSON and in metrics.
     pub const fn code(self) -> &'static str {
         match self {
             Self::Automatic => "automatic",
@@ -83,19 +85,22 @@ impl LeaseReason {
 
 /// # Settings, upgrades and secrets
 impl Admin<'_> {
-    /// Changes a setting of the running cluster: the mode, the number of replicas, or the strategy that places them. The
-    /// voters commit the change with a snapshot, and it survives restarts. From then on it takes precedence over the values
-    /// with which nodes are started.
+    /// Changes a setting of the running cluster: the mode, the number of replicas, or the strategy that
+    /// places the replicas. The voters commit the change together with a partition assignment (snapshot), so
+    /// it survives restarts. From then on, the new value takes precedence over the values with which nodes
+    /// are started.
     ///
-    /// - A new **mode** applies when this method returns. Its guarantee covers all writes that are acknowledged afterwards,
-    ///   and all that were acknowledged before. Each partition pauses for a moment, twice for `strong`, and calls wait
-    ///   meanwhile.
-    /// - **Replicas** are created or removed after this method returns. [`Node::health`](crate::Node::health) shows when all of them count.
+    /// - A new **mode** is in effect when this method returns. Its guarantee covers both the writes that are
+    ///   acknowledged afterwards and those that were acknowledged before. Each partition pauses briefly
+    ///   (twice for `strong`), and calls wait in the meantime.
+    /// - **Replicas** are created or removed after this method returns. [`Node::health`](crate::Node::health)
+    ///   shows when all replicas count for quorums.
     ///
     /// # Errors
-    /// Nothing changed: the value is invalid, a member runs an older version that does not support the change, a primary did
-    /// not stop serving in time, or the cluster has no leader. [`Error::NoAnswer`]: the change may still be applied.
-    /// Repeating the call is safe.
+    /// The value is invalid, a member runs an older version that doesn't support the change, a primary did
+    /// not stop serving in time, or the cluster has no leader. In these cases, nothing changed.
+    ///
+    /// After [`Error::NoAnswer`], the change may still be applied. It is safe to retry the call.
     pub async fn set_cluster_setting(self, setting: ClusterSetting) -> Result<SettingChanged> {
         let what = format!("set cluster setting {setting}");
         let done = self.node.cluster_settings().change_setting(setting).await;
@@ -103,9 +108,9 @@ impl Admin<'_> {
         done
     }
 
-    /// Returns the settings with which this node was started and that have a different value in the cluster. The cluster's
-    /// value applies. The result contains only settings that were configured on this node, and it is empty before the node
-    /// knows a snapshot.
+    /// Returns the settings for which this node was started with a different value than the cluster has. The
+    /// cluster's value is the one that applies. The result contains only settings that were configured
+    /// explicitly on this node, and is empty until the node knows a snapshot.
     pub fn setting_differences(self) -> Vec<Difference> {
         self.node.cluster_settings().differences()
     }
@@ -161,7 +166,8 @@ impl Admin<'_> {
         Floor::of(self.node.runtime().configuration().view().configuration())
     }
 
-    /// Returns the lease in force, and the reason for its length. `None`: this node knows no snapshot yet.
+    /// Returns the lease that is currently in effect, and the reason for its length. Returns `None` if this
+    /// node doesn't know a snapshot yet.
     pub fn lease(self) -> Option<LeaseStatus> {
         let snapshot = self.node.snapshot()?;
         let setting = self.node.cluster_settings().lease_under(&snapshot);
@@ -210,7 +216,8 @@ impl Admin<'_> {
         }
     }
 
-    /// Returns the format in which the cluster stores its data. `None`: this node knows no snapshot yet.
+    /// Returns the format in which the cluster stores its data, or `None` if this node doesn't know a
+    /// snapshot yet.
     pub fn data_format(self) -> Option<Format> {
         self.node.snapshot().map(|snapshot| snapshot.format())
     }

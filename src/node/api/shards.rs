@@ -82,11 +82,13 @@ impl Admin<'_> {
         }
     }
 
-    /// Deletes the saved state and the schedules of the shards that a resize has removed, and of the children that they owned. For
-    /// a paused set, these are all shards. Returns the indexes that had a state.
+    /// Deletes the saved state and the schedules of the shards that a resize has removed, and of those
+    /// shards' children. For a paused set, this applies to all shards. Returns the indexes of the shards that
+    /// had state.
     ///
     /// # Errors
-    /// There is no such set, it is resizing, or its directory does not answer.
+    /// The set doesn't exist, it is being resized, or its name directory (a shard of the registry) doesn't
+    /// respond.
     pub async fn purge_shards(&self, set: impl AsRef<str>) -> Result<Vec<u32>> {
         let set = Name::new(set.as_ref())?;
         let known = self.changeable(&set).await?;

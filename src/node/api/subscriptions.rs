@@ -43,8 +43,8 @@ impl Node {
         T::subscribe(self)
     }
 
-    /// Sends events of one type to an actor of your own, in order, until the actor or the node ends. The mailbox of a ractor
-    /// actor has no limit, so the actor must keep up.
+    /// Sends events of one type to your own actor, in order, until the actor exits or the node stops. The
+    /// mailbox of a ractor actor is unbounded, so your actor must keep up with the events.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -21,7 +21,7 @@ impl Admin<'_> {
     /// Returns each member's supervision tree, with its actors grouped by kind.
     ///
     /// # Errors
-    /// [`Error::NotFound`]: the query names a node that is no member.
+    /// [`Error::NotFound`]: the node in the query is not a member.
     pub async fn tree(self, query: TreeQuery) -> Result<ClusterTree> {
         let node = self.node;
         let mut names = self.members_including(query.node.as_deref())?;

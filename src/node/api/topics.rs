@@ -44,7 +44,8 @@ pub struct DeliveryPermit {
 }
 
 impl Node {
-    /// Returns the topic with this name of 1 to [`TOPIC_NAME_LEN_MAX`](crate::node::TOPIC_NAME_LEN_MAX) bytes, for values of type `T`.
+    /// Returns the topic with this name, for values of type `T`. The name must be 1 to
+    /// [`TOPIC_NAME_LEN_MAX`](crate::node::TOPIC_NAME_LEN_MAX) bytes long.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -85,10 +86,12 @@ impl Admin<'_> {
 }
 
 impl<T: Serialize + DeserializeOwned> Topic<T> {
-    /// Publishes `value` to all subscribers on all nodes and returns their number. The method does not wait until they have
-    /// received it. Later subscribers, and subscribers on disconnected nodes, do not receive it. Messages of one node on one
-    /// topic arrive in order and at most once. If more than 2 MiB are queued for a node, the method waits up to 0.2 s for
-    /// it.
+    /// Publishes `value` to all subscribers on all nodes, and returns the number of subscribers. The method
+    /// doesn't wait until they have received the value. Later subscribers, and subscribers on disconnected
+    /// nodes, don't receive it.
+    ///
+    /// The messages that one node publishes on one topic arrive in order, and at most once. If more than 2
+    /// MiB are queued for a node, the method waits up to 0.2 s for that node.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -98,7 +101,8 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     /// ```
     ///
     /// # Errors
-    /// The value cannot be encoded, the value has more than about 1 MiB, or the node has stopped. Nothing was published.
+    /// The value can't be encoded, the value is larger than about 1 MiB, or the node has stopped. Nothing was
+    /// published.
     pub fn publish(&self, value: &T) -> impl Future<Output = Result<PublishReport>> + Send + use<T> {
         self.publish_value(value, false)
     }
@@ -133,8 +137,9 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         }
     }
 
-    /// Publishes `value` to all subscribers and waits for a confirmation of every node that has any. Each confirmation
-    /// contains the number of subscribers that received it. The result also lists the nodes that did not confirm in time.
+    /// Publishes `value` to all subscribers, and waits for a confirmation from every node that has
+    /// subscribers. Each confirmation contains the number of subscribers that received the value. The result
+    /// also lists the nodes that did not confirm in time.
     ///
     /// # Errors
     /// As [`Topic::publish`].
@@ -192,10 +197,12 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
         TopicSubscription::new(subscription.into_stream())
     }
 
-    /// Sends all messages of the topic to an actor until it ends. `into` converts each event into the actor's message type.
-    /// The actor has at most `at_once_max` of these messages in its mailbox or in progress, and at least one. A message
-    /// counts until its [`DeliveryPermit`] is dropped. Up to 1,024 further messages wait, and the oldest of them are dropped
-    /// first.
+    /// Sends all messages of the topic to an actor, until the actor exits. `into` converts each event into
+    /// the actor's message type.
+    ///
+    /// `at_once_max` limits how many of these messages can be in the actor's mailbox or in progress, and the
+    /// limit is at least one. A message counts towards the limit until its [`DeliveryPermit`] is dropped. Up
+    /// to 1,024 further messages are queued. Beyond that, the oldest messages are dropped.
     pub fn subscribe_actor<A: ractor::Message>(
         &self,
         actor: &ActorRef<A>,

@@ -18,9 +18,9 @@ const LOOKUP_WITHIN: Duration = Duration::from_secs(1);
 pub struct WorkerRegistration {
     /// The partition that it serves.
     pub partition: PartitionId,
-    /// The epoch under which it serves.
+    /// The epoch of the partition in which this worker serves.
     pub epoch: Epoch,
-    /// Its kind.
+    /// The worker's kind.
     pub id: Kind,
     /// Node and boot on which it runs.
     pub node: NodeBoot,
@@ -51,10 +51,12 @@ impl Admin<'_> {
         Ok(workers.find(|worker| worker.epoch == epoch && worker.id.as_str() == id))
     }
 
-    /// Asks a partition's primary for its running workers. The list is empty if none runs within 1 s.
+    /// Requests the list of running workers from a partition's primary. The list is empty if no worker is
+    /// running within 1 s.
     ///
     /// # Errors
-    /// The partition doesn't exist, or its primary doesn't answer or runs an older version of tumen. Nothing changed.
+    /// The partition doesn't exist, or its primary doesn't respond or runs an older version of tumen. Nothing
+    /// changed.
     pub async fn registered_workers(self, partition: PartitionId) -> Result<Vec<WorkerRegistration>> {
         self.node.partition_client().check_partition(partition)?;
         match self.node.runtime().router().running_workers(partition, LOOKUP_WITHIN).await {

@@ -23,20 +23,21 @@ const EXPIRE_EVERY: Duration = Duration::from_secs(10);
 /// Number of states that are deleted at a time.
 const DELETED_AT_ONCE: usize = 128;
 
-/// The saved state or the schedules of a child that has ended.
+/// The saved state or the schedules of a child that has exited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChildState {
     /// Name of the child.
     pub name: String,
-    /// Its kind, if the cluster still knows it.
+    /// The child's kind, if the cluster still knows it.
     pub kind: Option<String>,
-    /// Name of its last owner.
+    /// Name of the child's last parent.
     pub owner: Option<String>,
-    /// Why the child ended. For a kept state mostly `given_up`, `start_failed`, `shard_removed` or `suspended`, and for a
-    /// dropped one `escalated` or `replaced`.
+    /// Why the child exited. For a state that was kept, the reason is usually `given_up`, `start_failed`,
+    /// `shard_removed` or `suspended`. For a state that was dropped, it is `escalated` or `replaced`.
     pub reason: String,
-    /// When the child of a kept state ended, in milliseconds since 1970. `None` if that is unknown, and for a dropped state.
+    /// When the child exited, in milliseconds since 1970. `None` if the time is unknown, or if the state was
+    /// dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended_at_ms: Option<u64>,
 }

@@ -36,7 +36,7 @@ use crate::node::workers::cast_backpressure::wait_for_room;
 use crate::node::workers::message_names::MessageSender;
 use crate::node::workers::partition_client::PartitionClient;
 
-/// A registered name and its holder.
+/// A registered name and the actor that holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Registration {
     /// The name.
@@ -53,14 +53,15 @@ pub struct Registration {
     pub value: Bytes,
 }
 
-/// A supervised child, which may be running or not.
+/// A child (a supervised actor), which may or may not be running.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ChildInfo {
     /// Name of the child.
     pub name: Name,
-    /// Fencing token of the newest start. If the child was never started, it is that of its claim.
+    /// Fencing token of the latest start. If the child was never started, this is the token with which its
+    /// name was claimed.
     pub fence: FencingToken,
-    /// Present stage, with the node that runs the child.
+    /// The child's current status, with the node that runs the child.
     pub stage: ChildStatus,
     /// Specification of the child.
     pub spec: Arc<Spec>,

@@ -25,22 +25,23 @@ pub struct ConfigValue(pub(crate) Entry);
 pub enum ConfigEvent {
     /// The value of a key was changed or deleted.
     Updated {
-        /// Version of the change. It rises by one with each change of any key.
+        /// Version of the change, which increases by one with each change to any key.
         version: ConfigVersion,
         /// The key.
         key: String,
         /// The new value. `None` if the value was deleted.
         value: Option<ConfigValue>,
     },
-    /// Changes of any keys were left out before the next event, because this subscriber was too slow or its node was
-    /// disconnected. The next events contain only the values that still apply.
+    /// Some changes were skipped before the next event, because this subscriber was too slow or its node was
+    /// disconnected. The changes may concern any key. The following events contain only the values that still
+    /// apply.
     Missed {
         /// Number of changes that were skipped.
         count: u64,
     },
 }
 
-/// A node's report about a configuration write that is under way. See [`ConfigWriteStep`].
+/// A node's report about a configuration write that is in progress. See [`ConfigWriteStep`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigWriteEvent {
     /// Node and boot that sent the report.

@@ -212,15 +212,17 @@ fn read_page(reply: &Bytes) -> Result<Arc<EventPage>, CallError> {
 pub enum Watched<T> {
     /// The next event.
     Event {
-        /// Its id. Watch from there to continue after it.
+        /// The event's id. To resume after this event, watch from this id.
         id: EventId,
         /// The event.
         event: T,
     },
-    /// The events after the last one aren't there: the entity keeps only newer ones, or it was deleted or restored from a backup.
-    /// The stream goes on with the oldest event that it has. To be exact again, begin anew with [`EntityRef::query_for_watch`](crate::EntityRef::query_for_watch).
+    /// The events that follow the last received event are no longer available, because the entity keeps only
+    /// newer events, or because the entity was deleted or restored from a backup. The stream continues with
+    /// the oldest available event. To get an exact view again, start over with
+    /// [`EntityRef::query_for_watch`](crate::EntityRef::query_for_watch).
     Missed {
-        /// The place before that event.
+        /// The position just before the oldest available event.
         id: EventId,
     },
 }

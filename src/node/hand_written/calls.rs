@@ -14,7 +14,7 @@ use crate::node::handle::Node;
 use crate::node::workers::calls::{EncodedMessage, WithPosition};
 use crate::node::workers::message_names::with_message_name;
 
-/// A reply of a replica, with its log position and its age.
+/// A reply from a replica, with its log position and its age.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaRead<R> {
     /// The reply.
@@ -24,7 +24,8 @@ pub struct ReplicaRead<R> {
     pub epoch: Epoch,
     /// Sequence number of that change in the partition's log.
     pub sequence: u64,
-    /// Maximum age of the reply. It was certainly up to date this long ago, and may still be.
+    /// Maximum age of the reply. The reply is known to have been up to date this long ago, and may still be
+    /// up to date.
     pub age: Duration,
 }
 
@@ -35,9 +36,10 @@ pub struct ReplicaRead<R> {
 impl Node {
     /// Sends a message to the worker that serves `key`, on whichever node it runs, and waits for the reply.
     ///
-    /// The type of the message determines the kind of worker. The node retries the call within
-    /// [`Config::call_deadline`](crate::config::Config) if the previous attempt was certainly not carried out, or if
-    /// the message is safe to handle twice ([`Message::IDEMPOTENT`]).
+    /// The type of the message determines the kind of worker. Until
+    /// [`Config::call_deadline`](crate::config::Config) has passed, the node retries the call if the previous
+    /// attempt was certainly not executed, or if the message is safe to handle twice
+    /// ([`Message::IDEMPOTENT`]).
     ///
     /// # Errors
     /// [`Error::Call`](crate::Error::Call) contains a [`CallError`](crate::CallError), which says what to do next.
@@ -51,7 +53,7 @@ impl Node {
         self.call_with(key, message, self.call_options())
     }
 
-    /// Calls as [`Node::call`] does, with a deadline and a retry policy for this call.
+    /// Like [`Node::call`], but with a deadline and a retry policy for this call.
     ///
     /// # Errors
     /// As [`Node::call`].
@@ -73,9 +75,9 @@ impl Node {
         Ok(self.worker_client().call_partition(partition, message, self.call_options()).await?.value)
     }
 
-    /// Calls as [`Node::call_with`] does, and also returns the position of the reply in the partition's log. A replica that
-    /// has reached this position has the written data. If the call repeats an earlier one with the same idempotency key, the
-    /// position is that of the first execution.
+    /// Like [`Node::call_with`], but also returns the position of the reply in the partition's log. A replica
+    /// that has reached this position has the written data. If the call is a retry with the same idempotency
+    /// key as an earlier call, the position is that of the first execution.
     ///
     /// # Errors
     /// As [`Node::call`].
@@ -99,7 +101,7 @@ impl Node {
         Ok(WithPosition { value: reply.decode::<M>()?, epoch, sequence })
     }
 
-    /// Does the same for the worker of a partition. See [`Node::call_partition`].
+    /// Like [`Node::call_with_position`], but for the worker of a partition. See [`Node::call_partition`].
     ///
     /// # Errors
     /// As [`Node::call`]. [`Error::NotFound`](crate::Error::NotFound): the partition does not exist.
@@ -134,16 +136,17 @@ impl Node {
         self.call_partition_with_position(partition, message, options).await
     }
 
-    /// Reads from a replica of the key's partition that is at most `max_age` old. A replica on this node is preferred. The
-    /// message must be one that the worker [`queries`](crate::WorkerHandlers::queries).
+    /// Reads from a replica of the key's partition whose data is at most `max_age` old. A replica on this
+    /// node is preferred. The message must be registered with the worker's
+    /// [`queries`](crate::WorkerHandlers::queries).
     ///
-    /// The reply is a value that was committed, but a newer one may have replaced it. The age of a replica grows while it
-    /// receives nothing from its primary. With a large `max_age` it still answers, even on both sides of a network
-    /// partition.
+    /// The reply is a value that was committed, but a newer value may have replaced it. A replica's age grows
+    /// for as long as the replica receives nothing from its primary. With a large `max_age`, replicas keep
+    /// serving reads, even on both sides of a network partition.
     ///
     /// # Errors
-    /// [`CallError::NotReady`](crate::CallError::NotReady): there is no replica within the maximum age. For the others see
-    /// [`Node::call`].
+    /// [`CallError::NotReady`](crate::CallError::NotReady): no replica is recent enough. For the other
+    /// errors, see [`Node::call`].
     pub async fn read_replica<M: Message>(
         &self,
         key: impl AsRef<[u8]>,

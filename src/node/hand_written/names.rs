@@ -11,12 +11,14 @@ use crate::message::Message;
 use crate::node::handle::Node;
 
 impl Node {
-    /// Sends a message to the holder of a name, on whichever node it runs, and waits for the reply.
+    /// Sends a message to the actor that holds a name, on whichever node the actor runs, and waits for the
+    /// reply.
     ///
-    /// While a child moves or restarts, the message waits for the next instance, within
-    /// [`Config::call_deadline`](crate::config::Config). On each node, up to [`WAITING_MAX`](crate::names::WAITING_MAX)
-    /// messages can wait for one name. Calls and casts of one sender to one name are delivered in the order in which they
-    /// were sent. A call is sent when its future is first polled.
+    /// If a child is moving or restarting, the message waits for the next instance, up to
+    /// [`Config::call_deadline`](crate::config::Config). Each node queues up to
+    /// [`WAITING_MAX`](crate::names::WAITING_MAX) messages for one name. Calls and casts from one sender to
+    /// one name are delivered in the order in which they were sent. A call is sent when its future is first
+    /// polled.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -28,20 +30,24 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::NotFound`]: the name is not registered. [`Error::Name`] with
-    /// [`NameFailure::QueueFull`](tumen_actors::names::NameFailure::QueueFull): the queue of the name has reached its limit.
-    /// [`Error::Name`] with [`NameFailure::Overtaken`](tumen_actors::names::NameFailure::Overtaken): the message could not be
-    /// delivered, but later ones could. In these cases nothing changed. [`Error::Call`] contains a
-    /// [`CallError`](crate::CallError), which says whether anything may have changed. A call that may have been carried out is
-    /// repeated only if a second execution does no harm ([`Message::IDEMPOTENT`]). Such a repetition may arrive after later
-    /// messages.
+    /// After these errors, nothing has changed:
+    ///
+    /// - [`Error::NotFound`]: the name is not registered.
+    /// - [`Error::Name`] with [`NameFailure::QueueFull`](tumen_actors::names::NameFailure::QueueFull): the
+    ///   queue for the name has reached its limit.
+    /// - [`Error::Name`] with [`NameFailure::Overtaken`](tumen_actors::names::NameFailure::Overtaken): this
+    ///   message could not be delivered, but later messages could.
+    ///
+    /// [`Error::Call`] contains a [`CallError`](crate::CallError), which says whether anything may have
+    /// changed. If a call may already have been executed, tumen retries it only if the message is safe to
+    /// handle twice ([`Message::IDEMPOTENT`]). Such a retry may arrive after later messages.
     pub async fn call_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<M::Reply> {
         let name = Name::new(name)?;
         self.name_client().call(&name, message, self.call_options()).await
     }
 
-    /// Sends a message to the holder of a name, on whichever node it runs, and does not wait for a reply. The order is the same
-    /// as for [`Node::call_name`].
+    /// Sends a message to the actor that holds a name, on whichever node the actor runs, without waiting for
+    /// a reply. The ordering guarantee is the same as for [`Node::call_name`].
     ///
     /// After `Ok`, the receiver handles the message, however long that takes. If a child moves or restarts first, this
     /// node sends the message to the next instance. If the receiver stops permanently or a node is lost, the message is
@@ -49,10 +55,10 @@ impl Node {
     /// retried only if it is safe to handle twice ([`Message::IDEMPOTENT`]).
     ///
     /// # Errors
-    /// The message was not sent. [`Error::NotFound`]: the name is not registered. [`Error::Call`] with
-    /// [`CallError::Overloaded`](crate::CallError::Overloaded), or [`Error::Name`] with
-    /// [`NameFailure::QueueFull`](tumen_actors::names::NameFailure::QueueFull): there is no room; [`Node::cast_name_within`]
-    /// waits for it.
+    /// The message was not sent. [`Error::NotFound`] means that the name is not registered. [`Error::Call`]
+    /// with [`CallError::Overloaded`](crate::CallError::Overloaded), or [`Error::Name`] with
+    /// [`NameFailure::QueueFull`](tumen_actors::names::NameFailure::QueueFull), means that the queue is full.
+    /// [`Node::cast_name_within`] waits for capacity instead.
     pub fn cast_name<M: Message>(&self, name: impl AsRef<[u8]>, message: M) -> Result<()> {
         self.name_client().cast((&Name::new(name)?).into(), message)
     }

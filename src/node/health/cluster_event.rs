@@ -40,8 +40,9 @@ use tumen_core::{ConfigVersion, Epoch, Kind, NodeBoot, NodeName, PartitionId, Te
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterEvent {
-    /// Number of the event. Each boot of the node counts from 1 on, without a gap. `None` for events that are not kept:
-    /// those of names and children, and [`EventKind::Missed`].
+    /// Sequence number of the event. Each time the node starts, it numbers its events from 1, without gaps.
+    /// `None` for events that the node doesn't retain: events about names and children, and
+    /// [`EventKind::Missed`].
     pub number: Option<u64>,
     /// The event.
     pub kind: EventKind,
@@ -74,13 +75,13 @@ impl fmt::Display for PartitionRef {
 pub struct Rejoined {
     /// Time that the node was away.
     pub away: Duration,
-    /// Number of partitions of which it was the primary.
+    /// Number of partitions for which the node was the primary.
     pub primaries_held: u64,
-    /// Number of partitions of which it held another replica.
+    /// Number of partitions for which the node had a replica other than the primary.
     pub replicas_held: u64,
-    /// Partitions of which it was the primary, at most 256.
+    /// Up to 256 of the partitions for which the node was the primary.
     pub primaries: Vec<PartitionRef>,
-    /// Partitions of which it held another replica, at most 256.
+    /// Up to 256 of the partitions for which the node had a replica other than the primary.
     pub replicas: Vec<PartitionRef>,
 }
 
@@ -116,31 +117,32 @@ causes! {
     NodeDownReason {
         /// The node disappeared.
         Lost = "lost",
-        /// The node stopped in good order and is expected back.
+        /// The node shut down gracefully, and is expected to return.
         Away = "away",
         /// The node left the cluster.
         Left = "left",
-        /// The node has a new boot id.
+        /// The node restarted, so it has a new boot id.
         Restarted = "restarted",
-        /// The node that reports the event is cut off from the majority of the voters and from this node.
+        /// The node that reports the event can reach neither this node nor a majority of the voters.
         Unreachable = "unreachable",
     }
 }
 
 causes! {
-    /// Reason why a partition has a different primary. It is derived from the former primary.
+    /// The reason why a partition has a new primary. It is derived from what happened to the previous
+    /// primary.
     MoveReason {
-        /// The former primary's node disappeared.
+        /// The previous primary's node disappeared.
         NodeLost = "node_lost",
-        /// The former primary's node stopped in good order and is expected back.
+        /// The previous primary's node shut down gracefully, and is expected to return.
         NodeAway = "node_away",
-        /// The former primary's node left the cluster.
+        /// The previous primary's node left the cluster.
         NodeLeft = "node_left",
-        /// The former primary's node has a new boot id.
+        /// The previous primary's node restarted, so it has a new boot id.
         NodeRestarted = "node_restarted",
-        /// The former primary's node is being drained.
+        /// The previous primary's node is being drained.
         Drain = "drain",
-        /// The cluster balances its partitions.
+        /// The cluster is rebalancing its partitions.
         Balance = "balance",
         /// The partition had no primary and is served again.
         ServedAgain = "served_again",
@@ -158,7 +160,7 @@ causes! {
         NodeDown = "node_down",
         /// Nodes are being drained.
         Drain = "drain",
-        /// No member changed.
+        /// The membership did not change.
         Balance = "balance",
     }
 }
@@ -171,7 +173,7 @@ pub enum EventKind {
     NodeUp {
         /// The node.
         node: NodeBoot,
-        /// Information about the time before, if this node has seen the other one as a member earlier.
+        /// Details of the node's absence, if the reporting node has seen it as a member before.
         rejoined: Option<Rejoined>,
     },
     /// A node is no longer a member that receives partitions.
@@ -181,12 +183,12 @@ pub enum EventKind {
         /// The reason.
         reason: NodeDownReason,
     },
-    /// A node that was lost or away was removed from the members. Other nodes create its replicas again.
+    /// A node that was lost or away has been removed from the membership. Other nodes rebuild its replicas.
     NodeRemoved {
         /// The node.
         node: NodeBoot,
     },
-    /// There is a new snapshot.
+    /// There is a new snapshot, which is the committed partition assignment.
     Snapshot {
         /// Version of the snapshot.
         version: Version,
@@ -199,7 +201,7 @@ pub enum EventKind {
     PartitionMoved {
         /// The partition.
         partition: PartitionRef,
-        /// The former primary node. `None` if there was none.
+        /// The previous primary node. `None` if there was none.
         from: Option<NodeName>,
         /// The new primary node. `None` if no node can take over.
         to: Option<NodeName>,
@@ -225,8 +227,8 @@ pub enum EventKind {
         /// Version of the snapshot that contains the change.
         version: Version,
     },
-    /// A rebalance began: a snapshot moves replicas or primaries. The rebalance includes all changes until
-    /// [`Self::RebalanceCompleted`], even if they come with later snapshots.
+    /// A rebalance has started, because a snapshot moves replicas or primaries. The rebalance includes all
+    /// changes until [`Self::RebalanceCompleted`], even those that come with later snapshots.
     RebalanceStarted {
         /// Cause of the rebalance.
         trigger: RebalanceTrigger,
@@ -258,8 +260,8 @@ pub enum EventKind {
         /// `true` if the key was deleted.
         deleted: bool,
     },
-    /// Changes of the configuration were left out because they came too fast.
-    /// [`ClusterConfig::values`](crate::ClusterConfig::values) returns the present values.
+    /// Some changes to the configuration were skipped, because they came too quickly.
+    /// [`ClusterConfig::values`](crate::ClusterConfig::values) returns the current values.
     ConfigMissed {
         /// Number of changes that were skipped.
         count: u64,
@@ -275,7 +277,8 @@ pub enum EventKind {
         /// Length of the state snapshot in bytes.
         bytes: u64,
     },
-    /// The transfer of a state snapshot ended. A failed transfer is repeated as long as the replica is wanted.
+    /// The transfer of a state snapshot has completed or failed. A failed transfer is retried for as long as
+    /// the replica is needed.
     HandoverFinished {
         /// The partition.
         partition: PartitionRef,
@@ -287,7 +290,7 @@ pub enum EventKind {
         bytes: u64,
         /// Duration of the transfer.
         took: Duration,
-        /// Reason of the failure. `None` if the transfer succeeded.
+        /// The reason for the failure. `None` if the transfer succeeded.
         failed: Option<String>,
     },
     /// A partition is lost because too few of its replicas are left. It is not served until a replica returns or an operator
@@ -309,11 +312,11 @@ pub enum EventKind {
         node: Option<NodeName>,
         /// New status. `None` if the node is not a member now.
         status: Option<Status>,
-        /// Former status. `None` if it was not known.
+        /// The previous status. `None` if it was not known.
         was: Option<Status>,
         /// For the cluster: the new reasons. For a member: all its reasons.
         reasons: Vec<HealthReason>,
-        /// Reasons that have ended, with their last numbers.
+        /// The reasons that no longer apply, with their last numbers.
         cleared: Vec<HealthReason>,
     },
     /// The cluster has a different leader.
@@ -323,13 +326,15 @@ pub enum EventKind {
         /// Term of the leader.
         term: Term,
     },
-    /// The listener was too slow, and events were left out. [`Admin::state`](crate::Admin::state) returns the present state.
+    /// The listener was too slow, so some events were skipped. [`Admin::state`](crate::Admin::state) returns
+    /// the current state.
     Missed {
-        /// Number of events that were left out.
+        /// Number of events that were skipped.
         count: u64,
     },
-    /// An actor registered a name. Only [`Builder::on_cluster_event`](crate::Builder::on_cluster_event) delivers this event
-    /// and all those below. [`NameEvent`](crate::NameEvent) is their subscription.
+    /// An actor registered a name. This event and all the events below are delivered only by
+    /// [`Builder::on_cluster_event`](crate::Builder::on_cluster_event). To subscribe to them instead, use
+    /// [`NameEvent`](crate::NameEvent).
     NameRegistered {
         /// The name.
         name: Name,
@@ -347,11 +352,11 @@ pub enum EventKind {
         /// Fencing token of the claim.
         fence: FencingToken,
     },
-    /// A name became free.
+    /// A name was released.
     NameUnregistered {
         /// The name.
         name: Name,
-        /// Node and boot on which the former holder ran.
+        /// Node and boot of the actor that held the name.
         node: Option<NodeBoot>,
         /// Fencing token of the claim.
         fence: FencingToken,
@@ -375,12 +380,12 @@ pub enum EventKind {
         name: Name,
         /// Kind of the child.
         kind: Kind,
-        /// Node and boot that it leaves.
+        /// Node and boot that the child is leaving.
         from: Option<NodeBoot>,
-        /// Fencing token of the instance that ended.
+        /// Fencing token of the instance that exited.
         fence: FencingToken,
     },
-    /// A child ended, or its start failed.
+    /// A child exited, or failed to start.
     ChildEnded {
         /// Name of the child.
         name: Name,
@@ -388,18 +393,18 @@ pub enum EventKind {
         kind: Kind,
         /// Node and boot on which it ran, if it ran.
         node: Option<NodeBoot>,
-        /// Fencing token of the instance that ended.
+        /// Fencing token of the instance that exited.
         fence: FencingToken,
         /// The reason.
         reason: Reason,
-        /// `true` if the child is started again.
+        /// `true` if the child will be restarted.
         goes_on: bool,
     },
-    /// The listener was too slow, and events of names and children were left out. No other events were.
-    /// [`Node::registered`](crate::Node::registered) and [`Node::which_children`](crate::Node::which_children) return the
-    /// present state.
+    /// The listener was too slow, so some events about names and children were skipped. No other events were
+    /// skipped. [`Node::registered`](crate::Node::registered) and
+    /// [`Node::which_children`](crate::Node::which_children) return the current state.
     NamesMissed {
-        /// Number of events that were left out.
+        /// Number of events that were skipped.
         count: u64,
     },
 }

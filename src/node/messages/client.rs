@@ -39,22 +39,22 @@ const LIST_LEN: usize = 4 << 20;
 /// Depth of a listed message. A deeper one would keep readers of JSON from parsing the whole list.
 const DEPTH_MAX: usize = 64;
 
-/// The messages of a cluster that were sent and are not handled yet. Partitions are counted at slightly different moments, so
-/// one that is on its way may count twice or not at all.
+/// The durable messages in a cluster that have been sent but not handled yet. The partitions are counted at
+/// slightly different times, so a message in flight may be counted twice or not at all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MessageBacklog {
-    /// Number of messages that are on their way or wait for their handler.
+    /// Number of messages that are in flight or waiting for their handler.
     pub waiting: u64,
-    /// Their length in bytes.
+    /// Total size of the waiting messages, in bytes.
     pub waiting_bytes: u64,
-    /// Age of the oldest of them, in milliseconds.
+    /// Age of the oldest waiting message, in milliseconds.
     pub oldest_ms: u64,
-    /// Number of messages and effects that have failed and are tried again.
+    /// Number of messages and effects that have failed and are being retried.
     pub failing: u64,
-    /// Number of backlogs that refuse further messages.
+    /// Number of backlogs that are full, and therefore reject further messages.
     pub full: u64,
-    /// Number of messages whose delay hasn't ended.
+    /// Number of messages whose delay hasn't expired yet.
     pub delayed: u64,
     /// Number of dead letters.
     pub dead: u64,
@@ -66,21 +66,22 @@ pub struct MessageBacklog {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UndeliveredMessage {
-    /// Its id, for orders. A message gets another one when it becomes a dead letter.
+    /// The message's id, which operator commands take. A message gets a new id when it becomes a dead letter.
     pub id: String,
     /// The receiver, as `kind/key`.
     pub to: String,
-    /// The sender. `None` if it came from outside a handler.
+    /// The sender. `None` if the message was sent from outside a handler.
     pub from: Option<String>,
-    /// Name of its type.
+    /// Name of the message's type.
     pub name: String,
-    /// Time since which it waits or is dead, or until which it is delayed, in milliseconds since 1970.
+    /// A timestamp in milliseconds since 1970: when the message began to wait, when it became a dead letter,
+    /// or when its delay expires.
     pub since_unix_ms: u64,
     /// The receiver's last error.
     pub error: String,
-    /// If it is on its way back: the reason why `from` had rejected it.
+    /// If the message is being returned to its sender, the reason why `from` rejected it.
     pub returned: Option<String>,
-    /// Its fields. `null` if they have no JSON form.
+    /// The message's fields. `null` if they can't be represented as JSON.
     pub message: serde_json::Value,
 }
 

@@ -9,13 +9,14 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Role {
-    /// Sends messages and queries to entities, and watches their events. It reads no states and no keys.
+    /// Allows sending messages and queries to entities, and watching their events. It gives no access to
+    /// states or keys.
     Client,
-    /// Sends every `GET` request, and queries.
+    /// Allows every `GET` request, and queries.
     Read,
-    /// Also writes keys, publishes, and sends all messages.
+    /// Also allows writing keys, publishing, and sending any message.
     Write,
-    /// Does everything.
+    /// Allows everything.
     Operate,
 }
 

@@ -14,17 +14,17 @@ use tumen_actors::task;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::{ClusterId, Version};
 
-/// A snapshot was committed.
+/// A new partition assignment (snapshot) was committed.
 #[derive(Clone, Debug)]
 pub struct AssignmentsUpdated {
     /// The snapshot.
     pub snapshot: Arc<Snapshot>,
-    /// Number of snapshots between the last event and this one that were left out. This happens if the node was disconnected
-    /// or the subscriber was too slow. Otherwise the number is 0.
+    /// Number of snapshots that were skipped between the previous event and this one. Snapshots are skipped
+    /// only if the node was disconnected or the subscriber was too slow.
     pub skipped: u64,
 }
 
-/// A stream of events of one type, in order. It ends when the node ends.
+/// An ordered stream of events of one type. The stream ends when the node stops.
 pub struct Subscription<T> {
     events: Pin<Box<dyn Stream<Item = T> + Send>>,
 }
@@ -35,14 +35,14 @@ impl<T> Subscription<T> {
         Self { events: Box::pin(events.fuse()) }
     }
 
-    /// Waits for the next event. `None` means that the node has ended.
+    /// Waits for the next event. Returns `None` once the node has stopped.
     pub async fn next(&mut self) -> Option<T> {
         poll_fn(|cx| self.events.poll_next_unpin(cx)).await
     }
 }
 
 impl<T: Send + 'static> Subscription<T> {
-    /// Sends the events to a ractor actor, in order, until the actor or the subscription ends.
+    /// Sends the events to a ractor actor, in order, until the actor exits or the subscription closes.
     ///
     /// # Panics
     /// The method was called outside a tokio runtime.

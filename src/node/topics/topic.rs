@@ -35,14 +35,17 @@ pub enum TopicEvent<T> {
         /// The value.
         value: T,
     },
-    /// This subscriber was too slow. Contains the number of messages that were dropped before the next one, the oldest
-    /// first. Other subscribers and the publisher did not wait.
+    /// This subscriber was too slow, so its oldest queued messages were dropped. The value is the number of
+    /// messages that were dropped before the next one. A slow subscriber doesn't delay other subscribers or
+    /// the publisher.
     Lagged(u64),
-    /// Messages of one node were lost on the way to this node, because a session broke or the queue for this node was full.
+    /// Messages from one node were lost in transit to this node, because a session was interrupted or the
+    /// queue for this node was full.
     Missed {
         /// Node and boot that published them.
         from: NodeBoot,
-        /// Number of lost messages. After more than 4,096 new subscriptions within one round trip, it may include earlier ones.
+        /// Number of lost messages. If there were more than 4,096 new subscriptions within one round trip,
+        /// the number may include earlier messages.
         count: u64,
     },
     /// A message cannot be decoded as a value of this type. The publisher runs a different build.
@@ -54,8 +57,8 @@ pub enum TopicEvent<T> {
     },
 }
 
-/// Subscription to a [`Topic`](crate::node::Topic). It ends when it is dropped or the node ends. With
-/// [`Overflow::Close`](topics::Overflow::Close) it also ends if it was too slow.
+/// A subscription to a [`Topic`](crate::node::Topic). It closes when you drop it or the node stops. With
+/// [`Overflow::Close`](topics::Overflow::Close), it also closes if the subscriber is too slow.
 pub struct TopicSubscription<T> {
     events: Pin<Box<dyn Stream<Item = SubscriptionEvent> + Send>>,
     value_type: PhantomData<fn() -> T>,
@@ -130,7 +133,7 @@ impl<T> TopicSubscription<T> {
 }
 
 impl<T: DeserializeOwned> TopicSubscription<T> {
-    /// Waits for the next event. `None` means that the subscription has ended.
+    /// Waits for the next event. Returns `None` once the subscription has closed.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

@@ -24,7 +24,7 @@ use super::partition_client::PartitionClient;
 use crate::error::{Error, Result};
 use crate::message::{AnyMessage, KeyedContent, Message, MessageType, check_key, decode, encode_message};
 
-/// A reply of a primary, with its position in the partition's log.
+/// A reply from a primary, with its position in the partition's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WithPosition<R> {
     /// The reply.

@@ -20,8 +20,8 @@ pub struct Partition {
     pub id: PartitionId,
     /// Name of the partition: `partition-3`, or `p-00500-00999` if keys are mapped by ranges.
     pub name: String,
-    /// The primary node. `None` if no node can serve the partition, or if this node is cut off from the majority and cannot
-    /// know.
+    /// The primary node. `None` if no node can serve the partition, or if this node can't tell because it is
+    /// isolated from the majority.
     pub primary_node: Option<NodeName>,
     /// The nodes that hold the other replicas.
     pub replica_nodes: Vec<NodeName>,
@@ -34,8 +34,9 @@ pub struct Partition {
 pub struct PartitionStats {
     /// Number of partitions.
     pub total_partitions: u32,
-    /// Number of partitions of which each node is the primary. The sum is the number of served partitions, as far as this
-    /// node knows. Lost partitions do not count. A node that is cut off from the majority counts none.
+    /// For each node, the number of partitions for which it is the primary. These numbers add up to the
+    /// number of served partitions, as far as this node knows, so lost partitions don't count. A node that is
+    /// isolated from the majority counts no partitions.
     pub partitions_per_node: BTreeMap<NodeName, u32>,
     /// Number of partitions of which each node holds a replica without being the primary.
     pub replicas_per_node: BTreeMap<NodeName, u32>,
@@ -44,7 +45,7 @@ pub struct PartitionStats {
 /// The nodes that hold a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replicas {
-    /// The primary node. `None` as in [`Partition::primary_node`].
+    /// The primary node. It is `None` in the same cases as [`Partition::primary_node`].
     pub primary_node: Option<NodeName>,
     /// The nodes that hold the other replicas.
     pub replica_nodes: Vec<NodeName>,
@@ -151,12 +152,12 @@ impl Location {
         PartitionId::user(self.index)
     }
 
-    /// Returns the epoch of the partition. It rises each time the primary changes.
+    /// Returns the epoch of the partition, which increases each time the primary changes.
     pub fn epoch(&self) -> Epoch {
         self.assignment().epoch
     }
 
-    /// Returns the primary node. `None` as in [`Partition::primary_node`].
+    /// Returns the primary node. The result is `None` in the same cases as [`Partition::primary_node`].
     pub fn primary_node(&self) -> Option<&NodeName> {
         self.known.view().primary(self.assignment()).map(|member| member.name())
     }

@@ -126,8 +126,8 @@ impl Exploration {
         self
     }
 
-    /// Replaces the default, `TestCluster::new(3)`, for example to give nodes labels. If `cluster` has a
-    /// [seed](TestClusterBuilder::seed), only that one runs.
+    /// Replaces the default cluster, `TestCluster::new(3)`, for example to give nodes labels. If `cluster`
+    /// has a [seed](TestClusterBuilder::seed), the test runs only with that seed.
     pub fn on(mut self, cluster: TestClusterBuilder) -> Self {
         self.cluster = cluster;
         self
@@ -140,17 +140,21 @@ impl Exploration {
         self
     }
 
-    /// Lets the test end with dead letters, and with messages, effects and projections that don't finish.
+    /// Lets the test pass even if dead letters remain, or if messages, effects and projections don't finish.
     pub const fn allow_dead_letters(mut self) -> Self {
         self.allows_dead_letters = true;
         self
     }
 
-    /// Chooses which effects fail permanently in some seeds. Only an effect with a result handler (`then`) ever does.
+    /// Chooses which effects fail permanently in some seeds. This only ever happens to an effect with a
+    /// result handler (`then`).
     ///
-    /// - By default, those whose `attempts` are limited do, except for long work with `finishes_in_place`.
-    /// - With `true`, all do that could fail permanently on a real cluster, because `attempts` or `retry_for` is limited.
-    /// - With `false`, none does. Use this if your test expects every effect to succeed in the end.
+    /// - By default, it happens to effects whose `attempts` are limited, except for long-running work with
+    ///   `finishes_in_place`.
+    /// - With `true`, it happens to every effect that could fail permanently on a real cluster, because
+    ///   `attempts` or `retry_for` is limited.
+    /// - With `false`, no effect fails permanently. Use this if your test expects every effect to succeed
+    ///   eventually.
     pub const fn exhaust_effects(mut self, exhausts: bool) -> Self {
         self.exhausts_effects = Some(exhausts);
         self

@@ -5,10 +5,11 @@ use tokio::time::{Instant, sleep};
 use super::{CHECK_EVERY, SETTLE_WITHIN, TestCluster};
 
 impl TestCluster {
-    /// Waits until all indexes answer lookups, for example after a deploy that adds one.
+    /// Waits until all indexes are ready for lookups, for example after a deploy that adds an index.
     ///
     /// # Panics
-    /// That takes more than 2 minutes of virtual time. The message has the reason, such as an entity that can't be indexed.
+    /// The indexes aren't ready after 2 minutes of virtual time. The panic message gives the reason, such as
+    /// an entity that can't be indexed.
     pub async fn wait_for_indexes(&self) {
         let node = self.any_node();
         let begun = Instant::now();
@@ -24,7 +25,8 @@ impl TestCluster {
     /// Waits for the indexes, and compares them with the states of all entities.
     ///
     /// # Panics
-    /// They differ: an index function isn't pure, or a deploy has changed its meaning without a new `version`.
+    /// An index doesn't match the states. Either an index function isn't pure, or a deploy has changed the
+    /// function's meaning without a new `version`.
     pub async fn assert_indexes(&self) {
         self.wait_for_indexes().await;
         let checks = self.any_node().admin().verify_indexes().await;

@@ -7,8 +7,8 @@ use tumen_lab::network::NetworkConditions;
 use super::TestCluster;
 
 impl TestCluster {
-    /// Holds back all messages from and to a node until [`Self::heal`]. To its peers it looks frozen. Its own tasks
-    /// continue.
+    /// Delays all messages from and to a node until you call [`Self::heal`]. The node looks frozen to its
+    /// peers, but its own tasks keep running.
     pub fn freeze(&self, number: usize) {
         self.note(format_args!("freeze {number}"));
         self.state.lock().members[number].is_isolated = true;
@@ -35,20 +35,21 @@ impl TestCluster {
         self.network.cut(&sides[0], &sides[1]);
     }
 
-    /// Cuts the link between two nodes until [`Self::heal`]. Both still reach the others, which relay their messages.
+    /// Disconnects two nodes from each other until you call [`Self::heal`]. Both can still reach the other
+    /// nodes, which relay their messages.
     pub fn cut(&self, one: usize, other: usize) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// As [`Self::cut`], for the messages from one node to the other.
+    /// Like [`Self::cut`], but only for the messages in one direction.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         self.note(format_args!("cut from {from} to {to}"));
         self.state.lock().has_cut_links = true;
         self.network.cut_one_way(&[self.node(from).name().clone()], &[self.node(to).name().clone()]);
     }
 
-    /// Sets the time that each further message takes from one node to another. Default 1 ms.
+    /// Sets how long each subsequent message takes to travel between two nodes. Default: 1 ms.
     pub fn set_latency(&self, latency: Duration) {
         self.note(format_args!("set the latency to {latency:?}"));
         self.network
@@ -62,12 +63,12 @@ impl TestCluster {
         self.network.set_bandwidth(bytes_per_second);
     }
 
-    /// Returns the number of bytes that other nodes have sent to all boots of a node.
+    /// Returns the number of bytes that other nodes have sent to a node, summed over all its restarts.
     pub fn received_bytes(&self, number: usize) -> u64 {
         self.network.received_bytes(self.node(number).name())
     }
 
-    /// Ends all splits, cuts and freezes.
+    /// Repairs all network partitions, disconnected links and freezes.
     pub fn heal(&self) {
         self.note(format_args!("heal"));
         self.network.heal_all();

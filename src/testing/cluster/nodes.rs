@@ -34,7 +34,8 @@ impl TestCluster {
         self.end_at_once("kill", [number], end_process).await;
     }
 
-    /// [Crashes](Self::crash) all nodes at the same instant. Only the mode `strong` keeps every acknowledged write then.
+    /// [Crashes](Self::crash) all nodes at the same instant. Only the mode `strong` keeps every acknowledged
+    /// write through such a crash.
     pub async fn crash_all(&self) {
         self.end_at_once("crash", 0..self.count(), SimulatedDisk::cut_power).await;
     }
@@ -128,7 +129,7 @@ impl TestCluster {
         self.disk(number).expect("the node has a disk: use `disks()` or `data_dir`").set_delay(delay);
     }
 
-    /// Ends the stall of a node's disk.
+    /// Lets a node's stalled disk continue.
     pub fn resume_disk(&self, number: usize) {
         self.note(format_args!("resume the disk of {number}"));
         self.disk(number).inspect(|disk| disk.set_stalled(false));

@@ -19,19 +19,21 @@ const GROWTH_MAX: usize = 2;
 pub enum Operation {
     /// Restarts one node after the other.
     RollingDeploy,
-    /// Replaces one node after the other. Its successor starts first, with a new number and the same labels and zone.
+    /// Replaces the nodes one at a time. Each replacement starts before the old node stops, with a new number
+    /// and the same labels and zone.
     SurgeDeploy,
     /// Stops all nodes together, and then starts them again. Calls fail meanwhile.
     RecreateDeploy,
     /// Adds a node.
     ScaleUp,
-    /// [Removes](TestCluster::remove_node) the newest node that has no labels or zone of its own, or else the newest.
+    /// [Removes](TestCluster::remove_node) the newest node that has no labels or zone of its own. If there is
+    /// no such node, the newest node is removed.
     ScaleDown,
     /// Drains a node, and then cancels the drain.
     Drain,
     /// Pauses a set of shards for up to 2 s. Calls to it fail meanwhile.
     PauseSet,
-    /// Gives a set of shards a count from 1 to twice the declared one.
+    /// Resizes a set of shards to a count between 1 and twice the declared count.
     ResizeSet,
 }
 
@@ -59,7 +61,8 @@ impl TestCluster {
         operation
     }
 
-    /// Carries out an operation, and lets the cluster settle. The seed chooses its node, set, count and time.
+    /// Performs an operation, and lets the cluster settle. The seed chooses the operation's node, set, count
+    /// and timing.
     ///
     /// ```no_run
     /// # use tumen::testing::{Operation, TestCluster};
@@ -70,7 +73,8 @@ impl TestCluster {
     /// ```
     ///
     /// # Panics
-    /// The cluster refuses the operation, has no node or set for it, or doesn't [settle](Self::settle).
+    /// The cluster rejects the operation, has no suitable node or set for it, or doesn't
+    /// [settle](Self::settle).
     pub async fn operate(&self, operation: Operation) {
         self.note(format_args!("{operation:?}"));
         match operation {

@@ -11,7 +11,8 @@ use crate::shards::{ShardSet, index_of};
 const UNCHANGED_FOR: Duration = Duration::from_secs(1);
 
 impl TestCluster {
-    /// Lets the cluster settle, and waits until all shards of all sets run and none moves. Returns the sets.
+    /// Lets the cluster settle, and waits until every shard of every set is running and no shard is moving.
+    /// Returns the sets.
     ///
     /// ```no_run
     /// # async fn f(cluster: tumen::testing::TestCluster) {
@@ -21,7 +22,7 @@ impl TestCluster {
     /// ```
     ///
     /// # Panics
-    /// That takes more than 2 minutes of virtual time. The message shows the sets.
+    /// The wait takes more than 2 minutes of virtual time. The panic message shows the sets.
     pub async fn wait_for_shards(&self) -> Vec<ShardSet> {
         self.settle().await;
         let node = self.any_node();

@@ -65,9 +65,8 @@ impl TestCluster {
         tokio::task::yield_now().await;
     }
 
-    /// Sets the wall clock of one node, which [`Node::now`](crate::Node::now), reminders and cron expressions follow.
-    /// Timers and leases don't.
-    /// After a restart the node has the cluster's time again.
+    /// Sets the wall clock of one node. This affects [`Node::now`](crate::Node::now), reminders and cron
+    /// expressions, but not timers or leases. After a restart, the node uses the cluster's time again.
     pub fn set_clock(&self, number: usize, time: SystemTime) {
         let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
         self.note(format_args!("set the clock of {number} to {millis} ms"));

@@ -20,8 +20,8 @@ use crate::node::workers::partition_client::PartitionClient;
 /// Maximum wait for a node, whose threads may be blocked.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// The actor that [`Admin::restart_actor`](crate::node::Admin::restart_actor) restarts. As JSON it is the body of
-/// `POST /cluster/actors/restart`.
+/// Identifies the actor that [`Admin::restart_actor`](crate::node::Admin::restart_actor) restarts. Its JSON
+/// form is the body of `POST /cluster/actors/restart`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ActorId(Target);
@@ -65,7 +65,8 @@ impl ActorId {
         Self(Target::Entity { kind: kind.into(), name: key.into() })
     }
 
-    /// All actors of a kind that are given up, suspended or waiting for their next start. Running ones continue.
+    /// All actors of a kind that have permanently failed, are suspended, or are waiting for their next start.
+    /// Running actors are not affected.
     pub fn kind(kind: impl Into<String>) -> Self {
         Self(Target::Kind { kind: kind.into() })
     }

@@ -30,9 +30,9 @@ const ONE_WITHIN: Duration = Duration::from_secs(4);
 pub struct NodeTree {
     /// The node.
     pub node: NodeName,
-    /// Its `NodeSupervisor`, if it has answered.
+    /// The node's `NodeSupervisor`, if the node responded.
     pub root: Option<TreeEntry>,
-    /// Why it has not, for people.
+    /// A human-readable reason why the node did not respond.
     pub error: Option<String>,
 }
 
@@ -42,9 +42,11 @@ pub struct NodeTree {
 pub struct ClusterTree {
     /// The members, sorted by name.
     pub nodes: Vec<NodeTree>,
-    /// The owned children of all nodes, each below its owner. `None` if there are none, or if the query names a node or a kind.
+    /// The children on all nodes that have a parent, each listed below its parent. `None` if there are no
+    /// such children, or if the query selects a node or a kind.
     pub owners: Option<TreeEntry>,
-    /// The shards of all nodes, each below its set. `None` if there is no set, or if the query names a node.
+    /// The shards on all nodes, each listed below its set. `None` if there is no set, or if the query selects
+    /// a node.
     pub shards: Option<TreeEntry>,
 }
 

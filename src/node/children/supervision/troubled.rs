@@ -5,25 +5,26 @@ use tumen_actors::node::Runtime;
 use tumen_core::NodeName;
 use tumen_core::supervision::{Case, Role, Trouble};
 
-/// An actor that hangs, fails or does not run.
+/// An actor that is hanging, failing or not running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TroubledActor {
-    /// The node that reports it. A running actor is on that node.
+    /// The node that reports the problem. If the actor is running, it runs on this node.
     pub node: NodeName,
-    /// Its role.
+    /// The actor's role.
     pub role: Role,
-    /// Its kind.
+    /// The actor's kind.
     pub kind: String,
-    /// A worker's partition, a child's name or an entity's key. Empty for the whole kind.
+    /// A worker's partition, a child's name or an entity's key. Empty if the problem concerns the whole kind.
     pub name: String,
-    /// What is wrong with it.
+    /// What is wrong with the actor.
     pub trouble: Trouble,
-    /// Its message or its error, for people.
+    /// The actor's message or its error, in human-readable form.
     pub detail: String,
-    /// Age of the trouble at the node's last report, in milliseconds.
+    /// How long the problem had lasted at the node's last report, in milliseconds.
     pub for_ms: u64,
-    /// Number of actors of this kind for which the node reports this trouble, also those that are not listed.
+    /// Number of actors of this kind for which the node reports this problem, including actors that are not
+    /// listed.
     pub of_kind: u64,
 }
 

@@ -4,14 +4,15 @@ use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Identity of an effect. It is printed and serialised as 32 hexadecimal digits.
+/// The id of an effect. It is printed and serialised as 32 hexadecimal digits.
 ///
-/// It follows from the schedule or the sent message that caused the effect, so a restore repeats it. Otherwise it is random.
+/// If a schedule or a sent (durable) message caused the effect, the id is derived from that cause, so the
+/// effect gets the same id again after a restore. Otherwise the id is random.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EffectId(pub(crate) u128);
 
 impl EffectId {
-    /// Returns its bits, for example to build a UUID.
+    /// Returns the id as an integer, for example to build a UUID.
     pub const fn as_u128(self) -> u128 {
         self.0
     }

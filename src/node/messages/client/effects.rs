@@ -10,29 +10,29 @@ use super::effect_id::EffectId;
 use super::{MessageClient, key_of, parse_id};
 use crate::error::Result;
 
-/// An effect that has not ended.
+/// An effect that has not completed yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PendingEffect {
-    /// Its id as a message, for orders and for the next page.
+    /// The effect's id as a message. Use this id in operator commands, and to request the next page.
     pub id: String,
-    /// The id that its attempts see.
+    /// The id that the effect's attempts see.
     pub effect_id: EffectId,
-    /// Its entity, as `kind/key`.
+    /// The entity that started the effect, as `kind/key`.
     pub entity: String,
-    /// Name of its kind, such as `order.charge`.
+    /// Name of the effect's kind, such as `order.charge`.
     pub name: String,
-    /// Time at which it was started, in milliseconds since 1970.
+    /// Time at which the effect was started, in milliseconds since 1970.
     pub since_unix_ms: u64,
     /// Number of attempts that have begun.
     pub attempts: u32,
     /// `true` during an attempt.
     pub is_running: bool,
-    /// `true` after an attempt, and after a restore.
+    /// `true` if the effect may already have run. That is the case after an attempt, and after a restore.
     pub may_have_run: bool,
-    /// End of its pause, in milliseconds since 1970.
+    /// Time until which the effect is paused, in milliseconds since 1970.
     pub paused_until_unix_ms: Option<u64>,
-    /// Its last error.
+    /// The effect's last error.
     pub error: Option<String>,
 }
 

@@ -15,25 +15,27 @@ use crate::error::Result;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ProjectionStatus {
-    /// Its kind and function, such as `cart.sales`.
+    /// The projection's entity kind and function, such as `cart.sales`.
     pub name: String,
     /// Number of partitions.
     pub partitions: u32,
-    /// Number of those that have answered, run it, and have started it with all their entities.
+    /// Number of partitions that responded, run the projection, and have started it for all their entities.
     pub started: u32,
-    /// Number of entities with unread changes, without those with which it has yet to start.
+    /// Number of entities with changes that the projection hasn't read. Entities for which the projection has
+    /// yet to start are not counted.
     pub waiting: u64,
-    /// Number of those whose last attempt has failed.
+    /// Number of waiting entities whose last attempt failed.
     pub failing: u64,
-    /// Age of the oldest unread change, in milliseconds. For an entity that keeps emitting it can be up to twice that age.
-    /// While a primary lacks the projection, it is at least the time since which that is so.
+    /// Age of the oldest unread change, in milliseconds. For an entity that keeps emitting events, the value
+    /// can be up to twice the real age. If a primary doesn't have the projection, the value is at least the
+    /// time for which the projection has been missing there.
     pub lag_ms: u64,
-    /// Why it has not started in all partitions.
+    /// Why the projection has not started in all partitions.
     pub reason: Option<String>,
 }
 
 impl ProjectionStatus {
-    /// Returns whether it had read all changes when its partitions were asked.
+    /// Returns whether the projection had read all changes at the time when its partitions were queried.
     pub const fn has_caught_up(&self) -> bool {
         self.started == self.partitions && self.waiting == 0
     }

@@ -75,7 +75,7 @@ impl ExploredCluster {
         cluster
     }
 
-    /// Returns a caller node that never fails, and runs no actor. Its calls can still time out.
+    /// Returns a caller node that never fails and runs no actors. Its calls can still time out.
     ///
     /// The handle of any other node becomes useless when that node crashes.
     pub fn client(&self) -> Node {
@@ -85,7 +85,7 @@ impl ExploredCluster {
     /// Returns the resource of this type that the test has [provided](Exploration::provide).
     ///
     /// # Panics
-    /// There is none.
+    /// The test has provided no resource of this type.
     #[track_caller]
     pub fn get<T: Send + Sync + 'static>(&self) -> Arc<T> {
         let Ok(resource) = self.client().resource() else {
@@ -94,15 +94,18 @@ impl ExploredCluster {
         resource
     }
 
-    /// Lets the seed finish its faults, and waits until the cluster has settled. It then waits for sent messages, effects and
-    /// projections, and lets late requests arrive. It doesn't wait for tasks, timers, schedules and delayed messages.
+    /// Lets the seed finish its faults, and waits until the cluster has settled. The method then waits for
+    /// sent (durable) messages, effects and projections, and lets delayed requests arrive. It doesn't wait
+    /// for tasks, timers, schedules or delayed messages.
     ///
-    /// It also waits for the work that follows from that work, such as the next steps of a saga, for up to 10 minutes of skipped
-    /// time. Work that never ends, such as a long poll whose result starts the next poll, is not a failure.
+    /// The method also waits for follow-up work, such as the next steps of a saga, for up to 10 minutes of
+    /// skipped time. Work that never finishes, such as a long poll whose result starts the next poll, is not
+    /// a failure.
     ///
     /// # Panics
-    /// The cluster doesn't [settle](TestCluster::settle). Or, after those 10 minutes, work from before this call is unfinished
-    /// or any work keeps failing, and [that isn't allowed](Exploration::allow_dead_letters).
+    /// The cluster doesn't [settle](TestCluster::settle). The method also panics if, after those 10 minutes,
+    /// work from before this call is unfinished or any work keeps failing, unless you [allow
+    /// that](Exploration::allow_dead_letters).
     pub async fn end_faults(&self) {
         if self.phase() == Phase::Faults {
             self.record(format_args!("end the faults, after those that are due"));
@@ -121,14 +124,15 @@ impl ExploredCluster {
         self.record(format_args!("the faults have ended"));
     }
 
-    /// Lets the faults continue after [`Self::end_faults`], for example once the test has stored its first data.
+    /// Resumes the faults after [`Self::end_faults`], for example once the test has stored its initial data.
     pub fn begin_faults(&self) {
         self.record(format_args!("begin the faults"));
         self.saboteur.set_on(true);
         self.set_phase(Phase::Faults);
     }
 
-    /// As [`TestCluster::operate`]. It takes turns with the faults of nodes, and the other faults continue meanwhile.
+    /// Like [`TestCluster::operate`]. The operation takes turns with faults that affect nodes, while all
+    /// other faults continue during the operation.
     ///
     /// # Panics
     /// As [`TestCluster::operate`].
