@@ -8,7 +8,7 @@ use quote::{format_ident, quote};
 
 /// The folders of `docs` that are for users, each with its summary.
 const PARTS: [(&str, &str); 3] = [
-    ("guide", "A task, a program and the usual mistakes on each page."),
+    ("guide", "Each page covers one task, with a program and the usual mistakes."),
     ("operations", "Run, watch, recover and upgrade a cluster."),
     ("reference", "Methods, settings, limits and corner cases."),
 ];

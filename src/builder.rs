@@ -536,8 +536,9 @@ impl<C> Builder<C> {
     /// If a deploy changes the count or the arguments, the set restarts gracefully once all nodes that declare it have
     /// the same new values. [`Admin::resize`](crate::Admin::resize) changes the count without a deploy.
     ///
-    /// The name has 1 to 128 letters, digits and `._-@:`. [`Builder::start`] reports an invalid name, one that the builder uses
-    /// twice, and a count above [`COUNT_MAX`](crate::shards::COUNT_MAX).
+    /// The name consists of 1 to 128 letters, digits and `._-@:`. [`Builder::start`] fails if the name is
+    /// invalid, if the builder uses the name twice, or if the count exceeds
+    /// [`COUNT_MAX`](crate::shards::COUNT_MAX).
     ///
     /// ```no_run
     /// # use tumen::prelude::*;

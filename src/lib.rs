@@ -30,8 +30,8 @@
 //!
 //! Begin with the [concepts](manual::guide::concepts) and the [tutorial](manual::guide::tutorial) of the [manual].
 //!
-//! To run an async function of an existing program on exactly one node, you need no actor: see [`Builder::singleton_task`] and
-//! [its guide](manual::guide::existing_program).
+//! You don't need an actor to run an async function from your existing program on exactly one node. See
+//! [`Builder::singleton_task`] and [its guide](manual::guide::existing_program).
 //!
 //! # Three kinds of actor
 //!

@@ -174,7 +174,7 @@ macro_rules! link_methods {
         /// ```
         ///
         /// # Errors
-        /// As [`Self::spawn`], or its `pre_start` failed.
+        /// The actor's `pre_start` failed. Otherwise, the errors are the same as for [`Self::spawn`].
         pub async fn spawn_actor<A: ractor::Actor>(
             &mut self,
             name: &str,

@@ -32,7 +32,7 @@ macro_rules! timer_methods {
         /// ticks result in one message.
         ///
         /// # Errors
-        /// As [`Self::after`], or the period is zero.
+        /// The period is zero. Otherwise, the errors are the same as for [`Self::after`].
         pub fn every<M: Message>(&mut self, name: &str, period: Duration, message: M) -> Result<()>
         where
             $actor: $handles<M>,
@@ -162,7 +162,7 @@ impl<E: Entity> EntityContext<E> {
     /// fires only once for them.
     ///
     /// # Errors
-    /// As [`Self::remind`], or the period is zero.
+    /// The period is zero. Otherwise, the errors are the same as for [`Self::remind`].
     pub fn remind_every(&mut self, name: &str, period: Duration) -> Result<()> {
         check_not_reserved(name)?;
         self.set_reminder(name, period, true, &|| tumen_core::encoding::fingerprint(name).ok())

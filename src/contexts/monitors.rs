@@ -40,7 +40,7 @@ macro_rules! monitor_methods {
         /// ```
         ///
         /// # Errors
-        /// The name is invalid, or as [`Self::spawn`].
+        /// The name is invalid. Otherwise, the errors are the same as for [`Self::spawn`].
         pub fn monitor<M: Message, R: 'static>(
             &mut self,
             name: impl AsRef<[u8]>,

@@ -28,7 +28,8 @@ macro_rules! typed_timers {
     ($($context:ident: $actor:ident, $handles:ident;)*) => {$(
         /// # Timers
         impl<A: $actor + ActorMethods> $context<A> {
-            /// Sets a timer that calls a method: `cx.timer("tick").every(period).tick()?`. It replaces one with the same name.
+            /// Sets a timer that calls a method: `cx.timer("tick").every(period).tick()?`. It replaces any
+            /// timer with the same name.
             ///
             /// Timers are not persisted: they stop with this instance of the actor, and they pause while its node has
             /// no lease. The method's reply is discarded, and an error is logged.

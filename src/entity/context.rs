@@ -190,7 +190,7 @@ impl<E: Entity> EntityContext<E> {
     /// [effect](Self::effect).
     ///
     /// # Errors
-    /// That state may be lost, because this node is no longer the primary. Return the error from the handler.
+    /// The state may be lost, because this node is no longer the primary. Return the error from your handler.
     pub async fn durable(&self) -> Result<()> {
         Ok(self.scope.log.make_durable(Changes::default()).await?)
     }

@@ -52,7 +52,8 @@ impl<E: EntityEvents> EntityContext<E> {
     /// ```
     ///
     /// # Errors
-    /// The event has more than 64 KiB, or this handler has emitted [`EntityEvents::EVENTS_KEPT`] already. It was not emitted.
+    /// The event is larger than 64 KiB, or this handler has already emitted [`EntityEvents::EVENTS_KEPT`]
+    /// events. The event was not emitted.
     pub fn emit(&mut self, event: &E::Event) -> Result<()> {
         Ok(self.scope.emit(encode_event::<E>(event)?, E::EVENTS_KEPT)?)
     }
@@ -70,8 +71,9 @@ impl<E> WithoutEvents for &mut EntityContext<E> {}
 
 /// # Events
 impl<E: EntityEvents> EntityRef<E> {
-    /// Returns the entity's events after this one, in order and without gaps, through moves and failovers. Pass
-    /// [`EventId::START`], the last id that you have seen, or that of [`Self::query_for_watch`].
+    /// Returns the entity's events after the given id, in order and without gaps, even across moves and
+    /// failovers. Pass [`EventId::START`], the last id that you have seen, or the id that
+    /// [`Self::query_for_watch`] returned.
     ///
     /// The stream fetches events only as fast as you consume them, and ends when this node has stopped. It yields an
     /// error and then continues if the partition hasn't responded for 30 s, or if your application can't decode an

@@ -56,7 +56,8 @@ impl<E: EntityMethods> EntityRef<E> {
     /// Calls a method with an idempotency key: `account.with_idempotency_key(key).deposit(5)`. A retry with the same
     /// key receives the original reply or error. Each entity has its own keys, and queries ignore them.
     ///
-    /// The macro adds short forms for a text or bytes: `account.once_for("order-7")?.deposit(5)`, and `sender_once_for`.
+    /// The macro adds shorthands that take a string or bytes as the key:
+    /// `account.once_for("order-7")?.deposit(5)`, and `sender_once_for`.
     pub fn with_idempotency_key(&self, key: IdempotencyKey) -> E::Methods<WithOptions<'_, E>> {
         self.with_options(CallOptions { idempotency_key: Some(key), ..self.address.options() })
     }

@@ -48,8 +48,10 @@ impl<E: Entity + ActorMethods> EntityContext<E> {
     /// ```
     ///
     /// # Errors
-    /// As [`Self::remind_every`], or the name has other characters than letters, digits and `._-@:`, or a member is too old for
-    /// schedules. The name, the method's name and its parameters share about 180 bytes; keep larger values in the state.
+    /// The method fails in the same cases as [`Self::remind_every`]. It also fails if the name contains
+    /// characters other than letters, digits and `._-@:`, or if a member's version is too old for schedules.
+    /// The schedule's name, the method's name and its parameters must fit into about 180 bytes together, so
+    /// keep larger values in the state.
     #[doc(alias("reminder", "durable timer"))]
     pub fn schedule<'a>(&'a mut self, name: &'a str, period: Duration) -> Deliveries<E, Scheduled<'a, E>> {
         deliveries::<E, _>(Scheduled { cx: self, name, delay: period, repeats: true })

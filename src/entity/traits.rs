@@ -46,13 +46,13 @@ pub trait Entity: Default + Serialize + DeserializeOwned + Send + 'static {
 
     /// The timeouts for stops and slow handlers. Default: [`Supervision::new`].
     ///
-    /// | setting | for an entity |
+    /// | setting | meaning for an entity |
     /// |---|---|
-    /// | `stop_within` | time for the running handler before a move or stop, and again for [`Self::on_deactivate`] |
-    /// | `stuck_after` | time after which log and health name a handler |
+    /// | `stop_within` | the time that the running handler gets before a move or a stop. [`Self::on_deactivate`] then gets the same time again |
+    /// | `stuck_after` | the time after which the log and the health check report a handler as stuck |
     /// | `restart_after` | replaces [`Self::HANDLE_WITHIN`] |
-    /// | `start_within` | if it differs from the default, the limit of [`Self::on_activate`] |
-    /// | `pauses` | if they differ from the default, the pauses of a sent message that fails |
+    /// | `start_within` | the timeout of [`Self::on_activate`], if you change this setting from its default |
+    /// | `pauses` | the backoff between retries of a sent (durable) message that fails, if you change this setting from its default |
     const SUPERVISION: Supervision = Supervision::new();
 
     /// How long tumen retries a [sent](EntityContext::send) message after its handler has failed. Default: 1 hour.

@@ -24,7 +24,8 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// The name has neither a child nor a kept state, or the directory of the name does not answer.
+    /// There is neither a child nor a kept state with this name, or the name directory (the shard of the
+    /// registry that stores the name) doesn't respond.
     pub async fn terminate_child(&self, name: impl AsRef<[u8]>) -> Result<()> {
         let name = Name::new(name)?;
         self.names().terminate(&name, self.config().call_deadline).await.explained(self.runtime())

@@ -201,8 +201,8 @@ impl<M: Message> HostedActor<M> {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Name`](crate::Error::Name): another actor or child holds the name, or the actor has ended.
-    /// [`Error::BadName`](crate::Error::BadName).
+    /// [`Error::Name`](crate::Error::Name): another actor or child holds the name, or the actor has exited.
+    /// [`Error::BadName`](crate::Error::BadName): the name is invalid.
     pub async fn register(&self, name: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<FencingToken> {
         let name = Name::new(name)?;
         let value = value.into();
@@ -250,12 +250,11 @@ impl<M: Message> HostedActor<M> {
     /// a name while this node is frozen or isolated. When the node reconnects, it reclaims the names that are still
     /// free, with their values and with new fencing tokens.
     ///
-    /// The actor keeps running,
-    /// and keeps its other names until it ends. A receiver that lags by more than 1,024 names misses some. [`Self::names`]
-    /// returns the names that are left.
+    /// The actor keeps running, and keeps its other names until it exits. A receiver that falls more than
+    /// 1,024 names behind misses some of them. [`Self::names`] returns the names that the actor still has.
     ///
     /// # Errors
-    /// [`Error::Name`](crate::Error::Name): the actor has ended.
+    /// [`Error::Name`](crate::Error::Name): the actor has exited.
     pub fn lost_names(&self) -> Result<tokio::sync::broadcast::Receiver<NameLost>> {
         let losses = self.node.names().subscribe_lost_names(self.address.actor);
         Ok(losses.ok_or(NameFailure::NoSuchActor)?)
@@ -302,9 +301,9 @@ impl<M: Message> RemoteRef<M> {
         EncodedMessage::reply(encoding, reply).decode::<M>().explained(node.runtime())
     }
 
-    /// Sends the actor a message and does not wait for a reply. After `Ok` the actor handles the message, however long that
-    /// takes, unless it ends or a node is lost. Casts and calls of one sender arrive in the order in which they were sent. The
-    /// sender does not learn how the actor handles a cast.
+    /// Sends the actor a message without waiting for a reply. After `Ok`, the actor will handle the message,
+    /// however long that takes, unless the actor exits or a node is lost. Casts and calls from one sender
+    /// arrive in the order in which they were sent. The sender doesn't learn the outcome of a cast.
     ///
     /// # Errors
     /// The message was not sent. [`CallError::Overloaded`] means that the queue is full; [`Self::cast_within`] waits

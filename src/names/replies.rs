@@ -32,7 +32,7 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// Always: [`Error::ReplyLater`], or as [`Self::keep_reply`].
+    /// The method always returns an error: either [`Error::ReplyLater`], or an error of [`Self::keep_reply`].
     pub fn reply_later<R: 'static>(&mut self, keep: impl FnOnce(ReplyTo<R>)) -> Result<R> {
         keep(self.keep_reply()?);
         Err(Error::ReplyLater)
@@ -42,9 +42,12 @@ impl<C> ChildContext<C> {
     /// [`Error::ReplyLater`]. Any other result is sent as the reply, unless a reply was already sent.
     ///
     /// # Errors
-    /// [`CallError::Overloaded`](crate::CallError::Overloaded): 8,192 callers wait for this actor's replies. The caller learns
-    /// that nothing changed, so keep the reply first. Or no handler runs, it has kept its reply already, or `R` is not the
-    /// message's `Reply`.
+    /// [`CallError::Overloaded`](crate::CallError::Overloaded): 8,192 callers are already waiting for replies
+    /// from this actor. This error tells the caller that nothing changed, so call this method before you
+    /// change anything.
+    ///
+    /// The method also fails if no handler is running, if the handler has already kept its reply, or if `R`
+    /// is not the message's `Reply`.
     pub fn keep_reply<R: 'static>(&mut self) -> Result<ReplyTo<R>> {
         self.replies.keep()
     }

@@ -49,8 +49,9 @@ impl<C> ChildContext<C> {
     /// ```
     ///
     /// # Errors
-    /// Nothing was saved: this instance has been replaced, the value is too large, or a member is too old for saved state. After a
-    /// timeout the value may have been saved, but it never overwrites a later one.
+    /// This instance has been replaced, the value is too large, or a member's version is too old for saved
+    /// state. In these cases, nothing was saved. After a timeout, the value may have been saved, but it never
+    /// overwrites a later value.
     pub fn save<T: Serialize + DeserializeOwned>(&self, state: &T) -> BoxFuture<'static, Result<()>> {
         self.saved_state().save(state)
     }

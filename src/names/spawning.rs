@@ -74,8 +74,9 @@ impl Node {
     /// doesn't.
     ///
     /// # Errors
-    /// As [`Self::spawn_child`]. The name is in use only if an actor or a child of another kind holds it. For a child that
-    /// exists and doesn't run, this waits until `start_deadline`, and then returns [`Error::ChildWaits`] with the cause.
+    /// The errors are the same as for [`Self::spawn_child`], except that the name counts as in use only if an
+    /// actor or a child of another kind holds it. If the child exists but isn't running, the method waits
+    /// until `start_deadline`, and then returns [`Error::ChildWaits`] with the cause.
     pub async fn get_or_spawn_child<C: Child>(
         &self,
         name: impl AsRef<[u8]>,

@@ -52,7 +52,8 @@ impl<C> ChildContext<C> {
     /// Returns the name of this child's parent (owner), if it has one.
     ///
     /// # Errors
-    /// This node doesn't know the child's claim yet, and its directory does not answer.
+    /// This node doesn't know the child's registration yet, and the child's name directory (a shard of the
+    /// registry) doesn't respond.
     pub fn owner(&self) -> BoxFuture<'static, Result<Option<Name>>> {
         let node = self.node_handle().clone();
         let instance = self.info.clone();

@@ -74,7 +74,7 @@ impl<A> Myself<A> {
     /// Waits until the instance's queue has capacity for another message.
     ///
     /// # Errors
-    /// The instance has ended, or one of its own handlers makes this call.
+    /// The instance has exited, or the call comes from one of the instance's own handlers.
     pub async fn wait_for_room(&self) -> Result<()> {
         Ok(self.tasks.wait_for_room().await?)
     }

@@ -316,7 +316,7 @@ impl TestCluster {
     /// Returns the arbiter, so that you can inject faults into it.
     ///
     /// # Panics
-    /// The cluster has [none](TestClusterBuilder::arbiter).
+    /// The cluster was built without an [arbiter](TestClusterBuilder::arbiter).
     pub const fn arbiter(&self) -> &TestArbiter {
         self.arbiter.as_ref().expect("the TestCluster has an arbiter: use `arbiter()` before `start`")
     }
@@ -373,7 +373,7 @@ impl TestCluster {
     /// ```
     ///
     /// # Panics
-    /// There is none.
+    /// No such node exists.
     pub fn any_node(&self) -> Node {
         let node = self.reachable().into_iter().next().or_else(|| self.state.lock().client.clone());
         node.expect("no node of the TestCluster is running and reachable")
@@ -495,7 +495,8 @@ impl TestCluster {
     /// ```
     ///
     /// # Panics
-    /// That takes more than 2 minutes of virtual time, for example without a majority. The message says what is missing.
+    /// The cluster doesn't settle within 2 minutes of virtual time, for example because it has no majority.
+    /// The panic message says what is missing.
     pub async fn settle(&self) {
         let begun = Instant::now();
         let mut stability = Stability::new();
@@ -508,7 +509,8 @@ impl TestCluster {
         }
     }
 
-    /// Checks that no boot of any node has seen a violation of tumen's invariants, such as two primaries in one epoch.
+    /// Checks that no node has ever detected a violation of tumen's invariants, such as two primaries in one
+    /// epoch. This includes a node's runs before a restart.
     ///
     /// ```no_run
     /// # use {tumen::prelude::*, tumen::testing::TestCluster};

@@ -49,7 +49,7 @@ use crate::message::encode;
 /// ```
 /// # use std::collections::BTreeMap;
 /// # use tumen::prelude::*;
-/// /// The time of the write by the writer's clock, and the value. The greater pair wins, which also breaks ties.
+/// /// The writer's timestamp and the value. The greater pair wins, so all nodes break ties in the same way.
 /// type Written = (u64, Option<String>);
 ///
 /// #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -247,9 +247,9 @@ impl<W: Replicated> Context<W> {
     /// ```
     ///
     /// # Errors
-    /// The change cannot be encoded or read back, it would overwrite data of another version that this one doesn't know, or
-    /// the message has too many changes. This change was not applied. Earlier ones were. [`Error::NodeFull`]: see
-    /// [`Replicated::needs_room`].
+    /// The change can't be encoded or decoded again, it would overwrite data from another version that this
+    /// version doesn't know, or the message has made too many changes. This change was not applied, but
+    /// earlier changes were. For [`Error::NodeFull`], see [`Replicated::needs_room`].
     pub fn commit(&mut self, worker: &mut W, change: W::Change) -> Result<()> {
         if !self.has_committed && W::needs_room(&change) {
             self.check_room()?;

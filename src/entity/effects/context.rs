@@ -42,15 +42,15 @@ use crate::node::{Node, OwnNode};
 /// retried. The entity receives the rejection only if no earlier attempt may have taken effect. Otherwise it receives
 /// an error whose [`changed`](crate::Error::changed) is `None`.
 ///
-/// | option | default | |
+/// | option | default | meaning |
 /// |---|---|---|
-/// | `then` | none | the method that gets the result, once. It may also take the [`EffectId`] and the effect's parameters |
-/// | `within` | 30 s | time limit of an attempt |
-/// | `attempts`, `retry_for` | unlimited, 1 hour | a failure is final when one of them is reached |
-/// | `first_pause`, `longest_pause` | 0.1 s, 1 minute | the pauses between attempts, which double |
-/// | `concurrency` | 64 | attempts that one node runs at the same time. One entity gets at most half |
-/// | `ordered` | off | an effect begins when its entity's earlier ones of this kind have ended |
-/// | `finishes_in_place` | off | an attempt continues when its partition moves, and its node's stop waits for it |
+/// | `then` | none | the method that receives the result, once. It may also take the [`EffectId`] and the effect's parameters |
+/// | `within` | 30 s | the timeout of one attempt |
+/// | `attempts`, `retry_for` | unlimited, 1 hour | the effect fails permanently once either limit is reached |
+/// | `first_pause`, `longest_pause` | 0.1 s, 1 minute | the backoff between attempts, which doubles each time |
+/// | `concurrency` | 64 | the number of attempts that one node runs concurrently. One entity gets at most half of them |
+/// | `ordered` | off | an effect starts only after its entity's earlier effects of this kind have completed |
+/// | `finishes_in_place` | off | an attempt keeps running when its partition moves, and a stopping node waits for the attempt |
 ///
 /// An effect that emits events takes an [`EffectContextOf`](crate::EffectContextOf).
 pub struct EffectContext {

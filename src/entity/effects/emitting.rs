@@ -35,7 +35,8 @@ pub struct EffectContextOf<E> {
 }
 
 impl<E> EffectContextOf<E> {
-    /// Emits an event of the effect's entity, and waits until it is stored as a handler's would be.
+    /// Emits an event for the effect's entity, and waits until the event is stored, in the same way as an
+    /// event that a handler emits.
     ///
     /// The events of one attempt come before the events of the next attempt, and before the result. They are kept even
     /// if the attempt fails, so start each attempt with an event that tells watchers to start over.
@@ -56,8 +57,9 @@ impl<E> EffectContextOf<E> {
     /// ```
     ///
     /// # Errors
-    /// The event has more than 64 KiB, the entity was deleted, or the attempt was replaced: nothing was emitted. After a
-    /// timeout the event may have been emitted. Return the error from the effect.
+    /// The event is larger than 64 KiB, the entity was deleted, or a newer attempt has replaced this one. In
+    /// these cases, nothing was emitted. After a timeout, the event may have been emitted. Return the error
+    /// from your effect.
     pub fn emit<'a>(&'a self, event: &E::Event) -> impl Future<Output = Result<()>> + Send + use<'a, E>
     where
         E: EntityEvents,

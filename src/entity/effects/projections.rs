@@ -53,14 +53,14 @@ use crate::node::NodeCell;
 /// retried, and blocks only that entity. `cx.id()` differs from batch to batch, and redelivered changes may be batched
 /// differently, so use the positions to detect duplicates.
 ///
-/// | option | default | |
+/// | option | default | meaning |
 /// |---|---|---|
-/// | `version` | 0 | the projection starts over whenever it changes |
-/// | `batch` | 500 | greatest number of changes in a batch, up to 10,000 |
-/// | `max_unread` | 100,000 | unread events of one entity beyond which its handlers can't emit |
-/// | `from_state` | off | it starts over with [`Change::State`], even if all events are stored |
-/// | `enabled` | `true` | an expression that each node evaluates when it starts. `false`: it acts as if the function were removed |
-/// | `within`, `first_pause`, `longest_pause`, `concurrency` | | as for an [effect](EffectContext) |
+/// | `version` | 0 | the projection starts over whenever this number changes |
+/// | `batch` | 500 | the maximum number of changes in a batch, up to 10,000 |
+/// | `max_unread` | 100,000 | if an entity has more unread events than this, its handlers can't emit further events |
+/// | `from_state` | off | the projection starts over with [`Change::State`], even if all events are still stored |
+/// | `enabled` | `true` | an expression that each node evaluates when it starts. If the result is `false`, the node acts as if the function had been removed |
+/// | `within`, `first_pause`, `longest_pause`, `concurrency` | | the same as for an [effect](EffectContext) |
 #[doc(alias("projection", "CQRS", "read model", "fan-out"))]
 #[non_exhaustive]
 pub struct Projected<E: EntityEvents> {

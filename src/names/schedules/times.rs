@@ -51,8 +51,8 @@ impl Schedule {
         Self { source: Source::Cron(expression.into()), lateness_max: Duration::MAX }
     }
 
-    /// As [`Self::cron`], in a time zone of the IANA database such as `"Europe/Berlin"`. An expression that begins with
-    /// `CRON_TZ=Europe/Berlin` means the same.
+    /// Like [`Self::cron`], but in a time zone from the IANA database, such as `"Europe/Berlin"`. Starting
+    /// the expression with `CRON_TZ=Europe/Berlin` has the same effect.
     ///
     /// When daylight saving time starts or ends, a fixed time of day still runs once. If the time falls into a skipped
     /// hour, it runs at the end of that hour. If it falls into a repeated hour, it runs the first time. An expression

@@ -25,7 +25,7 @@ impl Admin<'_> {
     /// `rebalance_by_load`, the cluster makes such moves automatically, based on a longer measurement.
     ///
     /// # Errors
-    /// The node is in no cluster yet.
+    /// The node hasn't joined a cluster yet.
     pub async fn load_balance(self) -> Result<LoadBalance> {
         let snapshot = self.node.cluster().require_snapshot()?;
         let reports = self.node.inquiries().load_surveys.take(&snapshot).await;

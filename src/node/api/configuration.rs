@@ -28,10 +28,13 @@ impl Node {
         ClusterConfig { node: self }
     }
 
-    /// Stores metadata of the cluster under a key. The value can have any serde type that can be converted to JSON, and at
-    /// most [`VALUE_LEN_MAX`](crate::names::VALUE_LEN_MAX) bytes as JSON. It replaces an earlier value. All nodes see the
-    /// writes of a key in the same order. When the method returns, this node reads the new value. Other nodes read it a
-    /// moment later; [`Node::await_visible`] with the key waits for all of them.
+    /// Stores cluster metadata under a key, replacing any earlier value. The value can be of any serde type
+    /// that can be converted to JSON, and its JSON is limited to
+    /// [`VALUE_LEN_MAX`](crate::names::VALUE_LEN_MAX) bytes.
+    ///
+    /// All nodes see the writes to a key in the same order. This node reads the new value as soon as the
+    /// method returns, and other nodes read it a moment later. To wait for all nodes, call
+    /// [`Node::await_visible`] with the key.
     ///
     /// Keys follow the same rules as names but have their own namespace, so a key never conflicts with a registered
     /// name. A value stays until you delete it, even if its writer is gone. Use metadata for small values that are read
@@ -47,9 +50,7 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value cannot be converted to JSON. [`Error::Name`]: the
-    /// value is too long, there is no space left, or the directory of the key does not answer. The call can be repeated
-    /// safely.
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value can't be converted to JSON. [`Error::Name`]: the value is too long, there is no space left, or the name directory (the shard of the registry) that stores the key doesn't respond. It is safe to retry the call.
     pub async fn put_meta<T: Serialize + Sync + ?Sized>(
         &self,
         key: impl AsRef<[u8]>,
@@ -90,10 +91,12 @@ impl Node {
 }
 
 impl ClusterConfig<'_> {
-    /// Stores a value under a key of the cluster-wide configuration. The value can have any type that serde supports, and at
-    /// most 64 KiB as JSON. After `Ok`, a majority of the voters has stored the value, so it cannot be lost, and this node
-    /// reads it. [`ClusterConfig::wait_for`] waits until another node reads it. All changes of all keys have the same order
-    /// on every node.
+    /// Stores a value under a key in the cluster-wide configuration. The value can be of any type that serde
+    /// supports, and its JSON is limited to 64 KiB.
+    ///
+    /// After `Ok`, a majority of the voters has stored the value, so the value can't be lost, and this node
+    /// reads it. On another node, [`ClusterConfig::wait_for`] waits until that node reads it. Every node sees
+    /// all changes to all keys in the same order.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -181,7 +184,7 @@ impl ClusterConfig<'_> {
     /// reconnects.
     ///
     /// # Errors
-    /// The node stops meanwhile.
+    /// The node stops during the wait.
     pub async fn wait_for(self, version: ConfigVersion) -> Result<()> {
         tokio::select! {
             biased;

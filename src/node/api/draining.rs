@@ -131,8 +131,8 @@ impl Admin<'_> {
     /// different configured weight than before. Returns whether the weight has changed.
     ///
     /// # Errors
-    /// The weight is invalid, no member has this name, the node cannot be reached, or the cluster has no leader: nothing
-    /// changed.
+    /// The weight is invalid, no member has this name, the node is unreachable, or the cluster has no leader.
+    /// Nothing changed.
     pub async fn set_weight(self, node: &NodeName, weight: u32) -> Result<bool> {
         self.node.orders().check_node_orders_supported()?;
         if self

@@ -33,7 +33,8 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// This node declares no such limit, a number is zero, or the voters have no majority. Repeating the call is safe.
+    /// This node declares no such limit, a number is zero, or the voters have no majority. It is safe to
+    /// retry the call.
     pub async fn resize_limit(self, name: &str, concurrent: u32, per_tenant: Option<u32>) -> Result<()> {
         let done = self.store_size(name, Some(Resized { concurrent, per_tenant })).await;
         audit::record_program_call(
@@ -47,7 +48,8 @@ impl Admin<'_> {
     /// Resets a limit to its declared size. This also works for a limit that a deploy has removed.
     ///
     /// # Errors
-    /// This node declares no such limit and it has no size, or the voters have no majority. Repeating the call is safe.
+    /// This node declares no such limit and no operator has set a size for it, or the voters have no
+    /// majority. It is safe to retry the call.
     pub async fn reset_limit(self, name: &str) -> Result<()> {
         let done = self.store_size(name, None).await;
         audit::record_program_call(self.node.name(), &format!("reset the limit {name}"), &done);
@@ -65,7 +67,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// This node has no such kind, or the voters have no majority. Repeating the call is safe.
+    /// This node has no such kind, or the voters have no majority. It is safe to retry the call.
     pub async fn set_shedding(self, kind: Option<&str>, is_on: bool) -> Result<()> {
         let done = self.store_shedding(kind, is_on).await;
         let state = if is_on { "on" } else { "off" };

@@ -54,8 +54,8 @@ impl Admin<'_> {
     ///
     /// A partition with enough replicas loses only the rows that no replica can read, and keeps its epoch.
     ///
-    /// A stalled partition, whose primary has too few replicas left for a write, loses nothing. Its writes need fewer
-    /// replicas afterwards, until nodes are added.
+    /// A stalled partition, whose primary has too few replicas left to accept a write, loses no data.
+    /// Afterwards, its writes need fewer replicas, until you add nodes.
     ///
     /// The partition's primary determines which replicas are left. The leader then verifies, against the committed
     /// membership, that too few replicas can respond. Once the new partition assignment is committed, the method
@@ -73,7 +73,8 @@ impl Admin<'_> {
     /// any data.
     ///
     /// # Errors
-    /// The voters have no majority, or a further partition has opened meanwhile. Repeating the call is safe.
+    /// The voters have no majority, or another partition has opened in the meantime. It is safe to retry the
+    /// call.
     pub async fn acknowledge_power_cut(self) -> Result<Vec<PartitionId>> {
         let partitions = self.node.runtime().acknowledge_power_cut(self.node.config().call_deadline).await?;
         Ok(partitions.into_iter().collect())

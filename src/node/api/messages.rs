@@ -30,7 +30,7 @@ impl Admin<'_> {
     /// page, and the last id of a page to get the next page. Continue until you get an empty page.
     ///
     /// # Errors
-    /// As [`Self::message_backlog`], or `after` is no id.
+    /// `after` is not a valid id. Otherwise, the errors are the same as for [`Self::message_backlog`].
     pub async fn failing_messages(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
         self.node.message_client().list_letters(false, after, limit).await
     }
@@ -48,7 +48,8 @@ impl Admin<'_> {
     /// lists only the messages from or to that entity.
     ///
     /// # Errors
-    /// As [`Self::failing_messages`], or a primary is too old to list them.
+    /// A primary's version is too old to list delayed messages. Otherwise, the errors are the same as for
+    /// [`Self::failing_messages`].
     pub async fn delayed_messages(
         &self,
         entity: Option<&str>,
@@ -124,7 +125,8 @@ impl Admin<'_> {
     /// starts until you call [`Admin::release_effects`]. Calls and sent (durable) messages are still handled.
     ///
     /// # Errors
-    /// As [`Admin::hold_effects`], or a member runs a release before 0.1.12.
+    /// A member runs a version before 0.1.12. Otherwise, the errors are the same as for
+    /// [`Admin::hold_effects`].
     pub async fn hold_all_work(&self) -> Result<()> {
         self.check_all_hold_work()?;
         // The hold of effects comes last, because each log marks its version for later primaries.

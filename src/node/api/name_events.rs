@@ -107,7 +107,8 @@ impl Node {
     /// is released or this node stops. If the name is already free, that is reported immediately. Several exits since
     /// the last read are reported as one.
     ///
-    /// Workers, children and entities use `cx.monitor`, and ractor actors [`Subscription::forward_to`].
+    /// In a worker, a child or an entity, use `cx.monitor` instead. For a ractor actor, use
+    /// [`Subscription::forward_to`].
     ///
     /// # Errors
     /// [`Error::BadName`](crate::Error::BadName): the name is invalid.

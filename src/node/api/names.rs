@@ -143,8 +143,9 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing changed if the kind is invalid or unknown, a member has an older version, or a restore is unfinished. If a directory does not
-    /// answer, some states may be deleted: repeat the call.
+    /// If the kind is invalid or unknown, a member runs an older version, or a restore is unfinished, nothing
+    /// changed. If a name directory (a shard of the registry) doesn't respond, some states may already have
+    /// been deleted, so retry the call.
     pub async fn delete_kept_states(self, kind: &str, older_than: Duration) -> Result<usize> {
         let kind =
             Kind::new(kind).map_err(|why| Error::invalid(format!("the kind {kind:?} is invalid: {why}")))?;
@@ -174,7 +175,7 @@ impl Admin<'_> {
     /// does not delete any state.
     ///
     /// # Errors
-    /// A directory does not answer. Repeat the call.
+    /// A name directory (a shard of the registry) doesn't respond. Retry the call.
     pub async fn dismiss_dropped_states(&self) -> Result<()> {
         let dismissed = dismiss(self.node).await;
         audit::record_program_call(self.node.name(), "dismiss the dropped states", &dismissed);

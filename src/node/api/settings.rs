@@ -130,8 +130,9 @@ impl Admin<'_> {
     /// the cluster, or with [`Admin::accept_loss`].
     ///
     /// # Errors
-    /// Nothing changed: the number is zero or above a majority of the replicas, it is above 1 in `async`, a member is
-    /// too old for this setting, or the voters have no majority. Repeating the call is safe.
+    /// The number is zero or exceeds a majority of the replicas, the number is above 1 in mode `async`, a
+    /// member's version is too old for this setting, or the voters have no majority. Nothing changed, and it
+    /// is safe to retry the call.
     pub async fn set_min_replicas(self, replicas: Option<u32>) -> Result<SettingChanged> {
         let done = self.store_floor(replicas).await;
         let value =
@@ -196,9 +197,11 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing changed: the length is below twice `election_timeout_max`, above 60 s or not below this node's
-    /// `stop_deadline`, a member is too old to follow, another change is under way, or the cluster has no leader.
-    /// [`Error::NoAnswer`]: the change may still be applied. Repeating the call is safe.
+    /// The length is less than twice `election_timeout_max`, more than 60 s, or not less than this node's
+    /// `stop_deadline`. The method also fails if a member's version is too old to follow the change, another
+    /// change is in progress, or the cluster has no leader. In these cases, nothing changed.
+    ///
+    /// After [`Error::NoAnswer`], the change may still be applied. It is safe to retry the call.
     pub async fn set_lease(self, length: Option<Duration>) -> Result<SettingChanged> {
         let done = self.request_lease(length).await;
         let what = format!("set cluster setting lease {}", lease_setting::show(length));
@@ -226,8 +229,10 @@ impl Admin<'_> {
     /// switch. **The switch cannot be undone**: afterwards the cluster rejects nodes that can't read the new format.
     ///
     /// # Errors
-    /// Nothing changed: the error names the nodes that run an older version, even if they are stopped, or the cluster has no
-    /// leader. [`Error::NoAnswer`]: the switch may still happen. Repeating the call is safe.
+    /// Some nodes run an older version, or the cluster has no leader. In these cases, nothing changed. The
+    /// error lists the nodes with an older version, including stopped nodes.
+    ///
+    /// After [`Error::NoAnswer`], the switch may still happen. It is safe to retry the call.
     pub async fn upgrade_cluster(self) -> Result<UpgradeOutcome> {
         let done = request_upgrade(self.node.cluster()).await;
         audit::record_program_call(self.node.name(), "upgrade the cluster's data format", &done);
@@ -246,7 +251,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// [`Error::Secrets`]: a file is invalid. The node keeps all of its present secrets.
+    /// [`Error::Secrets`]: a file is invalid. The node keeps all of its current secrets.
     pub async fn reload_secrets(self) -> Result<SecretsReloaded> {
         let node = self.node.clone();
         let reading = task::spawn_blocking_io(move || node.config().read_secrets(Reading::Reload));

@@ -105,7 +105,8 @@ impl Admin<'_> {
     /// Stops a set that no member declares any more, and deletes it with all its saved state and schedules.
     ///
     /// # Errors
-    /// There is no such set, or a member may declare it. After other errors the set may be paused; repeat the call.
+    /// The set doesn't exist, or a member may still declare it. After any other error, the set may have been
+    /// paused, so retry the call.
     pub async fn remove_shard_set(&self, set: impl AsRef<str>) -> Result<()> {
         let set = Name::new(set.as_ref())?;
         let known = self.changeable(&set).await?;

@@ -85,7 +85,8 @@ impl Node {
     /// [`Node::stop`]. The example `embedded` shows how.
     ///
     /// # Errors
-    /// The operating system does not permit waiting for signals, the node ended by itself, or its stop has failed. See [`Node::ended`].
+    /// The operating system doesn't permit waiting for signals, the node exited on its own, or the node
+    /// failed to stop. See [`Node::ended`].
     pub async fn run_until_signal(&self) -> Result<()> {
         self.run(Signals::new()?).await
     }

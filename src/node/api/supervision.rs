@@ -49,7 +49,7 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// [`Error::NotFound`]: the query names a node that is no member.
+    /// [`Error::NotFound`]: the node in the query is not a member.
     pub async fn top(self, query: TopQuery) -> Result<ClusterTop> {
         let members = self.members_including(query.node.as_deref())?;
         Ok(self.node.inquiries().tops.collect(members, &query).await)
@@ -70,7 +70,7 @@ impl Admin<'_> {
     /// its own supervisor can restart it.
     ///
     /// # Errors
-    /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`](crate::CallError::Timeout): a node that may have it did not answer.
+    /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`](crate::CallError::Timeout): a node that may have the actor did not respond.
     pub async fn restart_actor(self, actor: ActorId) -> Result<Vec<NodeName>> {
         let result = self.node.inquiries().restarts.order(&actor).await;
         audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);

@@ -247,8 +247,9 @@ impl<T> Topic<T> {
     /// ```
     ///
     /// # Errors
-    /// The node has stopped, or a member did not confirm within [`Config::call_deadline`](crate::config::Config). That
-    /// member learns the subscriptions when it answers again.
+    /// The node has stopped, or a member did not confirm within
+    /// [`Config::call_deadline`](crate::config::Config). That member learns of the subscriptions once it
+    /// responds again.
     pub async fn await_visible(&self) -> Result<()> {
         self.node.exchange().await_visible(self.node.config().call_deadline).await
     }

@@ -93,7 +93,7 @@ impl TestCluster {
     /// a disk first leaves the cluster, as with `tumen drain --leave`.
     ///
     /// # Panics
-    /// That drain fails.
+    /// Draining the node fails.
     pub async fn remove_node(&self, number: usize) {
         self.note(format_args!("remove {number}"));
         let is_running = self.state.lock().members[number].is_running;

@@ -95,7 +95,7 @@ impl ExploredCluster {
     }
 
     /// Lets the seed finish its faults, and waits until the cluster has settled. The method then waits for
-    /// sent (durable) messages, effects and projections, and lets delayed requests arrive. It doesn't wait
+    /// sent (durable) messages, effects and projections, and lets late requests arrive. It doesn't wait
     /// for tasks, timers, schedules or delayed messages.
     ///
     /// The method also waits for follow-up work, such as the next steps of a saga, for up to 10 minutes of
