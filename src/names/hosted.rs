@@ -285,7 +285,8 @@ impl<M: Message> RemoteRef<M> {
     /// [`Config::call_deadline`](crate::config::Config) for the reply.
     ///
     /// # Errors
-    /// [`CallError::Fenced`]: the actor has exited, and nothing changed. See [`CallError`] for the other errors.
+    /// [`CallError::Fenced`]: the actor has exited, and nothing changed. See [`CallError`] for the other
+    /// errors.
     pub async fn call(&self, node: &Node, message: M) -> Result<M::Reply> {
         let encoded = EncodedMessage::new(node.message_sender(), &message)?;
         drop(message);

@@ -33,7 +33,8 @@ impl<T> StreamTo<T> {
     /// sent. Inside the handler that opens the stream, this method behaves like [`Self::send_now`].
     ///
     /// # Errors
-    /// [`Error::StreamClosed`]: the reader has gone, or the stream was aborted. If a task returns this error, tumen doesn't count that as a failure.
+    /// [`Error::StreamClosed`]: the reader has gone, or the stream was aborted. If a task returns this error,
+    /// tumen doesn't count that as a failure.
     ///
     /// An item that exceeds 1 MiB or can't be encoded closes the stream, and the reader receives the reason.
     pub fn send(&self, item: T) -> impl Future<Output = Result<()>> + Send + use<'_, T>

@@ -373,7 +373,7 @@ impl TestCluster {
     /// ```
     ///
     /// # Panics
-    /// No such node exists.
+    /// No node is running and reachable, and there is no client.
     pub fn any_node(&self) -> Node {
         let node = self.reachable().into_iter().next().or_else(|| self.state.lock().client.clone());
         node.expect("no node of the TestCluster is running and reachable")

@@ -38,7 +38,9 @@ impl<E: Entity> EntityContext<E> {
     /// ```
     ///
     /// # Errors
-    /// [`Error::BacklogFull`]: too many messages are queued for the receiver or its partition. [`Error::EntityKey`]: the key is invalid. Other errors mean that the message is larger than 1 MiB, or that its handler isn't registered. In all cases, nothing was sent.
+    /// [`Error::BacklogFull`]: too many messages are queued for the receiver or its partition.
+    /// [`Error::EntityKey`]: the key is invalid. Other errors mean that the message is larger than 1 MiB, or
+    /// that its handler isn't registered. In all cases, nothing was sent.
     #[doc(alias = "send_to_same_key")]
     pub fn send_to<O: EntityMethods>(&mut self, key: impl Into<String>) -> O::Methods<Outbox<'_, E, O>> {
         self.send_to_after::<O>(key, Duration::ZERO)

@@ -50,7 +50,9 @@ impl Node {
     /// ```
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value can't be converted to JSON. [`Error::Name`]: the value is too long, there is no space left, or the name directory (the shard of the registry) that stores the key doesn't respond. It is safe to retry the call.
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value can't be converted to JSON.
+    /// [`Error::Name`]: the value is too long, there is no space left, or the name directory (the shard of
+    /// the registry) that stores the key doesn't respond. It is safe to retry the call.
     pub async fn put_meta<T: Serialize + Sync + ?Sized>(
         &self,
         key: impl AsRef<[u8]>,
@@ -69,7 +71,9 @@ impl Node {
     /// local read.
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`. If this node has no value for the key and can't tell whether one exists, the method returns the same error as [`Node::informed`].
+    /// [`Error::BadName`]: the key is invalid. [`Error::Call`]: the value is not a `T`. If this node has no
+    /// value for the key and can't tell whether one exists, the method returns the same error as
+    /// [`Node::informed`].
     pub fn get_meta<T: DeserializeOwned>(&self, key: impl AsRef<[u8]>) -> Result<Option<T>> {
         let key = Name::new(key)?;
         let meta = self.names().meta(&key);
@@ -83,7 +87,8 @@ impl Node {
     /// Deletes the metadata under a key. Returns whether the key had a value.
     ///
     /// # Errors
-    /// [`Error::BadName`]: the key is invalid. [`Error::Name`]: the name directory (the shard of the registry) that stores the key doesn't respond.
+    /// [`Error::BadName`]: the key is invalid. [`Error::Name`]: the name directory (the shard of the
+    /// registry) that stores the key doesn't respond.
     pub async fn delete_meta(&self, key: impl AsRef<[u8]>) -> Result<bool> {
         let key = Name::new(key)?;
         self.names().remove_meta(&key, self.config().call_deadline).await.explained(self.runtime())

@@ -70,7 +70,8 @@ impl Admin<'_> {
     /// its own supervisor can restart it.
     ///
     /// # Errors
-    /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`](crate::CallError::Timeout): a node that may have the actor did not respond.
+    /// [`Error::NotFound`]: no node has the actor. [`CallError::Timeout`](crate::CallError::Timeout): a node
+    /// that may have the actor did not respond.
     pub async fn restart_actor(self, actor: ActorId) -> Result<Vec<NodeName>> {
         let result = self.node.inquiries().restarts.order(&actor).await;
         audit::record_program_call(self.node.name(), &format!("restart {actor}"), &result);
