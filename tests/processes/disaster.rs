@@ -147,10 +147,17 @@ fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
 
     let large = ["restore", &backup, "--entity", "account/large", "--yes"];
     assert_has(&interrupt_in_pause(&cluster, &large), "the application may be PAUSED");
+    let (is_done, _, errors) = cluster.tumen(&["restore", &backup, "--entity", "account/ann", "--yes"]);
+    assert_has(&errors, "another restore is unfinished");
+    assert!(!is_done && !errors.contains("--overwrite"), "{errors}");
     assert_has(&cluster.run(&large), "overdue schedules: rent; they are skipped");
     assert_eq!(cluster.ask("show large"), "0 with 5000 lines");
 
-    cluster.run(&[&large[..], &["--run-overdue"]].concat());
+    interrupt_in_pause(&cluster, &large);
+    cluster.run(&["restore", "--abandon"]);
+    let (is_done, _, errors) = cluster.tumen(&[&large[..], &["--run-overdue"]].concat());
+    assert!(is_done, "{errors}");
+    assert_has(&errors, "run `tumen restore --accept`");
     wait_until("it is paid again", PATIENCE, || {
         check(cluster.ask("show large") == "1 with 5000 lines", String::new)
     });

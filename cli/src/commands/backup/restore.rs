@@ -170,8 +170,8 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     }
     if (args.replace || args.overwrite) && !scope.has_cuts {
         eprintln!(
-            "warning: beside nodes before 0.1.12 the idempotency keys stay. A request that repeats one from after the backup \
-             gets its former reply, and changes nothing. Finish the upgrade first if you can"
+            "warning: some nodes are older than 0.1.12, so the idempotency keys are not deleted. A request that reuses a key from \
+             after the backup gets its previous reply, and changes nothing. Finish the upgrade first if you can"
         );
     }
     let differences = settings::differences(client, &archive.manifest)?;
@@ -181,7 +181,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     }
 
     let begin = scope.begin(&archive.manifest.name(), &source_of(&archive), args);
-    let continues = check_unfinished(client, &begin)?;
+    let continues = check_unfinished(client, &begin, args)?;
     check_others(client, &archive, &files, &scope, begin.overwrite || continues)?;
     if args.overwrite && !args.drop_messages && !continues && files.iter().any(|file| has_entities(file)) {
         check_no_messages(client)?;
@@ -404,11 +404,18 @@ fn unknown_kinds<'a>(client: &Client, kinds: &'a BTreeSet<String>) -> Result<Vec
 ///
 /// # Errors
 /// The node cannot pause for a restore, or the restore of another backup is unfinished.
-fn check_unfinished(client: &Client, begin: &BeginRestore) -> Result<bool, CliError> {
+fn check_unfinished(client: &Client, begin: &BeginRestore, args: &RestoreArgs) -> Result<bool, CliError> {
     match client.get::<RestoreStatus>("/restore").map(|status| status.value.unfinished) {
         Ok(Some(other)) if other.backup != begin.backup && other.source != AWAITED && !begin.overwrite => {
+            // --overwrite can't be combined with --entity, and would roll back every entity.
+            let overwrite = if args.entity.is_some() {
+                ""
+            } else {
+                ". To write this backup over the cluster's data instead, add --overwrite"
+            };
             Err(CliError::Backup(format!(
-                "the restore of another backup, {}, is unfinished, or one with other options. Nothing was changed. Continue it with its own options, end it with --abandon, or write this backup over its data with --overwrite",
+                "another restore is unfinished: {}. Nothing was changed. Continue it with its own options, or end it with \
+                 `tumen restore --abandon`{overwrite}",
                 other.source
             )))
         }

@@ -208,7 +208,7 @@ fn progress_text(progress: &DrainProgress) -> String {
              cancels the drain"
         ),
         "drained" => format!("{head} is drained{moved}; `tumen undrain {node}` cancels the drain"),
-        "left" => format!("{head} has left the cluster{moved}; end its process"),
+        "left" => format!("{head} has left the cluster{moved}; stop its process"),
         "leaving" if progress.done => {
             format!(
                 "{head} stays in the cluster with {staying} replicas, because no other node can store them"
@@ -309,7 +309,7 @@ mod tests {
             "version 7: node-3 is drained; 21 primaries and replicas moved; `tumen undrain node-3` cancels the drain"
         );
         assert!(text_of(serde_json::json!({"staying": 16})).contains("16 replicas stay"));
-        assert!(text_of(serde_json::json!({"state": "left", "leave": true})).ends_with("end its process"));
+        assert!(text_of(serde_json::json!({"state": "left", "leave": true})).ends_with("stop its process"));
         let going = serde_json::json!({"state": "leaving", "leave": true, "done": false, "replicas": 4});
         assert!(text_of(going).contains("`tumen drain node-3 --leave` follows it"));
     }

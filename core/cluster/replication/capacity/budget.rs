@@ -58,7 +58,7 @@ pub struct Budget {
     pub level: Level,
     /// The amount that the node may use.
     pub limit: u64,
-    /// The part of it that the node doesn't have.
+    /// The part of it that the node doesn't use.
     pub free: u64,
     /// See [`DiskUsage::overdraft`].
     overdraft: u64,

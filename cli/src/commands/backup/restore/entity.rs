@@ -9,7 +9,9 @@ use tumen_core::entities::{WORKER_KIND, split_id};
 use tumen_core::partitions::session::keys::owners_of_entity;
 
 use super::waiting_work::read_part;
-use super::{RESTART_WITHIN, RestoreArgs, check_unfinished, has_entities, post_piece, unfinished};
+use super::{
+    RESTART_WITHIN, RestoreArgs, abandoning, check_unfinished, has_entities, post_piece, unfinished,
+};
 use crate::commands::backup::archive::Archive;
 use crate::commands::backup::create::KEYS;
 use crate::commands::client::{CliError, Client};
@@ -24,7 +26,10 @@ const ITEMS_AT_ONCE: usize = 4;
 const KEYS_AT_ONCE: usize = 256;
 
 const PAUSED: &str = "the application may be PAUSED, with a part of the entity written; continue with the same command, or end \
-    the pause with `tumen restore --abandon`";
+    the pause with `tumen restore --abandon`, which leaves the entity incomplete";
+/// The node can't cancel a request that already waits in the entity's mailbox.
+const MAY_STILL_RUN: &str = "the restore may still run when its turn comes in the entity's mailbox, and then replaces the whole \
+    entity; nothing is paused. Run the command again to be sure of the outcome";
 
 /// The lines that a backup has of one entity.
 #[derive(Default)]
@@ -72,7 +77,7 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     };
     // A handler must not run between two log entries, so a large entity needs the pause.
     let len: usize = found.state.iter().chain(&found.keys).map(String::len).sum();
-    let pauses = check_unfinished(client, &begin)? || len > AT_ONCE_LEN;
+    let pauses = check_unfinished(client, &begin, args)? || len > AT_ONCE_LEN;
 
     if args.dry_run {
         let report = found.send(client, id, false, "check=true")?;
@@ -95,12 +100,19 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
             Ok(Some(_)) | Err(_) => CliError::Backup(format!("{why}; {PAUSED}")),
         })?
     } else {
-        on_interrupt(|| {
-            "interrupted: the entity is either restored completely, or unchanged; nothing is paused".into()
-        });
+        on_interrupt(|| format!("interrupted: {MAY_STILL_RUN}"));
         found.send(client, id, true, &options)?
     };
-    print_report(archive, id, &report, args)
+    print_report(archive, id, &report, args)?;
+
+    // Only the operator knows whether this entity was all that the abandoned restore left out.
+    if let Ok(Some(missing)) = abandoning::missing(client) {
+        eprintln!(
+            "warning: health still reports that the cluster is missing {missing}. Once you have restored all of that, run \
+             `tumen restore --accept`"
+        );
+    }
+    Ok(())
 }
 
 fn print_report(archive: &Archive, id: &str, report: &Report, args: &RestoreArgs) -> Result<(), CliError> {
