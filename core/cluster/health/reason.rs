@@ -819,8 +819,8 @@ impl fmt::Display for Reason {
             ),
             Self::RestoreAbandoned { missing } => write!(
                 f,
-                "a restore was abandoned, and the cluster is missing {missing}; restore again, or run \
-                 `tumen restore --accept`"
+                "a restore was abandoned, and the cluster is missing {missing}; restore a whole backup, or \
+                 keep the current data with `tumen restore --accept`"
             ),
             Self::RestoreUnfinished { stage, source } => {
                 write!(f, "the restore of {source} is unfinished: {}; {}", stage.effect(), restore::ADVICE)

@@ -170,7 +170,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
         found.insert(0, Finding::new("restore_unfinished", what, advice));
     } else if let Some(missing) = crate::commands::backup::restore::abandoning::missing(client)? {
         let what = format!("A restore was abandoned, and the cluster is missing {missing}.");
-        let advice = "Restore a backup again, or keep the current data with `tumen restore --accept`.";
+        let advice = "Restore a whole backup, or keep the current data with `tumen restore --accept`.";
         found.insert(0, Finding::new("restore_abandoned", what, advice));
     }
     if let Some(what) = two_clusters(client)? {

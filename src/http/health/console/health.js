@@ -66,7 +66,7 @@ const ADVICE = {
   rows_unavailable: "Start or upgrade the listed nodes, which may have these rows.",
   rows_lost: "If you have a copy of the file, put it back. Otherwise `tumen partition accept-loss --all --dry-run` shows which rows would be discarded.",
   keys_full: "Wait until older idempotency keys expire, or lower `idempotency_retention`. Run `tumen cluster upgrade` if the cluster still has an old data format.",
-  restore_abandoned: "Restore a backup again, or keep the current data with `tumen restore --accept`.",
+  restore_abandoned: "Restore a whole backup, or keep the current data with `tumen restore --accept`.",
   restore_unfinished: "Run the same `tumen restore` command again to continue, or cancel the restore with `tumen restore --abandon`.",
   calls_failing: "`tumen doctor` shows whether the cause is a network link, a node or a kind of actor.",
   work_failing: "Fix the cause of the error. This warning clears at the next success.",
