@@ -15,6 +15,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use tracing_subscriber::EnvFilter;
 use tumen::ChildSpec;
+use tumen::health::Reason;
 use tumen::names::Restart;
 use tumen::prelude::*;
 use tumen::testing::{Hook, Injected, Injection, TestCluster};
@@ -29,6 +30,8 @@ const HOOKS: [Hook; 5] = [Hook::Start, Hook::Message, Hook::Timer, Hook::HandOve
 /// Longest time for which all calls of a client may fail without a reason in health. That takes three late replies,
 /// each of a handler that is almost stuck.
 const EXPLAINED_WITHIN: Duration = Duration::from_secs(30);
+/// Longest time for which health reports an actor's restarts after the last one. Only time shows that a slow loop has ended.
+const RESTARTS_SHOWN_FOR: Duration = Duration::from_secs(600);
 
 messages! {
     Add(u64) -> ();
@@ -94,6 +97,10 @@ async fn health_names_handlers_that_are_too_slow_for_their_calls_and_not_stuck()
         _ = join_all(["cache", "ledger", "account", "job", "DeskMsg"].map(client)) => {}
         () = application::supervise_desk(&storm.cluster, false) => {}
     }
+}
+
+fn is_about_past_restarts(reason: &Reason) -> bool {
+    matches!(reason, Reason::WorkFailing { details, .. } if details.iter().all(|it| it.starts_with("restart ")))
 }
 
 impl<const LIMITED: bool> Storm<LIMITED> {
@@ -256,6 +263,16 @@ impl<const LIMITED: bool> Storm<LIMITED> {
         while let Err(why) = self.check_five_seconds().await {
             assert!(calm_since.elapsed() < 120 * SECOND, "the cluster does not recover: {why}");
         }
+
+        let recovered_at = Instant::now();
+        while let Some(reason) = self.reasons().first() {
+            assert!(recovered_at.elapsed() < RESTARTS_SHOWN_FOR, "health does not recover: {reason:?}");
+            sleep(5 * SECOND).await;
+        }
+    }
+
+    fn reasons(&self) -> Vec<Reason> {
+        (0..3).flat_map(|number| self.cluster.node(number).health().reasons).collect()
     }
 
     async fn check_five_seconds(&self) -> Result<(), String> {
@@ -271,10 +288,8 @@ impl<const LIMITED: bool> Storm<LIMITED> {
         if ticks.len() != actors || !ticks.values().all(runs_once) {
             return Err(format!("{} of {actors} tick: {ticks:?}", ticks.len()));
         }
-        if let Some(health) =
-            (0..3).map(|number| self.cluster.node(number).health()).find(|it| !it.reasons.is_empty())
-        {
-            return Err(format!("{:?}", health.reasons));
+        if let Some(reason) = self.reasons().iter().find(|it| !is_about_past_restarts(it)) {
+            return Err(format!("{reason:?}"));
         }
         self.last_failure.take().map_or(Ok(()), Err)
     }

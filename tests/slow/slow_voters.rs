@@ -48,7 +48,7 @@ async fn health_names_round_trips_that_are_too_slow_for_the_lease() {
         sleep(13 * SECOND).await;
         for number in 0..3 {
             let message = reason(&cluster, number, "voters_slow").unwrap();
-            assert!(message.contains("after 9") && message.contains("above 500 ms"), "{message}");
+            assert!(message.contains("takes 9") && message.contains("above 500 ms"), "{message}");
         }
         cluster.set_latency(Duration::from_millis(1));
         sleep(10 * SECOND).await;
