@@ -272,7 +272,7 @@ impl<const LIMITED: bool> Storm<LIMITED> {
     }
 
     fn reasons(&self) -> Vec<Reason> {
-        (0..3).flat_map(|number| self.cluster.node(number).health().reasons).collect()
+        (0..3).flat_map(|number| self.cluster.node(number).health().reasons.clone()).collect()
     }
 
     async fn check_five_seconds(&self) -> Result<(), String> {
