@@ -59,7 +59,7 @@ test("the buttons of the demonstration break and heal a cluster, and the page fo
   // The page follows the stream of node-1.
   await Promise.all([page.locator("#moves path").first().waitFor({ state: "attached" }), press("Kill node-1")]);
   await matchesApi(page, witness, (led) => assert.equal(led("node-1"), 0));
-  await shows(page, "reasons", /node-1 is lost\s+Start it again/);
+  await shows(page, "reasons", /node-1 is lost\s+Start the node again/);
   await shows(page, "margin", /^One more failure would stop the cluster.*\nReason: the majority of 3 voters/);
   await shows(page, "timeline", /Failover of \d+ partitions from node-1/);
   await shows(page, "results", /(running\s+node-[23].*){3}/s);
