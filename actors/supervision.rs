@@ -43,5 +43,6 @@ pub use self::tree::{TreeEntry, TreeQuery, TreeRole};
 pub use self::watchdog::Watchdog;
 pub(crate) use self::watched::KeptCall;
 pub use self::watched::Watched;
-pub(crate) use self::work::{Recovery, text_of};
+pub(crate) use self::work::KindUpdate;
+pub use self::work::text_of;
 pub use self::work::{WorkOutcome, WorkOutcomes, WorkRun, WorkTotals};

@@ -165,13 +165,9 @@ impl Tasks {
         self.wait_until(State::has_news).await;
     }
 
-    /// Asks the tasks to finish, and aborts those that still run after half of the owner's stop time. The owner has to
-    /// handle their messages meanwhile.
-    pub(crate) async fn finish(&self, stop_limit: Duration) {
-        self.finish_within(stop_limit / 2).await;
-    }
-
-    async fn finish_within(&self, limit: Duration) {
+    /// Asks the tasks to finish, and aborts those that still run after `limit`. The owner has to handle their messages
+    /// meanwhile.
+    pub(crate) async fn finish_within(&self, limit: Duration) {
         self.begin_stop();
         self.0.signal.request();
         let finished = self.wait_until(|state| state.is_idle() || state.stop == Stop::Overdue);

@@ -17,6 +17,7 @@
 mod actor;
 mod policy;
 mod streak;
+mod streak_table;
 mod troubles;
 mod work;
 
@@ -29,8 +30,10 @@ use serde::{Deserialize, Serialize};
 pub use self::actor::{Activity, ActorName, Role};
 pub use self::policy::Supervision;
 pub use self::streak::Streak;
+pub use self::streak_table::{Sharing, StreakTable, StreakUpdate};
 pub use self::troubles::{Case, Finding, TroubleReport, TroubledKind, shortened};
-pub use self::work::{FailingWork, KEYS_MAX, SUCCEEDED_AFTER, Work, WorkStreak};
+pub(crate) use self::work::LASTING;
+pub use self::work::{FailingWork, KEYS_MAX, Recovery, SUCCEEDED_AFTER, Work, WorkStreak};
 use crate::backoff::Backoff;
 pub use crate::cluster::health::actor_problems::Trouble;
 use crate::time::Moment;

@@ -2,7 +2,8 @@
 //! and stop together with the actor instance that started them. If one of them fails, that instance fails too.
 //!
 //! See [`Context::spawn`](crate::Context::spawn) and [`Myself`]. To run a function on exactly one node without writing
-//! an actor, see [`Builder::singleton_task`](crate::Builder::singleton_task) and [`TaskContext`].
+//! an actor, see [`Builder::singleton_task`](crate::Builder::singleton_task) and [`TaskContext`]. Such a function is
+//! a [`Job`], which operators can [list and control](crate::Admin::jobs).
 
 mod methods;
 mod myself;
@@ -13,8 +14,13 @@ use tumen_actors::tasks::SpawnError;
 
 use crate::error::{Error, Result, sources};
 
+pub use crate::names::ScheduledRun;
 pub use crate::names::task_context::TaskContext;
+pub use crate::node::children::jobs::status::{Job, JobState};
+pub use crate::shards::Shard;
 pub use myself::{Answers, AsChild, AsEntity, AsWorker, Handles, Myself};
+pub use tumen_core::names::children::job_run::{JobRun, RunOutcome};
+pub use tumen_core::names::children::jobs::JobForm;
 
 /// Converts the result of a task. A reader that leaves its stream must not restart the actor.
 pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
@@ -22,7 +28,7 @@ pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
         Ok(()) | Err(Error::StreamClosed) => Ok(()),
         Err(why) => {
             sources::log(&why, "task");
-            Err(Failure { text: why.to_string(), is_refusal: why.is_passing() })
+            Err(Failure { text: sources::own_text(&why), is_refusal: why.is_passing() })
         }
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! A successful call adds twice to one counter of its thread. It takes no lock, and the number of the round stands for the clock.
 
+use std::fmt::Display;
 use std::hash::BuildHasher;
 use std::mem::ManuallyDrop;
 use std::sync::OnceLock;
@@ -30,7 +31,7 @@ const OTHERS: usize = PLACES;
 /// The key of a free place.
 const FREE: u64 = 0;
 
-/// Number of rounds for which a failed entity is remembered. A caller that waits for each timeout meets few keys.
+/// Number of rounds for which a failed key is remembered. A caller that waits for each timeout meets few keys.
 const KEY_ROUNDS: u32 = 120;
 
 /// Calls that can become late use the counter of the round in which they began. They end before it is used again.
@@ -62,18 +63,18 @@ struct Counters {
     failed: AtomicU32,
     waited_rounds: AtomicU32,
     has_late_answer: AtomicBool,
-    failed_entities: Mutex<FailedEntities>,
+    failed_keys: Mutex<FailedKeys>,
 }
 
 #[derive(Default)]
-struct FailedEntities {
+struct FailedKeys {
     /// Up to [`KEYS_MAX`] ids, each with the round of its last failure. The latest comes last.
     ids: Vec<(String, u32)>,
     /// The last failure, for people.
     example: String,
 }
 
-/// The entities of one receiver to which calls have failed in the last minute.
+/// The keys of one receiver for which calls have failed in the last minute.
 #[derive(Clone, Debug)]
 pub struct FailingKeys {
     /// Their number, up to [`KEYS_MAX`].
@@ -133,10 +134,10 @@ impl CallOutcomes {
         self.verdict.lock().clone()
     }
 
-    /// Returns the entities to which calls have failed, so that one bad record can be told from an outage.
+    /// Returns the keys for which calls have failed, so that one bad record can be told from an outage.
     pub fn failing_keys(&self, receiver: &Receiver) -> Option<FailingKeys> {
         let place = self.tenants.lock().iter().find(|it| it.receiver == *receiver)?.place;
-        let failed = self.places[place].counters.get()?.failed_entities.lock();
+        let failed = self.places[place].counters.get()?.failed_keys.lock();
         let round = self.round.load(Relaxed);
         let count = failed.ids.iter().filter(|(_, at)| round.saturating_sub(*at) < KEY_ROUNDS).count();
         (count > 0).then(|| FailingKeys { count, example: failed.example.clone() })
@@ -187,7 +188,7 @@ impl CallOutcomes {
             // A call that has just found this place counts for its next receiver. One call changes no verdict.
             place.key.store(FREE, Relaxed);
             if let Some(counters) = place.counters.get() {
-                counters.failed_entities.lock().ids.clear();
+                counters.failed_keys.lock().ids.clear();
             }
             tenant.place == OTHERS
         });
@@ -270,11 +271,11 @@ impl CountedCall<'_> {
         std::mem::forget(self);
     }
 
-    /// Notes the entity for which the call has failed.
+    /// Notes the key for which the call has failed: that of an entity, a worker or a shard, or the name of a child.
     #[cold]
-    pub(crate) fn note_entity(&self, id: &str, error: &CallError) {
+    pub(crate) fn note_key(&self, id: &str, error: &dyn Display) {
         // Under overload many threads fail at once, and a sample of their keys is enough.
-        let Some(mut failed) = self.counters().failed_entities.try_lock() else { return };
+        let Some(mut failed) = self.counters().failed_keys.try_lock() else { return };
         let round = self.outcomes.round.load(Relaxed);
         let is_known = failed.ids.iter().any(|(other, at)| other == id && *at == round);
         let is_complete = failed.ids.len() == KEYS_MAX && failed.ids[0].1 == round;

@@ -81,7 +81,9 @@ impl ReplicaReads {
         let counted = self.router.count(None, message, &body, deadline);
         let reply = self.read_any(key, message, body, max_age, deadline.instant()).await;
         // The caller may ask for fresher data than any replica can have.
-        counted.end(!is_hopeless(max_age) && reply.as_ref().is_err_and(is_fault));
+        let fault = reply.as_ref().err().filter(|error| !is_hopeless(max_age) && is_fault(error));
+        fault.inspect(|error| counted.note_key(&String::from_utf8_lossy(key), error));
+        counted.end(fault.is_some());
         reply
     }
 

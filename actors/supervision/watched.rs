@@ -222,7 +222,7 @@ impl Watched {
     /// Counts that this instance of a worker or a child ends, if that is its fault.
     pub(crate) fn record_restart(&self, why: &Interrupted) {
         if why.is_fault() && !self.actor().is_built_in() {
-            let run = WorkRun::new(supervision::Work::Restart, self.actor(), "");
+            let run = WorkRun::new(supervision::Work::Restart, self.actor(), "").endless();
             self.overseer().work().record(run, &WorkOutcome::Failed(why.to_string()));
         }
     }

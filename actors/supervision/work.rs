@@ -1,6 +1,8 @@
-//! Counts how the background work of one node ends, by sort, kind and method. [`WorkStreak`] judges the failures.
+//! Counts how the background work of one node ends, by sort, kind and method, and passes the failures to the [`streaks`].
 //!
-//! A success takes no lock, unless its work has failed before.
+//! The number of counters is limited, because they are metrics. A success takes no lock, unless its kind has failed before.
+
+mod streaks;
 
 use std::hash::BuildHasher;
 use std::sync::Arc;
@@ -11,14 +13,15 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::sorting::SharedSort;
-use tumen_core::supervision::{ActorName, FailingWork, Role, Work, WorkStreak, shortened};
+use tumen_core::supervision::{ActorName, FailingWork, Recovery, Role, Work, WorkStreak, shortened};
 use tumen_core::{Moment, SortedMap, UnixMillis};
 
+use self::streaks::KindStreaks;
+pub(crate) use self::streaks::{KindUpdate, Streaks};
 use super::stop_signal::StopSignal;
 use crate::clock::Clock;
 
@@ -27,10 +30,6 @@ const METHODS_MAX: usize = 32;
 /// Number of counters from which all further methods share [`OTHER`].
 const COUNTERS_MAX: usize = 1024;
 const OTHER: &str = "(other)";
-/// Number of failing actors of one counter that are remembered.
-const STREAKS_MAX: usize = 64;
-/// Number of reports that list one success, so that each node reads it.
-const SUCCESS_REPORTS: u8 = 3;
 /// Time for which the last failure is shown.
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(300);
 /// Each counter logs at most one rejection in this time.
@@ -44,6 +43,7 @@ pub struct WorkRun<'a> {
     method: &'a str,
     key: &'a str,
     is_of_entity: bool,
+    recovery: Recovery,
     host: Option<&'a StopSignal>,
 }
 
@@ -75,22 +75,10 @@ pub struct WorkTotals {
     pub rejections: u64,
     /// Time of the last success.
     pub succeeded_at: Option<UnixMillis>,
-    /// Set while it keeps failing.
-    pub failing: Option<FailingWork>,
     /// Set while nothing but rejections occur.
     pub rejected: Option<FailingWork>,
     /// The key and the error of its last failure, if that was in the last 5 minutes.
     pub last_failure: Option<(String, String)>,
-}
-
-/// A success of work that fails on some node. A child that keeps failing tries one node after the other, and those that it
-/// has left must learn of its recovery. Other nodes decode this type, so its fields never change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Recovery {
-    work: String,
-    kind: String,
-    method: String,
-    key: String,
 }
 
 /// The outcomes of one node's background work.
@@ -99,6 +87,7 @@ pub struct WorkOutcomes {
     /// By the hash of their names. The map changes only under `adding`.
     counters: ArcSwap<SortedMap<u64, Arc<Counter>>>,
     adding: Mutex<()>,
+    streaks: Streaks,
 }
 
 struct Counter {
@@ -108,7 +97,8 @@ struct Counter {
     successes: AtomicU64,
     /// In milliseconds since 1970.
     succeeded_at: AtomicU64,
-    has_streaks: AtomicBool,
+    streaks: Arc<KindStreaks>,
+    has_rejections: AtomicBool,
     problems: Mutex<Problems>,
 }
 
@@ -116,13 +106,9 @@ struct Counter {
 struct Problems {
     failures: u64,
     rejections: u64,
-    /// By [`WorkRun::unit`].
-    failing: SortedMap<String, Failing>,
     rejected: Option<WorkStreak>,
     logged_at: Option<Moment>,
     last_failure: Option<LastFailure>,
-    /// Set while this work fails on some node: the keys that have succeeded here, each with the number of its further reports.
-    recovered: Option<SortedMap<String, u8>>,
 }
 
 struct LastFailure {
@@ -131,29 +117,35 @@ struct LastFailure {
     error: String,
 }
 
-struct Failing {
-    streak: WorkStreak,
-    /// See [`WorkRun::hosted_by`].
-    host: Option<StopSignal>,
-}
-
 impl<'a> WorkRun<'a> {
     /// Names a run of any actor.
     pub fn new(work: Work, actor: &'a ActorName, method: &'a str) -> Self {
         let is_of_entity = actor.role == Role::Entity;
-        Self { work, kind: &actor.kind, method, key: &actor.name, is_of_entity, host: None }
+        Self {
+            work,
+            kind: &actor.kind,
+            method,
+            key: &actor.name,
+            is_of_entity,
+            recovery: Recovery::Success,
+            host: None,
+        }
     }
 
     /// Names a run of the entity with the id `kind/key`. The name of its method may begin with `kind.`.
     pub(crate) fn of_entity(work: Work, id: &'a str, name: &'a str) -> Self {
         let (kind, key) = id.split_once('/').unwrap_or((id, ""));
         let method = name.strip_prefix(kind).and_then(|rest| rest.strip_prefix('.')).unwrap_or(name);
-        Self { work, kind, method, key, is_of_entity: true, host: None }
+        Self { work, kind, method, key, is_of_entity: true, recovery: Recovery::Success, host: None }
     }
 
-    /// Its failure is forgotten once this signal is raised, because the next success may then happen on another node.
-    #[must_use]
-    pub const fn hosted_by(self, host: &'a StopSignal) -> Self {
+    /// The work can run for ever without a success, so only the end of its failures shows that it has recovered.
+    pub(crate) const fn endless(self) -> Self {
+        Self { recovery: Recovery::Silence, ..self }
+    }
+
+    /// Its failure is forgotten once this signal is raised, because the next instance may not do this work at all.
+    pub(crate) const fn hosted_by(self, host: &'a StopSignal) -> Self {
         Self { host: Some(host), ..self }
     }
 
@@ -178,13 +170,13 @@ impl WorkOutcome {
 }
 
 /// Returns the application's own words. The rest of an error's text is advice for a caller, and this work has none.
-pub(crate) fn text_of(error: &CallError) -> String {
+pub fn text_of(error: &CallError) -> String {
     error.failure().map_or_else(|| error.to_string(), |it| with_details(it.reason(), it.details.as_deref()))
 }
 
 impl WorkOutcomes {
     pub(super) fn new(clock: Clock) -> Self {
-        Self { clock, counters: ArcSwap::default(), adding: Mutex::new(()) }
+        Self { clock, counters: ArcSwap::default(), adding: Mutex::new(()), streaks: Streaks::new(clock) }
     }
 
     /// Counts the end of a run.
@@ -207,45 +199,9 @@ impl WorkOutcomes {
         totals
     }
 
-    /// The work that keeps failing.
-    pub fn failing(&self) -> Vec<FailingWork> {
-        let counters = self.counters.load();
-        if !counters.values().any(|counter| counter.has_streaks.load(Relaxed)) {
-            return Vec::new();
-        }
-
-        // A task that fails restarts its actor. Those restarts would be a second report, which no success of the task ends.
-        let is_failing_task = |it: &&WorkTotals| it.work == Work::Task && it.failing.is_some();
-        for task in self.totals().iter().filter(is_failing_task) {
-            let restarts = counters.values().find(|it| it.work == Work::Restart && it.kind == task.kind);
-            restarts.into_iter().for_each(|it| it.problems.lock().failing.clear());
-        }
-        self.totals().into_iter().filter_map(|it| it.failing).collect()
-    }
-
-    /// Learns what fails in the cluster, and ends the failures of what has succeeded elsewhere. Returns this node's recoveries.
-    pub(crate) fn exchange(&self, failing: &[FailingWork], elsewhere: &[Recovery]) -> Vec<Recovery> {
-        let mut own = Vec::new();
-        for counter in self.counters.load().values() {
-            let is_failing = failing.iter().any(|it| counter.is(&it.work, &it.kind, &it.method));
-            if !is_failing && !counter.has_streaks.load(Relaxed) {
-                continue;
-            }
-
-            let mut problems = counter.problems.lock();
-            for recovery in elsewhere.iter().filter(|it| counter.is(&it.work, &it.kind, &it.method)) {
-                problems.failing.remove(&recovery.key);
-            }
-            own.extend(problems.report_recoveries(is_failing).into_iter().map(|key| Recovery {
-                work: counter.work.as_str().to_owned(),
-                kind: counter.kind.clone(),
-                method: counter.method.clone(),
-                key,
-            }));
-            counter.has_streaks.store(problems.awaits_success(), Relaxed);
-        }
-        own.shared_sort_by(|a, b| (&a.kind, &a.method, &a.key).cmp(&(&b.kind, &b.method, &b.key)));
-        own
+    /// The failures that health judges.
+    pub(crate) const fn streaks(&self) -> &Streaks {
+        &self.streaks
     }
 
     #[cold]
@@ -263,7 +219,8 @@ impl WorkOutcomes {
                 method: shortened(method),
                 successes: AtomicU64::new(0),
                 succeeded_at: AtomicU64::new(0),
-                has_streaks: AtomicBool::new(false),
+                streaks: self.streaks.of(run.work, run.kind),
+                has_rejections: AtomicBool::new(false),
                 problems: Mutex::default(),
             })
         };
@@ -279,32 +236,27 @@ fn hash_of(run: WorkRun<'_>, method: &str) -> u64 {
 
 impl Counter {
     fn record(&self, clock: Clock, run: WorkRun<'_>, outcome: &WorkOutcome) {
+        self.streaks.record(run, outcome);
         if matches!(outcome, WorkOutcome::Succeeded) {
             self.successes.fetch_add(1, Relaxed);
             self.succeeded_at.store(clock.unix().0, Relaxed);
-            if !self.has_streaks.load(Relaxed) {
+            if !self.has_rejections.load(Relaxed) {
                 return;
             }
         }
 
         let mut problems = self.problems.lock();
         match outcome {
-            WorkOutcome::Succeeded => problems.add_success(run),
+            WorkOutcome::Succeeded => problems.rejected = None,
             WorkOutcome::Rejected(why) => problems.add_rejection(clock.now(), run, why),
             WorkOutcome::Failed(error) => problems.add_failure(clock.now(), run, error),
         }
-        self.has_streaks.store(problems.awaits_success(), Relaxed);
-    }
-
-    fn is(&self, work: &str, kind: &str, method: &str) -> bool {
-        self.work.as_str() == work && self.kind == kind && self.method == method
+        self.has_rejections.store(problems.rejected.is_some(), Relaxed);
     }
 
     fn totals(&self, now: Moment) -> WorkTotals {
         let Self { work, kind, method, .. } = self;
-        let mut problems = self.problems.lock();
-        problems.failing.retain(|_, it| !it.has_left());
-        let failing = problems.failing.values().filter_map(|it| it.streak.as_failures(now, kind, method));
+        let problems = self.problems.lock();
         let recent = problems.last_failure.as_ref().filter(|it| now.since(it.at) < FAILURE_SHOWN_FOR);
 
         WorkTotals {
@@ -315,7 +267,6 @@ impl Counter {
             failures: problems.failures,
             rejections: problems.rejections,
             succeeded_at: Some(UnixMillis(self.succeeded_at.load(Relaxed))).filter(|at| at.0 > 0),
-            failing: FailingWork::merge(failing).pop(),
             last_failure: recent.map(|it| (it.key.clone(), it.error.clone())),
             rejected: problems.rejected.as_ref().and_then(|it| it.as_rejections(now, kind, method)),
         }
@@ -323,62 +274,15 @@ impl Counter {
 }
 
 impl Problems {
-    fn awaits_success(&self) -> bool {
-        !self.failing.is_empty() || self.rejected.is_some() || self.recovered.is_some()
-    }
-
-    fn add_success(&mut self, run: WorkRun<'_>) {
-        self.failing.remove(run.unit());
-        self.rejected = None;
-        if let Some(recovered) = &mut self.recovered
-            && !run.is_of_entity
-            && recovered.len() < STREAKS_MAX
-        {
-            recovered.insert(run.key.to_owned(), SUCCESS_REPORTS);
-        }
-    }
-
-    /// Returns the keys for the next report.
-    fn report_recoveries(&mut self, is_failing: bool) -> Vec<String> {
-        if !is_failing {
-            self.recovered = None;
-            return Vec::new();
-        }
-
-        let recovered = self.recovered.get_or_insert_default();
-        let keys = recovered.keys().cloned().collect();
-        recovered.retain(|_, reports| {
-            *reports -= 1;
-            *reports > 0
-        });
-        keys
-    }
-
     fn add_failure(&mut self, now: Moment, run: WorkRun<'_>, error: &str) {
         self.failures += 1;
-        if let Some(recovered) = &mut self.recovered {
-            recovered.remove(run.key);
-        }
         self.last_failure = Some(LastFailure { at: now, key: shortened(run.key), error: shortened(error) });
-
-        if self.failing.len() >= STREAKS_MAX && !self.failing.contains_key(run.unit()) {
-            // Only a streak that has gone quiet makes room. Otherwise many failing actors would displace each other forever.
-            let quiet = self.failing.iter().find(|(_, it)| it.streak.is_quiet(now));
-            let Some(quiet) = quiet.map(|(unit, _)| unit.clone()) else { return };
-            self.failing.remove(&quiet);
-        }
-
-        let new = || Failing { streak: WorkStreak::new(run.work, now), host: None };
-        let failing = self.failing.entry(run.unit().to_owned()).or_insert_with(new);
-        failing.streak.handle_failure(now, run.key, error);
-        failing.host = run.host.cloned();
     }
 
     fn add_rejection(&mut self, now: Moment, run: WorkRun<'_>, why: &str) {
         self.rejections += 1;
-        // The work has run to its end, so it doesn't fail any more.
-        self.failing.remove(run.unit());
-        self.rejected.get_or_insert_with(|| WorkStreak::new(run.work, now)).handle_failure(now, run.key, why);
+        let rejected = self.rejected.get_or_insert_with(|| WorkStreak::new(run.work, Recovery::Success, now));
+        rejected.handle_failure(now, run.key, why, None);
 
         if self.logged_at.is_none_or(|at| now.since(at) >= LOG_REJECTION_EVERY) {
             self.logged_at = Some(now);
@@ -397,14 +301,10 @@ impl Problems {
     }
 }
 
-impl Failing {
-    fn has_left(&self) -> bool {
-        self.host.as_ref().is_some_and(StopSignal::is_stopping)
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tumen_core::supervision::Sharing;
+
     use super::*;
 
     fn failure() -> WorkOutcome {
@@ -428,15 +328,31 @@ mod tests {
         let outcomes = WorkOutcomes::new(Clock::tokio());
         let host = StopSignal::default();
         for _ in 0..5 {
-            for number in 0..3 * STREAKS_MAX {
+            for number in 0..200 {
                 let child = ActorName::new(Role::Child, "feed", number.to_string());
                 outcomes.record(WorkRun::new(Work::Timer, &child, "poll").hosted_by(&host), &failure());
             }
             tokio::time::advance(Duration::from_secs(10)).await;
         }
-        assert_eq!(outcomes.failing().len(), 1);
+        assert_eq!(outcomes.streaks().failing(Sharing::Cluster).len(), 1);
 
         host.request();
-        assert_eq!(outcomes.failing(), []);
+        assert_eq!(outcomes.streaks().failing(Sharing::Cluster), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_method_without_its_own_counter_is_reported() {
+        let outcomes = WorkOutcomes::new(Clock::tokio());
+        let child = ActorName::new(Role::Child, "feed", "news");
+        for _ in 0..5 {
+            for number in 0..2 * METHODS_MAX {
+                let outcome = if number == METHODS_MAX + 1 { failure() } else { WorkOutcome::Succeeded };
+                outcomes.record(WorkRun::new(Work::Timer, &child, &number.to_string()), &outcome);
+            }
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+
+        let failing = outcomes.streaks().failing(Sharing::Cluster);
+        assert_eq!(failing.into_iter().map(|it| it.method).collect::<Vec<_>>(), ["33"]);
     }
 }

@@ -45,7 +45,7 @@ impl TaskGroup {
         self.signal.clone()
     }
 
-    /// See [`Tasks::finish`]. An owner without tasks only loses its streams. Later tasks begin with their signal raised, and a
+    /// See [`Tasks::finish_within`]. An owner without tasks only loses its streams. Later tasks begin with their signal raised, and a
     /// further call waits for them.
     pub(crate) async fn finish(&self) {
         self.signal.request();

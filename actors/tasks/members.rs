@@ -24,7 +24,8 @@ const OWN_PREFIX: &str = "tumen.";
 
 /// The work of a member.
 pub(super) enum Job {
-    Task(BoxFuture<'static, Result<(), Failure>>, Option<Watchdog>),
+    /// The last field is [`Work::Schedule`] if the task carries out a scheduled run, and otherwise [`Work::Task`].
+    Task(BoxFuture<'static, Result<(), Failure>>, Option<Watchdog>, Work),
     Actor(ActorKeeper),
 }
 
@@ -54,6 +55,8 @@ struct TaskCounter {
     overseer: Overseer,
     actor: ActorName,
     name: Arc<str>,
+    work: Work,
+    has_watchdog: bool,
 }
 
 impl Tasks {
@@ -61,11 +64,11 @@ impl Tasks {
     pub(super) fn start(&self, name: Arc<str>, job: Job) {
         let Some(owner) = self.0.state.lock().owner.clone() else { return };
         match job {
-            Job::Task(future, watchdog) => {
+            Job::Task(future, watchdog, work) => {
                 let (abort, registration) = AbortHandle::new_pair();
                 let Some(alive) = self.add(name, Handle::Task(abort.clone())) else { return };
                 task::spawn(async move {
-                    let run = as_part_of(owner.label.clone(), alive.run_task(owner, future, watchdog));
+                    let run = as_part_of(owner.label.clone(), alive.run_task(owner, future, watchdog, work));
                     let run = Abortable::new(run, registration);
                     if let Ok(Err(why)) = SENDER.scope(abort, run).await {
                         alive.report("task", Err(why));
@@ -135,6 +138,7 @@ impl Alive {
         owner: Owner,
         mut future: BoxFuture<'static, Result<(), Failure>>,
         watchdog: Option<Watchdog>,
+        work: Work,
     ) -> Result<(), Interrupted> {
         // The task that this one replaces may be in a poll on another thread.
         self.tasks.wait_for_aborted().await;
@@ -155,8 +159,9 @@ impl Alive {
         let own = watched.watch_part(part, StopSignal::default());
         drop(watched);
 
-        let counter = TaskCounter { overseer: own.overseer().clone(), actor, name: Arc::clone(&self.name) };
+        let overseer = own.overseer().clone();
         let has_watchdog = watchdog.is_some();
+        let counter = TaskCounter { overseer, actor, name: Arc::clone(&self.name), work, has_watchdog };
         if let Some(watchdog) = watchdog {
             let signal = self.tasks.signal().clone();
             let counter = counter.clone();
@@ -171,22 +176,18 @@ impl Alive {
             run = run.of_entity(&label, policy);
         }
         let result = run.task().await.and_then(|result| result.map_err(Interrupted::from));
-        self.record_end(&counter, &result, begun_at.elapsed(), has_watchdog);
+        self.record_end(&counter, &result, begun_at.elapsed());
         result
     }
 
-    fn record_end(
-        &self,
-        counter: &TaskCounter,
-        result: &Result<(), Interrupted>,
-        age: Duration,
-        has_watchdog: bool,
-    ) {
-        // Without a watchdog, only its age shows that a task has worked.
-        if result.is_ok() || (age >= SUCCEEDED_AFTER && !has_watchdog) {
+    fn record_end(&self, counter: &TaskCounter, result: &Result<(), Interrupted>, age: Duration) {
+        let is_stopping = self.tasks.signal().is_stopping();
+        // An endless task also returns `Ok` at each stop. Without a watchdog, only its age shows that it has worked.
+        let has_completed = result.is_ok() && !(is_stopping && self.is_of_start());
+        if has_completed || (age >= SUCCEEDED_AFTER && !counter.has_watchdog) {
             counter.record(&WorkOutcome::Succeeded);
         }
-        if self.tasks.signal().is_stopping() {
+        if is_stopping {
             return;
         }
 
@@ -252,15 +253,23 @@ impl Alive {
 
 impl TaskCounter {
     fn record(&self, outcome: &WorkOutcome) {
-        if self.is_background_work() {
-            self.overseer.work().record(WorkRun::new(Work::Task, &self.actor, &self.name), outcome);
+        // The schedule counts the result that its run returns. It can't see a panic or an expired watchdog.
+        let is_counted_elsewhere = self.work == Work::Schedule && matches!(outcome, WorkOutcome::Succeeded);
+        if is_counted_elsewhere || !self.is_background_work() {
+            return;
         }
+
+        let run = WorkRun::new(self.work, &self.actor, &self.name);
+        self.overseer.work().record(if self.has_watchdog { run } else { run.endless() }, outcome);
     }
 
     /// A consumer that returns by mistake leaves no other trace.
     fn log_return(&self, age: Duration) {
-        let Self { overseer, actor, name } = self;
-        if self.is_background_work() && overseer.count_for_log(actor, Count::TaskReturn, 1) {
+        let Self { overseer, actor, name, work, .. } = self;
+        if *work == Work::Task
+            && self.is_background_work()
+            && overseer.count_for_log(actor, Count::TaskReturn, 1)
+        {
             tracing::info!(%actor, name = &**name, ?age, "long-lived task returned, its owner continues without it");
         }
     }

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use ractor::{Actor, ActorProcessingErr};
 use tumen_core::SortedMap;
+use tumen_core::supervision::Work;
 
 use super::members::Job;
 use super::{LinkedActor, Owner, SpawnError, Tasks, Watchdog};
@@ -47,9 +48,23 @@ impl Spawner {
         watchdog: Option<Watchdog>,
         task: BoxFuture<'static, Result<(), Failure>>,
     ) -> Result<(), SpawnError> {
+        self.spawn_as(Work::Task, name, watchdog, task)
+    }
+
+    /// As [`Self::spawn`], for a task whose outcomes count as another sort of work.
+    ///
+    /// # Errors
+    /// As [`Self::spawn`].
+    pub fn spawn_as(
+        &mut self,
+        work: Work,
+        name: &str,
+        watchdog: Option<Watchdog>,
+        task: BoxFuture<'static, Result<(), Failure>>,
+    ) -> Result<(), SpawnError> {
         self.check_room(name)?;
         let task = call_chain::caused_by(&call_chain::cause(), name, task);
-        self.staged.get_mut().insert(name.into(), Some(Job::Task(task, watchdog)));
+        self.staged.get_mut().insert(name.into(), Some(Job::Task(task, watchdog, work)));
         Ok(())
     }
 

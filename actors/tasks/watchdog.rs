@@ -1,13 +1,19 @@
 //! Tells a task that hangs from one that is idle, as systemd's `WatchdogSec` does for a service.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::supervision::Failure;
 
-/// Number of checks within the limit. Time is counted in checks, so a pause without a lease or a frozen process costs only one.
+/// Number of checks within the limit.
 const CHECKS: u32 = 8;
+/// Longest interval between the checks until the first progress, which tells health that a failing task has recovered.
+const FIRST_CHECKS_EVERY: Duration = Duration::from_secs(30);
 
 /// Restarts the actor that spawned a task if the task reports no progress for too long. Cheap to clone.
 ///
@@ -22,7 +28,8 @@ pub struct Watchdog {
 
 impl Watchdog {
     /// Creates a watchdog that fails its task after `limit` without progress. Detection can take up to an
-    /// eighth of `limit` longer. Time during which tumen pauses the task doesn't count.
+    /// eighth of `limit` longer. Time during which tumen pauses the task doesn't count. A task that blocks its
+    /// thread fails at its next `await`.
     pub fn new(limit: Duration) -> Self {
         Self { limit, is_endless: false, has_progress: Arc::default() }
     }
@@ -48,10 +55,19 @@ impl Watchdog {
         is_stopping: impl Fn() -> bool,
         on_progress: impl Fn(),
     ) -> Result<(), Failure> {
+        let polled_nanos = AtomicU64::new(0);
+        let mut task = pin!(task);
+        let task = poll_fn(|cx| {
+            let begun = Instant::now();
+            let polled = task.as_mut().poll(cx);
+            polled_nanos.fetch_add(begun.elapsed().as_nanos() as u64, Ordering::Relaxed);
+            polled
+        });
+
         tokio::select! {
             biased;
             result = task => result?,
-            () = self.expire(on_progress) => {
+            () = self.expire(&polled_nanos, on_progress) => {
                 return Err(Failure::of(format!("it reported no progress to its watchdog for {:?}", self.limit)));
             }
         }
@@ -62,15 +78,28 @@ impl Watchdog {
         Ok(())
     }
 
-    async fn expire(&self, on_progress: impl Fn()) {
-        let mut idle_checks = 0;
-        while idle_checks < CHECKS {
+    /// A check comes late if the task has blocked its thread, but also after a pause without a lease, or in a process that
+    /// was frozen. Only the first is the task's fault. So a check counts as its interval, or as the time in the task's polls.
+    async fn expire(&self, polled_nanos: &AtomicU64, on_progress: impl Fn()) {
+        // Rounded up, so that the checks add up to the limit.
+        let usual_interval =
+            self.limit / CHECKS + Duration::from_nanos((self.limit.subsec_nanos() % CHECKS).min(1).into());
+        let mut interval = usual_interval.min(FIRST_CHECKS_EVERY);
+        let mut idle = Duration::ZERO;
+        loop {
             // A task that uses up its budget at each poll would otherwise hide the timer.
-            tokio::task::coop::unconstrained(tokio::time::sleep(self.limit / CHECKS)).await;
-            idle_checks += 1;
+            tokio::task::coop::unconstrained(tokio::time::sleep(interval)).await;
+            let polled = Duration::from_nanos(polled_nanos.swap(0, Ordering::Relaxed));
+
             if self.has_progress.swap(false, Ordering::Relaxed) {
-                idle_checks = 0;
+                idle = Duration::ZERO;
+                interval = usual_interval;
                 on_progress();
+                continue;
+            }
+            idle = idle.saturating_add(interval.max(polled));
+            if idle >= self.limit {
+                return;
             }
         }
     }

@@ -101,11 +101,13 @@ pub enum Feature {
     /// The node restores [one entity](crate::entities::backup::one_entity) in one step, and obeys the
     /// [floor of numbers](super::configuration::FLOOR_KEY).
     SafeRestores,
+    /// The node knows the records of [jobs](crate::names::children::jobs), and obeys their pauses.
+    Jobs,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -151,6 +153,7 @@ impl Feature {
         Self::Projections,
         Self::Cuts,
         Self::SafeRestores,
+        Self::Jobs,
     ];
 }
 

@@ -12,12 +12,16 @@
 //! 6. A child that exceeds its restart limit is recorded in [`given_up`]. [`ending`] decides when its records are deleted.
 //!
 //! [`shards`] are numbered children that share one record, and a [`tree`] consists of children that are parents of other children.
+//! [`jobs`] are functions that run as children. The [`instance_log`] adds each exit to their history, which consists of [`job_run`]s.
 
 pub mod commands;
 pub mod declaration;
 pub mod ending;
 pub mod given_up;
 pub mod handover;
+pub mod instance_log;
+pub mod job_run;
+pub mod jobs;
 pub mod needs;
 pub mod pace;
 pub mod placement;

@@ -134,10 +134,18 @@ impl TroubleReport {
             trouble: kinds[0].trouble,
             actors: kinds.iter().map(|it| it.actors).sum(),
             seconds: kinds.iter().map(|it| it.oldest.age.as_secs()).max().unwrap_or(0),
-            details: kinds.iter().take(KINDS_NAMED_MAX).map(ToString::to_string).collect(),
+            details: describe_kinds(kinds),
         };
         self.kinds.chunk_by(|one, next| one.trouble == next.trouble).map(reason).collect()
     }
+}
+
+fn describe_kinds(kinds: &[TroubledKind]) -> Vec<String> {
+    let mut details: Vec<String> = kinds.iter().take(KINDS_NAMED_MAX).map(ToString::to_string).collect();
+    if kinds.len() > KINDS_NAMED_MAX {
+        details.push(format!("and {} more kinds (see `tumen actors`)", kinds.len() - KINDS_NAMED_MAX));
+    }
+    details
 }
 
 /// Returns the beginning of a text of the application, on one line.

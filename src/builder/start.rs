@@ -111,6 +111,8 @@ async fn start_node(
         factories.push((kind.kind.clone(), redeclare::delay_outdated(kind, &subjects, &node_cell, start)));
     }
     let child_kinds = ChildKinds::new(factories).map_err(ChildError::from)?.with_policies(policies);
+    let child_kinds = child_kinds.with_jobs(children.tasks.kinds(config.stop_deadline));
+    let jobs = children.tasks.0.values().map(|task| task.job.clone()).collect();
 
     let callback_guard = CallbackGuard::default();
     let strategies = strategies.into_iter().map(|it| callback_guard.strategy(it)).collect();
@@ -167,6 +169,7 @@ async fn start_node(
         read_args,
         singletons,
         sets,
+        jobs,
         json: application.json,
         http_routers: Arc::<HttpOptions>::clone(&http_options),
         has_http_port: http.is_some(),

@@ -1,6 +1,7 @@
 //! Declares async functions that run once in the cluster.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::Kind;
@@ -13,7 +14,7 @@ use crate::names::task_child::{DeclaredTask, TaskChild, TaskFunction, erase};
 use crate::names::task_context::TaskContext;
 use crate::names::{ChildSpec, Schedule, ScheduledRun, child_kind};
 use crate::node::children::child_kind::ChildKind;
-use crate::node::children::declarations::Singleton;
+use crate::node::children::declarations::{DeclaredJob, Singleton};
 use crate::node::children::shards::DeclaredSet;
 use crate::shards::Shard;
 
@@ -28,6 +29,8 @@ impl<C> Builder<C> {
     ///   is frozen. So a drop guard can stop any actors, threads or listeners that the function has started. The future
     ///   keeps running through an ordinary leader election.
     /// - To guarantee this, each start waits 2.5 s, except after a graceful move such as a deploy.
+    /// - The function can return any error type. To see the causes of an error in [`Admin::jobs`](crate::Admin::jobs) and the
+    ///   health check, return an `anyhow::Error` or a `Box<dyn Error + Send + Sync>`.
     ///
     /// The task is a [singleton](Self::singleton) whose name and kind are `name`: 1 to 128 letters, digits and `._-@:`.
     /// [`Builder::start`] reports a name that is invalid, or that another kind of child already uses.
@@ -125,16 +128,118 @@ impl<C> Builder<C> {
     /// # }
     /// ```
     pub fn task_watchdog(mut self, name: impl AsRef<str>, limit: Duration) -> Self {
+        if let Some(task) = self.declared_task(name.as_ref(), "watchdog") {
+            task.progress_within = Some(limit);
+        }
+        self
+    }
+
+    /// Sets how long a task may take to return once [`TaskContext::stopping`] has completed. tumen then drops its future.
+    /// Call this method after you have declared the task.
+    ///
+    /// The default is 4 s for a singleton or sharded task, and the node's `stop_deadline` for a scheduled run. On a
+    /// stopping node, a task gets at most two thirds of `stop_deadline`, because the node needs the rest for its handover.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn import(_: tumen::tasks::TaskContext) -> anyhow::Result<()> { Ok(()) }
+    /// # fn f(builder: tumen::Builder) {
+    /// let builder = builder.singleton_task("importer", import).task_stop_within("importer", Duration::from_secs(30));
+    /// # }
+    /// ```
+    pub fn task_stop_within(mut self, name: impl AsRef<str>, limit: Duration) -> Self {
+        if let Some(task) = self.declared_task(name.as_ref(), "stop time") {
+            task.stop_within = Some(limit);
+        }
+        self
+    }
+
+    /// Limits the attempts of each run of a scheduled task. Call this method after you have declared the task. By default,
+    /// tumen retries a run until it has had 5 attempts and the next run is due.
+    ///
+    /// An attempt that a deploy or a crash interrupts counts too, so with a limit of 1 a run never begins twice. When a run
+    /// is given up, the health check reports the task until a later run succeeds.
+    ///
+    /// ```no_run
+    /// # async fn send_report(_: tumen::tasks::TaskContext<tumen::tasks::ScheduledRun>) -> anyhow::Result<()> { Ok(()) }
+    /// # fn f(builder: tumen::Builder) {
+    /// let builder = builder.scheduled_task("report", "0 3 * * *", send_report).task_attempts("report", 3);
+    /// # }
+    /// ```
+    pub fn task_attempts(mut self, name: impl AsRef<str>, limit: u32) -> Self {
         let name = name.as_ref();
-        let kind = Kind::new(name).ok();
-        match kind.and_then(|kind| self.children.tasks.0.get_mut(&kind)) {
-            Some(task) => task.progress_within = Some(limit),
-            None => {
-                let problem = format!("the task {name:?} is not declared; declare it before its watchdog");
-                self.application.problems.push(problem);
+        let problem = match self.declared_task(name, "limit on attempts").map(|task| &mut task.function) {
+            None => return self,
+            Some(_) if limit == 0 => "would never run with 0 attempts; allow at least 1",
+            Some(TaskFunction::Scheduled(times, _)) => {
+                times.limit_attempts(limit);
+                return self;
+            }
+            Some(_) => "is always restarted; only a `scheduled_task` can limit its attempts",
+        };
+        self.application.problems.push(format!("the task {name:?} {problem}"));
+        self
+    }
+
+    /// Runs a task only on nodes with this [label](Self::labels), as [`ChildSpec::requires`] does for a child. Call this method
+    /// after you have declared the task. Each call adds a required label.
+    ///
+    /// ```no_run
+    /// # async fn render(_: tumen::tasks::TaskContext) -> anyhow::Result<()> { Ok(()) }
+    /// # fn f(builder: tumen::Builder) {
+    /// let builder = builder.singleton_task("renderer", render).task_requires("renderer", "gpu");
+    /// # }
+    /// ```
+    pub fn task_requires(mut self, name: impl AsRef<str>, label: impl Into<String>) -> Self {
+        let name = name.as_ref();
+        if self.declared_task(name, "labels").is_none() {
+            return self;
+        }
+
+        let singletons = self.children.singletons.iter_mut().flatten().map(|singleton| &mut singleton.spec);
+        let sets = self.children.sets.iter_mut().flatten().map(|set| Arc::make_mut(&mut set.spec));
+        let Some(spec) = singletons.chain(sets).find(|spec| spec.kind.as_str() == name) else { return self };
+
+        let mut needs = spec.needs().clone();
+        needs.requires.push(label.into());
+        match spec.clone().placed(needs, spec.strategy().clone()) {
+            Ok(placed) => *spec = placed,
+            Err(error) => {
+                self.application.problems.push(format!("the task {name:?} has invalid labels: {error}"))
             }
         }
         self
+    }
+
+    /// Keeps a task on its node when the cluster is rebalanced, as
+    /// [`Supervision::never_rebalanced`](crate::supervision::Supervision::never_rebalanced) does for a child. Call this method
+    /// after you have declared the task. The task still moves off a node that stops or is drained, and shards are still spread
+    /// evenly.
+    ///
+    /// ```no_run
+    /// # async fn import(_: tumen::tasks::TaskContext) -> anyhow::Result<()> { Ok(()) }
+    /// # fn f(builder: tumen::Builder) {
+    /// let builder = builder.singleton_task("importer", import).task_never_rebalanced("importer");
+    /// # }
+    /// ```
+    pub fn task_never_rebalanced(mut self, name: impl AsRef<str>) -> Self {
+        let name = name.as_ref();
+        if self.declared_task(name, "placement").is_some()
+            && let Some(kind) = self.children.kinds.iter_mut().flatten().find(|it| it.kind.as_str() == name)
+        {
+            kind.supervision = kind.supervision.never_rebalanced();
+        }
+        self
+    }
+
+    /// Returns the task that a setting belongs to. If there is none, the start reports that.
+    fn declared_task(&mut self, name: &str, setting: &str) -> Option<&mut DeclaredTask> {
+        let task = Kind::new(name).ok().and_then(|kind| self.children.tasks.0.get_mut(&kind));
+        if task.is_none() {
+            let problem = format!("the task {name:?} is not declared; declare it before its {setting}");
+            self.application.problems.push(problem);
+        }
+        task
     }
 
     fn declare_singleton_task(mut self, name: &str, function: TaskFunction) -> Self {
@@ -158,7 +263,13 @@ impl<C> Builder<C> {
         if let TaskFunction::Scheduled(times, _) = &function {
             times.validate().map_err(|why| invalid(format!("has an invalid schedule: {why}")))?;
         }
-        let task = DeclaredTask { function, progress_within: None };
+
+        let times = match &function {
+            TaskFunction::Scheduled(times, _) => Some(times.describe()),
+            TaskFunction::Singleton(_) | TaskFunction::Sharded(_) => None,
+        };
+        let job = DeclaredJob { name: Name::new(name)?, kind: kind.clone(), form: function.form(), times };
+        let task = DeclaredTask { job, function, progress_within: None, stop_within: None };
         if self.children.tasks.0.insert(kind.clone(), task).is_some() {
             return Err(invalid("is declared twice; give each task its own name".to_owned()));
         }

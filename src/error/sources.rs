@@ -3,6 +3,7 @@
 //!
 //! The error's released variant has only a text. Its sources wait on the thread until the runtime takes that error.
 
+use std::any::Any;
 use std::cell::Cell;
 use std::error::Error as StdError;
 
@@ -55,6 +56,37 @@ pub(crate) fn log(error: &Error, what: &str) {
     if let Some(sources) = take(error) {
         tracing::warn!(%error, sources, "{what} failed");
     }
+}
+
+/// Returns the text of an error that no caller receives. The text for callers speaks of a worker and a call.
+pub(crate) fn own_text(error: &Error) -> String {
+    text_of(error).map_or_else(|| error.to_string(), str::to_owned)
+}
+
+/// Returns the text of any error for operators, with its causes if its type offers them.
+pub(crate) fn with_causes(error: &dyn Any, text: String) -> String {
+    let (text, causes) = if let Some(own) = error.downcast_ref::<Error>() {
+        (own_text(own), take(own).unwrap_or_default())
+    } else {
+        let causes = describe(&text, as_std_error(error).and_then(StdError::source));
+        (text, causes)
+    };
+    if causes.is_empty() { text } else { format!("{text}: {causes}") }
+}
+
+/// Generic code can't ask whether a type implements the trait, so this tries the types that it can name.
+fn as_std_error(error: &dyn Any) -> Option<&(dyn StdError + 'static)> {
+    #[cfg(feature = "postgres")]
+    if let Some(error) = error.downcast_ref::<tokio_postgres::Error>() {
+        return Some(error);
+    }
+    if let Some(error) = error.downcast_ref::<Box<dyn StdError + Send + Sync>>() {
+        return Some(&**error);
+    }
+    if let Some(error) = error.downcast_ref::<Box<dyn StdError>>() {
+        return Some(&**error);
+    }
+    Some(error.downcast_ref::<std::io::Error>()?)
 }
 
 fn text_of(error: &Error) -> Option<&str> {

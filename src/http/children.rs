@@ -4,6 +4,7 @@
 //! `shards` does the same for whole sets.
 
 pub(crate) mod child_messages;
+pub(crate) mod jobs;
 pub(crate) mod management;
 pub(crate) mod shards;
 pub(crate) mod supervision;

@@ -15,7 +15,7 @@ use tumen_core::partitions::replication::State as PartitionState;
 
 use super::app::{AppState, no_member, no_snapshot, node_name};
 use super::backup::{self, restore, state};
-use super::children::{management, shards, supervision};
+use super::children::{jobs, management, shards, supervision};
 use super::configuration::{cluster_config, limits, process, settings};
 use super::deploys::upgrade;
 use super::entities::{entity_events, indexes, listing, purge, stored_entities};
@@ -82,6 +82,11 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
             get(set_aside::streams::files).merge(delete(set_aside::remove)),
         )
         .route("/cluster/set-aside/{node}/{name}/restored", post(set_aside::mark_restored))
+        .route("/cluster/jobs", get(jobs::list))
+        .route("/cluster/jobs/{name}", get(jobs::show).merge(delete(jobs::remove)))
+        .route("/cluster/jobs/{name}/run", post(jobs::run))
+        .route("/cluster/jobs/{name}/pause", post(jobs::pause))
+        .route("/cluster/jobs/{name}/resume", post(jobs::resume))
         .route("/cluster/shards", get(shards::list))
         .route(
             "/cluster/shards/{name}",

@@ -26,6 +26,7 @@ mod configuration;
 mod draining;
 mod exchange;
 mod format;
+mod jobs;
 mod losses;
 mod messages;
 mod names;
@@ -61,6 +62,7 @@ pub use configuration::{ConfigEntries, ConfigEntry, ConfigNews, ConfigWritten};
 pub use draining::{Departed, DrainProgress, OrderDrain, SetWeight, Undrained, WeightSet};
 pub use exchange::{Group, GroupMember, GroupMembers, Groups, Said, Topic, Topics};
 pub use format::{ClusterFormat, ClusterUpgraded};
+pub use jobs::{JobRequested, Jobs};
 pub use losses::{LossReport, PartitionIds};
 pub use messages::UndeliveredMessages;
 pub use names::{

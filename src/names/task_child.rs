@@ -12,6 +12,7 @@
 //! After an orderly move the predecessor has certainly been dropped, and the successor does not wait.
 
 use std::any::Any;
+use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,15 +20,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+use tumen_actors::names::children::child::JobKind;
 use tumen_actors::supervision::Failure;
 use tumen_actors::tasks::Watchdog;
-use tumen_core::supervision::Supervision;
+use tumen_core::names::children::jobs::{JobForm, SCHEDULE as RUN};
+use tumen_core::sorting::CollectOrdered;
+use tumen_core::supervision::{Supervision, Work};
 use tumen_core::{Kind, SortedMap};
 
 use super::task_context::TaskContext;
 use super::{Child, ChildContext, Receive, Schedule, ScheduledRun};
 use crate::error::{Error, Result, sources};
 use crate::message::Message;
+use crate::node::children::declarations::DeclaredJob;
+use crate::node::children::jobs;
 use crate::shards::Shard;
 
 /// Time without a lease after which the future is dropped. The node checks twice a second.
@@ -35,10 +42,12 @@ const DROP_AFTER: Duration = Duration::from_secs(1);
 /// Covers [`DROP_AFTER`], one late check, the drift of clocks, and the work of drop guards. **Nodes of different versions rely on
 /// each other's times**, so this one must never fall, and that one must never rise.
 const TAKEOVER_DELAY: Duration = Duration::from_millis(2500);
-/// Name of the linked task, and of the schedule. It is stored with the schedule's progress.
-const RUN: &str = "run";
+/// Longest delay of a start for the record of its job.
+const RECORD_WITHIN: Duration = Duration::from_secs(1);
+/// Time for an endless function to return after the stop signal, unless its job declares another.
+const STOP_WITHIN: Duration = Duration::from_secs(4);
 
-type Function<T> = Arc<dyn Fn(TaskContext<T>) -> BoxFuture<'static, Result<()>> + Send + Sync>;
+type Function<T> = Arc<dyn Fn(TaskContext<T>) -> BoxFuture<'static, Result<(), Failure>> + Send + Sync>;
 
 /// A function of the application, and when to call it.
 #[derive(Clone)]
@@ -51,9 +60,12 @@ pub(crate) enum TaskFunction {
 /// A task as the builder declares it.
 #[derive(Clone)]
 pub(crate) struct DeclaredTask {
+    pub(crate) job: DeclaredJob,
     pub(crate) function: TaskFunction,
     /// The limit of its watchdog, if it has one.
     pub(crate) progress_within: Option<Duration>,
+    /// The stop time that the user has declared.
+    pub(crate) stop_within: Option<Duration>,
 }
 
 /// The tasks of one node, by the kind of their children. It is a resource of that node.
@@ -82,15 +94,38 @@ where
 {
     Arc::new(move |cx| {
         let future = function(cx);
-        Box::pin(async move { future.await.map_err(convert_error) })
+        Box::pin(async move { future.await.map_err(|error| failure_of(&error, format!("{error:#}"))) })
     })
 }
 
-/// An error of tumen keeps its meaning. The alternate format includes the causes of an `anyhow::Error`.
-fn convert_error<E: Display + 'static>(error: E) -> Error {
-    let text = format!("{error:#}");
-    let error: Box<dyn Any> = Box::new(error);
-    error.downcast().map_or_else(|_| Error::failed(text), |own| *own)
+/// `text` has the alternate format, which includes the causes of an `anyhow::Error`.
+fn failure_of(error: &dyn Any, text: String) -> Failure {
+    let is_refusal = error.downcast_ref().is_some_and(Error::is_passing);
+    Failure { text: sources::with_causes(error, text), is_refusal }
+}
+
+impl TaskFunction {
+    pub(crate) const fn form(&self) -> JobForm {
+        match self {
+            Self::Singleton(_) => JobForm::Singleton,
+            Self::Sharded(_) => JobForm::Sharded,
+            Self::Scheduled(..) => JobForm::Scheduled,
+        }
+    }
+}
+
+impl DeclaredTasks {
+    /// Describes the jobs for the runtime of a node with this stop deadline.
+    pub(crate) fn kinds(&self, stop_deadline: Duration) -> BTreeMap<Kind, JobKind> {
+        let describe = |task: &DeclaredTask| {
+            let form = task.job.form;
+            // An aborted run has to be repeated, while an endless function only continues elsewhere.
+            let default =
+                if form == JobForm::Scheduled { stop_deadline.max(STOP_WITHIN) } else { STOP_WITHIN };
+            JobKind { form, stop_within: task.stop_within.unwrap_or(default) }
+        };
+        self.0.iter().map(|(kind, task)| (kind.clone(), describe(task))).collect_map()
+    }
 }
 
 impl Child for TaskChild {
@@ -109,14 +144,20 @@ impl Child for TaskChild {
             wait_for_predecessor(cx).await?;
         }
 
+        // The record should have this form before the start is logged. After a failure, the node retries in the background.
+        drop(timeout(RECORD_WITHIN, jobs::record_form(cx.node_handle(), &task.job)).await);
+        // A change of the pause restarts this instance.
+        let is_paused = cx.node_handle().names().table().job(&task.job.name).is_some_and(|job| job.is_paused);
+
         let watchdog = task.progress_within.map(Watchdog::new);
         match &task.function {
+            _ if is_paused => {}
             TaskFunction::Singleton(function) => spawn_endless(cx, function, watchdog, ())?,
             TaskFunction::Sharded(function) => {
                 let shard = cx.shard().ok_or_else(|| Error::failed("a sharded task must run as a shard"))?;
                 spawn_endless(cx, function, watchdog, shard)?;
             }
-            TaskFunction::Scheduled(times, _) => cx.set_schedule(RUN, times.clone(), RunIsDue)?,
+            TaskFunction::Scheduled(times, _) => cx.set_schedule(RUN, times.clone().for_job(), RunIsDue)?,
         }
         Ok(Self { task, restarts: known.restarts })
     }
@@ -142,11 +183,11 @@ impl Receive<RunIsDue> for TaskChild {
             let result = function(context).await;
             match result {
                 Ok(()) => reply.send(()),
-                Err(why) => reply.fail(why),
+                Err(failure) => reply.fail(Error::failed(failure.text)),
             };
             Ok(())
         });
-        cx.spawner.spawn(RUN, watchdog, task).map_err(Error::failed)?;
+        cx.spawner.spawn_as(Work::Schedule, RUN, watchdog, task).map_err(Error::failed)?;
         Err(Error::ReplyLater)
     }
 }
@@ -186,10 +227,7 @@ fn spawn_endless<T: Send + 'static>(
         match function(context).await {
             Ok(()) if stop_signal.is_stopping() => Ok(()),
             Ok(()) => Err(Failure::of("it returned, but it must run until `cx.stopping()` completes")),
-            Err(why) => {
-                sources::log(&why, "task");
-                Err(Failure { text: why.to_string(), is_refusal: why.is_passing() })
-            }
+            Err(failure) => Err(failure),
         }
     });
     cx.spawner.spawn(RUN, watchdog, task).map_err(Error::failed)

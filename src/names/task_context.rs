@@ -43,9 +43,9 @@ impl<T> TaskContext<T> {
         }
     }
 
-    /// Completes when the function should return, because the task is moving or its node is stopping. If the
-    /// function is still running 4 s later, tumen drops its future. The returned future doesn't borrow the
-    /// context.
+    /// Completes when the function should return, because the task is moving or its node is stopping. It also
+    /// completes when an operator pauses the job. If the function is still running after its
+    /// [stop time](crate::Builder::task_stop_within), tumen drops its future. The returned future doesn't borrow the context.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static + use<T> {
         self.stop_signal.stopping()
     }

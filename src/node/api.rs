@@ -17,6 +17,7 @@ pub(super) mod subscriptions;
 pub(super) mod admin;
 pub(super) mod cluster;
 mod draining;
+mod jobs;
 mod margin;
 mod partitions;
 pub(super) mod replicas;

@@ -18,7 +18,8 @@ use super::backup::entity_export::EntityCopies;
 use super::backup::restores::Restores;
 use super::backup::worker_state::Backups;
 use super::children::child_states::{delete_expired, report_to_health};
-use super::children::declarations::{Declarations, Singleton};
+use super::children::declarations::{Declarations, DeclaredJob, Singleton};
+use super::children::jobs;
 use super::children::name_client::NameClient;
 use super::children::redeclare::{self, Subject};
 use super::children::shard_keeper::keep_sets;
@@ -77,6 +78,7 @@ pub(crate) struct Ingredients {
     pub(crate) read_args: BTreeMap<Kind, ReadArgs>,
     pub(crate) singletons: Vec<Singleton>,
     pub(crate) sets: Vec<DeclaredSet>,
+    pub(crate) jobs: Vec<DeclaredJob>,
     pub(crate) json: JsonInterface,
     pub(crate) http_routers: Arc<dyn HttpRouters>,
     pub(crate) has_http_port: bool,
@@ -101,6 +103,7 @@ impl Node {
             read_args,
             singletons,
             sets,
+            jobs,
             json,
             http_routers,
             has_http_port,
@@ -147,7 +150,13 @@ impl Node {
             indexes: IndexClient::new(cluster.clone(), partitions.clone(), entities.entity_kinds()),
             load_surveys: LoadSurveys::new(cluster.clone()),
             purges: Purges::new(cluster.clone(), partitions.clone()),
-            declarations: Declarations::new(cluster.clone(), config.release.clone(), &singletons, &sets),
+            declarations: Declarations::new(
+                cluster.clone(),
+                config.release.clone(),
+                &singletons,
+                &sets,
+                jobs,
+            ),
             set_aside: SetAsideData::new(cluster.clone()),
             tops: Tops::new(cluster.clone()),
             trees: Trees::new(cluster.clone(), Arc::clone(&names)),
@@ -227,6 +236,9 @@ fn start_tasks(
     task::spawn(stopping.clone().run_until_cancelled_owned(report_to_health(node.clone())));
     for subject in subjects {
         task::spawn(stopping.clone().run_until_cancelled_owned(redeclare::follow(node.clone(), subject)));
+    }
+    for job in node.inquiries().declarations.jobs() {
+        task::spawn(stopping.clone().run_until_cancelled_owned(jobs::keep(node.clone(), job.clone())));
     }
     for singleton in singletons {
         let keeping = singletons::keep_running(node.clone(), singleton);

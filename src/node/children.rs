@@ -12,6 +12,7 @@
 pub(crate) mod child_kind;
 pub(crate) mod child_states;
 pub(crate) mod declarations;
+pub(crate) mod jobs;
 pub(crate) mod name_client;
 pub(crate) mod redeclare;
 pub(crate) mod shard_keeper;

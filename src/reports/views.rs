@@ -74,7 +74,10 @@ pub struct RecentCalls {
     pub calls: u64,
     /// Number of calls that failed or are about to fail. 0 if they are less than 5 % of all calls.
     pub failed: u64,
-    /// For entities, a human-readable example: the key and the error of one failed call.
+    /// Number of different keys, up to 3, for which calls have failed in the last minute. `null` if none is known.
+    #[serde(default)]
+    pub failing_keys: Option<u64>,
+    /// A human-readable example: the key and the error of one failed call.
     #[serde(default)]
     pub example: Option<String>,
 }

@@ -133,6 +133,11 @@ impl Names {
         self.parts.children.child_kinds()
     }
 
+    /// Returns whether this node has the code for a child. The kind of a job is not enough, because its form must match too.
+    pub fn can_run(&self, kind: &Kind, child: &Name) -> bool {
+        self.parts.children.can_run(kind, child)
+    }
+
     /// Members with a factory for a kind of child.
     pub fn hosts_of(&self, kind: &Kind) -> Vec<NodeName> {
         self.parts.children.hosts_of(kind)

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_core::ids::{Kind, NodeBoot};
+use tumen_core::names::children::jobs::{self, JobForm};
 use tumen_core::names::{FencingToken, Name, Specification};
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::supervision::{ActorName, Restart, Supervision};
@@ -148,6 +149,16 @@ pub type ChildFactory =
 pub struct ChildKinds {
     kinds: Arc<BTreeMap<Kind, ChildFactory>>,
     policies: Arc<BTreeMap<Kind, Supervision>>,
+    jobs: Arc<BTreeMap<Kind, JobKind>>,
+}
+
+/// What the runtime has to know about a kind whose children run a job.
+#[derive(Clone, Copy, Debug)]
+pub struct JobKind {
+    /// The form in which this node declares the job.
+    pub form: JobForm,
+    /// Time for the function to return after the stop signal.
+    pub stop_within: Duration,
 }
 
 /// A kind of child is registered twice. The node doesn't start.
@@ -167,13 +178,19 @@ impl ChildKinds {
                 return Err(ChildTwice(kind));
             }
         }
-        Ok(Self { kinds: Arc::new(by_kind), policies: Arc::default() })
+        Ok(Self { kinds: Arc::new(by_kind), policies: Arc::default(), jobs: Arc::default() })
     }
 
     /// Sets the policies of kinds. The others have the default.
     #[must_use]
     pub fn with_policies(self, policies: BTreeMap<Kind, Supervision>) -> Self {
         Self { policies: Arc::new(policies), ..self }
+    }
+
+    /// Sets the kinds that run jobs.
+    #[must_use]
+    pub fn with_jobs(self, jobs: BTreeMap<Kind, JobKind>) -> Self {
+        Self { jobs: Arc::new(jobs), ..self }
     }
 
     /// The policy of a kind.
@@ -186,7 +203,16 @@ impl ChildKinds {
         self.kinds.keys()
     }
 
-    pub(crate) fn get(&self, kind: &Kind) -> Option<ChildFactory> {
+    pub(crate) fn job(&self, kind: &Kind) -> Option<JobKind> {
+        self.jobs.get(kind).copied()
+    }
+
+    /// Returns the factory for a child. All forms of a job have the same kind, and a child of another form must not run
+    /// this node's function: the four shards of a previous deploy would run a singleton four times.
+    pub(crate) fn factory_of(&self, kind: &Kind, child: &Name) -> Option<ChildFactory> {
+        if self.job(kind).is_some_and(|job| !jobs::is_instance(child, kind, job.form)) {
+            return None;
+        }
         self.kinds.get(kind).cloned()
     }
 }

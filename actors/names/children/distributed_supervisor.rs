@@ -227,7 +227,7 @@ impl DistributedSupervisor {
         while let Some(effect) = effects.pop_front() {
             match effect {
                 Effect::Spawn { instance, name, spec, handed } => {
-                    let Some(factory) = self.shared.kinds.get(&spec.kind) else {
+                    let Some(factory) = self.shared.kinds.factory_of(&spec.kind, &name) else {
                         let more = self.with_children(|children| {
                             children.handle_not_started(instance, ChildStartError::NoSuchKind)
                         });
@@ -290,7 +290,8 @@ impl DistributedSupervisor {
             policy,
             start_info.stop_signal.clone(),
         );
-        let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone()));
+        let job = self.shared.kinds.job(&spec.kind);
+        let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone(), job));
         let tasks = start_info.tasks.clone();
         let table = self.shared.context.table.clone();
         let epoch = self.with_children(|children| children.epoch_of(instance.directory));

@@ -59,7 +59,7 @@ impl Children {
         within: Duration,
     ) -> Result<Option<NameHolder>, NameFailure> {
         let deadline = Instant::now() + within;
-        if self.kinds.get(&spec.kind).is_none() {
+        if !self.kinds.iter().any(|kind| *kind == spec.kind) {
             let known = self.child_kinds();
             if !known.contains(&spec.kind) {
                 return Err(NameFailure::NoSuchKind { kind: spec.kind, known });
@@ -230,6 +230,10 @@ impl Children {
     }
 
     /// Kinds of children for which some member has a factory, sorted.
+    pub(crate) fn can_run(&self, kind: &Kind, child: &Name) -> bool {
+        self.kinds.factory_of(kind, child).is_some()
+    }
+
     pub(crate) fn child_kinds(&self) -> Vec<Kind> {
         let Some(snapshot) = self.snapshots.newest() else {
             return self.kinds.iter().cloned().collect();

@@ -262,7 +262,7 @@ impl Messenger {
                     Ok(retry) => Waiting::Returned(in_flight, retry),
                     Err(reply) => {
                         in_flight.complete(&reply);
-                        counted.end(reply.as_ref().is_err_and(is_fault));
+                        counting::end(counted, &to, reply.as_ref().err());
                         return Ok(reply);
                     }
                 }
@@ -276,7 +276,7 @@ impl Messenger {
         // The box keeps the future of all other calls small.
         let reply =
             Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await;
-        counted.end(counting::is_name_fault(&reply));
+        counting::end_queued(counted, &to, &reply);
         reply
     }
 

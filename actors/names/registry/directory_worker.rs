@@ -20,8 +20,9 @@ use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{Kind, NodeBoot, PartitionId};
 use tumen_core::names::arbiter::kept::Part;
 use tumen_core::names::children::ending::{self, Note, Register};
+use tumen_core::names::children::instance_log::InstanceLog;
 use tumen_core::names::children::specification::is_same_child;
-use tumen_core::names::children::{declaration, saved, schedules};
+use tumen_core::names::children::{declaration, jobs, saved, schedules};
 use tumen_core::names::registry::conflict::Resolution;
 use tumen_core::names::registry::directory::{Change, Refused, TransferCheck};
 use tumen_core::names::registry::request::{DirectoryReply, EntryState, Request, TransferredClaim};
@@ -294,6 +295,10 @@ impl Primary {
             return Ok(encode_body(&self.handle_order(set, order, from)?));
         }
 
+        if let Request::Job { name, order } = &request {
+            return Ok(encode_body(&self.handle_job_order(name, order)?));
+        }
+
         // The child's memory is from before the restore, which its save would undo.
         if matches!(request, Request::Save { .. }) && self.context.lease_guard.restore_pause().blocks_calls()
         {
@@ -302,12 +307,13 @@ impl Primary {
 
         self.prepare(&request)?;
         let outcome: DirectoryReply = match self.validate(&request) {
-            Ok(changes) => {
+            Ok(mut changes) => {
                 if matches!(request, Request::PutMeta { .. } | Request::Save { .. })
                     && !self.context.lease_guard.mark_relied_on()
                 {
                     return Err(CallError::NotReady);
                 }
+                changes.extend(jobs::changes_for(&self.directory, &request));
                 self.commit_all(&changes, false)?;
                 Ok(EntryState { number: self.number(&request) })
             }
@@ -473,7 +479,8 @@ impl Primary {
             Request::TransferClaim(_)
             | Request::InTree { .. }
             | Request::Restore(_)
-            | Request::Shards { .. } => Vec::new(),
+            | Request::Shards { .. }
+            | Request::Job { .. } => Vec::new(),
             Request::TransferMeta { key, .. } if directory.meta(key).is_some() => Vec::new(),
             Request::TransferMeta { key, value } if saved::is_key(key) => {
                 saved::validate_transfer(directory, key, value)?
@@ -509,7 +516,9 @@ impl Primary {
                 self.commit(&Change::Clock { at })?;
             }
         }
+        let mut instances = InstanceLog::default();
         for change in changes {
+            instances.observe(&self.directory, change);
             let of_state = ending::changes_for(&self.directory, change);
             let of_tree = self.directory.tree_change_for(change, is_own);
             for change in of_state.iter().chain(&of_tree).chain([change]) {
@@ -522,7 +531,9 @@ impl Primary {
                 self.apply_next_spec(name)?;
             }
         }
-        Ok(())
+
+        let results = instances.into_changes(&self.directory, || self.context.lease_guard.clock().unix().0);
+        results.iter().try_for_each(|change| self.commit(change))
     }
 
     fn commit(&mut self, change: &Change) -> Result<(), CallError> {

@@ -11,6 +11,7 @@
 
 mod children;
 mod entry;
+mod jobs;
 mod kept;
 mod part;
 mod records;
@@ -30,6 +31,7 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName, PartitionId};
 use tumen_core::names::children::records::is_internal;
+use tumen_core::names::children::schedules::ScheduleFailures;
 use tumen_core::names::children::shards;
 use tumen_core::names::registry::directory::{Change, DirectoryEvent};
 use tumen_core::names::registry::fences::{self, Fences};
@@ -130,6 +132,8 @@ struct ShardState {
     fences: Fences,
     /// The decoded records of the sets of shards.
     sets: SortedMap<Name, Arc<shards::Record>>,
+    /// The schedules that count as failing, by the key of their record.
+    failing_schedules: BTreeMap<Name, Vec<(String, ScheduleFailures)>>,
     /// True if the arbiter's copy fills the directory while that is empty.
     expects_copy: bool,
     /// True if the copy has more of the directory than this node.
@@ -353,6 +357,7 @@ impl NameTable {
             if fences::is_key(key) {
                 inner.fences = Fences::read(meta.as_ref());
             }
+            inner.index_schedules(key, meta.as_ref());
             match meta {
                 Some(meta) => drop(inner.meta.insert(key.clone(), meta.clone())),
                 None => drop(inner.meta.remove(key)),
@@ -427,6 +432,8 @@ impl NameTable {
         let meta = contents.all_meta().map(|(key, meta)| (key.clone(), meta.clone())).collect();
         self.shared.trees.replace(&mut inner, &self.shared.watchers, |shard| shard.meta = meta);
         inner.index_sets();
+        inner.failing_schedules.clear();
+        contents.all_meta().for_each(|(key, meta)| inner.index_schedules(key, Some(meta)));
         inner.last = contents.last_number();
         inner.fences = Fences::read(contents.meta(&fences::key_of(directory)));
         inner.followers.clear();

@@ -133,6 +133,11 @@ impl Arbitration {
         self.state.lock().watch.known().is_some_and(|record| record.holder == lineage)
     }
 
+    /// See [`Watch::sees_no_other_server`].
+    pub(crate) fn sees_no_other_server(&self, now: Moment, lease_end: Moment) -> bool {
+        self.state.lock().watch.sees_no_other_server(now, lease_end)
+    }
+
     /// Returns whether this node has ever written the record. It is not ready before, so that a deploy with wrong credentials
     /// stops at its first node.
     pub(crate) fn has_written(&self) -> bool {

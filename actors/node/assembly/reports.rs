@@ -56,6 +56,8 @@ pub(super) fn calls(parts: &NodeParts) -> CallReports {
 
 pub(super) fn work(parts: &NodeParts) -> WorkReports {
     WorkReports {
+        table: parts.runtime.names.table().clone(),
+        clock: parts.clock,
         id: parts.id.clone(),
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),

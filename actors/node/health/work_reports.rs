@@ -1,29 +1,34 @@
-//! Publishes this node's background work that keeps failing, and collects the reports of the other members.
+//! Finds the background work that keeps failing anywhere in the cluster.
 //!
 //! ```text
-//!  WorkOutcomes ─▶ FailingWork ─▶ topic `work` ─▶ every node ─▶ health, metrics
-//!  WorkOutcomes ─▶ Recovery ─▶ topic `recovered-work` ─▶ the nodes on which that work has failed
+//!  schedules of children ─ stored in the directories ─▶ each node's name table ─┐
+//!  other work of workers and children ─ topic `streaks` ─▶ each node's streaks ─┼─▶ health, metrics
+//!  work of entities ─ judged by each node ─ topic `work` ───────────────────────┘
 //! ```
 //!
-//! A node whose work succeeds sends nothing. A node that doesn't know the topic keeps its values without reading them.
+//! A node whose work succeeds sends nothing. A node that doesn't know a topic keeps its values without reading them. Versions
+//! before 0.1.14 report all their work on the topic `work`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::ids::NodeBoot;
-use tumen_core::supervision::FailingWork;
+use tumen_core::supervision::{FailingWork, Sharing};
 
 use super::retained_report::RetainedReport;
+use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
+use crate::names::NameTable;
 use crate::node::membership::cluster_view::ClusterView;
-use crate::supervision::{Overseer, Recovery};
+use crate::supervision::{KindUpdate, Overseer};
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Number of works in one report. Each takes up to 8 KiB, and a topic's message has 1 MiB.
 const REPORTED_MAX: usize = 64;
-/// The same for recoveries.
-const RECOVERIES_MAX: usize = 256;
+/// The same for the changes of streaks.
+const UPDATES_MAX: usize = 128;
 
 /// The handles that the reports about background work need.
 pub(crate) struct WorkReports {
@@ -31,32 +36,52 @@ pub(crate) struct WorkReports {
     pub(crate) hub: Hub,
     pub(crate) view: Arc<ClusterView>,
     pub(crate) overseer: Overseer,
+    pub(crate) table: NameTable,
+    pub(crate) clock: Clock,
 }
 
 impl WorkReports {
     /// Runs until the node stops.
     pub(crate) async fn follow(self) {
-        let retained = RetainedReport::<Vec<FailingWork>>::new(&self.hub, "work");
-        let recoveries = RetainedReport::<Vec<Recovery>>::new(&self.hub, "recovered-work");
+        let reports = RetainedReport::<Vec<FailingWork>>::new(&self.hub, "work");
+        let updates = RetainedReport::<Vec<KindUpdate>>::new(&self.hub, "streaks");
+        let streaks = self.overseer.work().streaks();
+        streaks.name_node(self.id.node.clone());
+
+        let mut reached = BTreeSet::new();
         loop {
             upkeep::pause(CHECK_EVERY).await;
-            // A node without a session can't take its reports back.
             let connectivity = self.view.connectivity.borrow().clone();
-            let is_reached = |boot: &NodeBoot| connectivity.reached.contains(boot);
+            let has_new_node = !connectivity.reached.is_subset(&reached);
+            reached.clone_from(&connectivity.reached);
+            // A node without a session can't take its reports back.
+            let is_reached = |boot: &NodeBoot| reached.contains(boot);
 
-            let elsewhere = recoveries.collect(|it| *it != self.id && is_reached(it));
-            let elsewhere: Vec<_> = elsewhere.flat_map(|(_, report)| report).collect();
-            let mut recovered = self.overseer.work().exchange(&self.view.health.failing_work(), &elsewhere);
-            recovered.truncate(RECOVERIES_MAX);
+            for (_, report) in updates.collect(|it| *it != self.id && is_reached(it)) {
+                report.into_iter().for_each(|update| streaks.handle_update(update));
+            }
 
-            let mut own = self.overseer.work().failing();
-            own.truncate(REPORTED_MAX);
-            if let Err(error) = retained.publish(own).and_then(|()| recoveries.publish(recovered)) {
+            let mut of_entities = streaks.failing(Sharing::Local);
+            of_entities.truncate(REPORTED_MAX);
+            for work in &mut of_entities {
+                // The report has no other way to tell which keys count towards a page.
+                work.keys.drain(..work.keys.len() - work.failing_keys());
+            }
+            let changes = streaks.take_updates(has_new_node, UPDATES_MAX);
+            if let Err(error) = reports.publish(of_entities).and_then(|()| updates.publish(changes)) {
                 tracing::debug!(%error, "report about background work not published, retrying");
             }
 
-            let reports = retained.collect(is_reached);
-            self.view.health.report_work(FailingWork::merge(reports.flat_map(|(_, report)| report)));
+            let mut failing = self.table.failing_schedules(self.clock.unix());
+            failing.extend(streaks.failing(Sharing::Cluster));
+            for (sender, report) in reports.collect(is_reached) {
+                let node = Some(sender.node.to_string());
+                failing.extend(report.into_iter().map(|it| FailingWork { node: node.clone(), ..it }));
+            }
+
+            let mut failing = FailingWork::merge(failing);
+            FailingWork::remove_repetitions(&mut failing);
+            self.view.health.report_work(failing);
         }
     }
 }

@@ -60,6 +60,14 @@ impl Runtime {
             && replication.completeness().check_caught_up(&snapshot).is_none()
     }
 
+    /// Returns whether the arbiter's record shows that no other node is serving without this one, as between the crash of
+    /// the other pod and this pod's takeover.
+    pub fn sees_no_other_server(&self) -> bool {
+        let guard = self.lease_guard();
+        let arbitration = self.parts.arbitration.as_ref().filter(|_| !guard.is_leaving());
+        arbitration.is_some_and(|it| it.sees_no_other_server(guard.now(), guard.lease_end()))
+    }
+
     /// Returns the length of the arbiter's copy in bytes, and the time since it was last current. `None`: this node doesn't
     /// write the copy.
     pub fn arbiter_copy(&self) -> Option<(usize, Duration)> {

@@ -74,6 +74,11 @@ impl Runtime {
         self.parts.lifecycle.is_ending_tasks()
     }
 
+    /// Returns whether the node has begun to stop, which it does by handing its work over.
+    pub fn is_stopping(&self) -> bool {
+        self.parts.lifecycle.is_stopping()
+    }
+
     fn joined_snapshot(&self) -> Result<Arc<Snapshot>, Uninformed> {
         self.snapshots().newest().filter(|snapshot| snapshot.names(self.id())).ok_or(Uninformed::NotJoined)
     }

@@ -42,7 +42,9 @@ impl Runtime {
         let of_sets = sets.iter().filter_map(|(key, meta)| Record::decode(key, &meta.value)?.requirement());
         let has_projections = snapshot.members.iter().any(|member| member.info.shows(Mark::Projects));
         let has_floor = self.lease_guard().restore_pause().number_floor() > 0;
+        let has_paused_job = self.names().table().jobs().iter().any(|job| job.is_paused);
         let others = [
+            has_paused_job.then_some(Requirement::PAUSED_JOB),
             has_projections.then_some(Requirement::PROJECTIONS),
             has_floor.then_some(Requirement::NUMBER_FLOOR),
         ];

@@ -153,17 +153,23 @@ impl Drop for RunningCall<'_> {
     }
 }
 
-/// Returns whether an error counts against health. If so, it notes the call's entity.
+/// Returns whether an error counts against health. If so, it notes the call's key.
 #[cold]
 fn note_fault(call: &Call<'_>, counted: &CountedCall<'_>, error: &CallError) -> bool {
-    let is_fault = is_fault(error);
-    if is_fault
-        && [CALL, QUERY].contains(&call.message)
+    if !is_fault(error) {
+        return false;
+    }
+
+    if [CALL, QUERY].contains(&call.message)
         && let Some(envelope) = Envelope::decode(&call.body)
     {
-        counted.note_entity(envelope.id, error);
+        counted.note_key(envelope.id, error);
+    } else if let Target::Key(key) | Target::SentKey(key) = call.target {
+        counted.note_key(&String::from_utf8_lossy(key), error);
+    } else if let Target::Partition(partition) = call.target {
+        counted.note_key(&partition.to_string(), error);
     }
-    is_fault
+    true
 }
 
 /// Outcome of a try, and the version of the routing table that it used.

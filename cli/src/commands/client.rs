@@ -121,6 +121,9 @@ pub(crate) enum CliError {
     /// A backup could not be created or restored.
     #[error("{0}")]
     Backup(String),
+    /// The run of a job did not succeed, or its outcome is unknown.
+    #[error("{0}")]
+    Job(String),
     /// The user did not confirm the command, so nothing was sent.
     #[error("nothing was done: {0}")]
     Unconfirmed(String),

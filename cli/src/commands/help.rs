@@ -49,6 +49,7 @@ const GROUPS: &[(&str, &[(&str, &str)])] = &[
         &[
             ("tree", "Show each node's supervision tree"),
             ("actors", "List failing or stuck actors, or restart one"),
+            ("jobs", "List, run or pause functions that run once in the cluster"),
             ("children", "List, start, stop or move supervised actors"),
             ("singletons", "List, start, stop or move singletons"),
             ("shards", "List, pause or resize sets of shards"),

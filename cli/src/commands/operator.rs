@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use tumen::http::shapes::Partitions;
 
 use super::backup::{create, restore, state};
-use super::children::{actors, names, shards, tree};
+use super::children::{actors, jobs, names, shards, tree};
 use super::client::{CliError, Client, CommonArgs, encoded};
 use super::configuration::{check, cluster_config, limits, process};
 use super::entities::{effects, entity, purge};
@@ -149,6 +149,8 @@ pub(super) enum OperatorCommand {
     Children(names::ChildrenArgs),
     /// List, start, stop, move or call singletons, which are children that are always restarted.
     Singletons(names::ChildrenArgs),
+    /// List, run, pause, resume or remove jobs: functions that run once in the cluster.
+    Jobs(jobs::JobsArgs),
     /// List the shard sets with their nodes, resize or delete a set, or delete the saved state of its removed shards.
     Shards(shards::ShardsArgs),
     /// Read, change or watch the cluster-wide configuration (key-value pairs that all nodes share), or check a node's
@@ -318,6 +320,7 @@ impl OperatorCommand {
             Self::Limits(args) => args.run(&client),
             Self::Tree(args) => args.run(&client),
             Self::Actors(args) => args.run(&client),
+            Self::Jobs(args) => args.run(&client),
             Self::Shards(args) => args.run(&client),
             Self::SetAside(command) => command.run(&client),
             Self::Purge(args) => return purge::run(&client, args),
@@ -382,6 +385,7 @@ impl OperatorCommand {
             Self::Limits(args) => args.common(),
             Self::Tree(args) => &args.common,
             Self::Actors(args) => args.common(),
+            Self::Jobs(args) => args.common(),
             Self::Shards(args) => args.common(),
             Self::SetAside(command) => command.common(),
             Self::Purge(args) => &args.common,

@@ -181,6 +181,8 @@ pub struct Watch {
     /// True if the last change was a renewal.
     was_renewed: bool,
     has_written: bool,
+    /// True if this node has written the last change.
+    is_own_change: bool,
     /// True if the next renewal reports a loss of partitions.
     has_lost_partitions: bool,
 }
@@ -198,6 +200,7 @@ impl Watch {
             proof: Proof::default(),
             was_renewed: false,
             has_written: false,
+            is_own_change: false,
             has_lost_partitions: false,
         }
     }
@@ -231,6 +234,7 @@ impl Watch {
             mark!("arbiter: the record is deleted or replaced by an older one");
         }
         self.stored = record;
+        self.is_own_change = false;
         self.unchanged_since = Some(now);
     }
 
@@ -240,6 +244,7 @@ impl Watch {
         self.has_lost_partitions &= record.loss != Some((Loss::Partitions, record.time));
         self.answered_at = Some(now);
         self.handle_change(now, stamp, Some(record));
+        self.is_own_change = true;
     }
 
     /// This node has renewed the record as the leader.
@@ -295,6 +300,15 @@ impl Watch {
     /// Returns whether this node has shown that it can write the record.
     pub const fn has_written(&self) -> bool {
         self.has_written
+    }
+
+    /// Returns whether this node can read the record, and finds no write by another node after its own lease has ended. Such a
+    /// write would show that the other nodes are serving without this one.
+    pub fn sees_no_other_server(&self, now: Moment, lease_end: Moment) -> bool {
+        let window = self.window().max(self.config.window);
+        let can_read =
+            self.unchanged_since.is_some() && self.answered_at.is_some_and(|at| now.since(at) <= window);
+        can_read && (self.is_own_change || self.written_after <= lease_end)
     }
 
     /// Returns the next step. A swap must expect the version of the last read.

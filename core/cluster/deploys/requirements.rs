@@ -43,8 +43,12 @@ impl Requirement {
         data: "the restored backup of another cluster",
     };
 
+    /// A job is paused. An older node would run it.
+    pub const PAUSED_JOB: Self = Self { feature: Feature::Jobs, release: "0.1.14", data: "a paused job" };
+
     /// Every requirement of this build.
-    pub const ALL: [Self; 3] = [Self::CONSISTENT_MAPPING, Self::PROJECTIONS, Self::NUMBER_FLOOR];
+    pub const ALL: [Self; 4] =
+        [Self::CONSISTENT_MAPPING, Self::PROJECTIONS, Self::NUMBER_FLOOR, Self::PAUSED_JOB];
 
     /// Returns why such data can't be written yet.
     pub fn obstacle(self, members: &[Member]) -> Option<String> {

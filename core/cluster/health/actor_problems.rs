@@ -32,6 +32,8 @@ pub enum Trouble {
     /// The actor's saved state or schedules were deleted, because a failure was escalated or the actor was
     /// replaced.
     StateDropped,
+    /// The actor is a singleton that a member declares, but it was terminated.
+    Stopped,
 }
 
 impl Trouble {
@@ -54,6 +56,7 @@ impl Trouble {
             Self::Undeclared => "actor_undeclared",
             Self::WaitsForNode => "actor_waits_for_node",
             Self::StateDropped => "actor_state_dropped",
+            Self::Stopped => "actor_stopped",
         }
     }
 }
@@ -73,6 +76,7 @@ impl fmt::Display for Trouble {
             Self::Undeclared => "is declared by no member",
             Self::WaitsForNode => "waits for a node",
             Self::StateDropped => "has lost its saved state",
+            Self::Stopped => "is declared, but was stopped",
         })
     }
 }

@@ -52,6 +52,12 @@ pub(crate) fn key_of(prefix: &str, child: &Name) -> Name {
     tree::key_in(directory_of(child), stem)
 }
 
+/// Reverses [`key_of`]. `None`: the key contains only a hash of the name, which is long or not UTF-8.
+pub fn child_in_key(prefix: &str, key: &Name) -> Option<Name> {
+    let (child, _) = std::str::from_utf8(key.as_bytes()).ok()?.strip_prefix(prefix)?.rsplit_once('/')?;
+    Name::new(child).ok()
+}
+
 pub(crate) fn put(key: Name, record: &impl Serialize) -> Change {
     Change::MetaPut { key, value: encoding::encode(record).expect("plain data").into() }
 }

@@ -3,15 +3,64 @@
 //! It is metadata under a reserved key in the child's directory, so replicas and backups of every version keep it.
 
 mod progress;
+mod results;
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 pub use self::progress::{Progress, Times, Turn};
+pub use self::results::{JobHistory, ScheduleFailures, ScheduleResults};
 use crate::names::children::records;
-use crate::names::registry::directory::{Change, Refused};
+use crate::names::registry::directory::{Change, Refused, VALUE_LEN_MAX};
 use crate::names::{Directory, FencingToken, Name};
 
-pub(crate) const KEY_PREFIX: &str = "tumen:schedules/";
+/// Prefix of the records' keys.
+pub const KEY_PREFIX: &str = "tumen:schedules/";
+
+/// The progress of each schedule of one child, by the schedule's name. It is stored as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScheduleRecord(pub BTreeMap<String, Progress>);
+
+impl ScheduleRecord {
+    /// Reads a value of the metadata.
+    ///
+    /// # Errors
+    /// The value is not such a record.
+    pub fn decode(value: &[u8]) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice(value).map(Self)
+    }
+
+    /// Returns the value for the metadata. The progress of 32 schedules always fits, but not with all their errors. So
+    /// an oversized record loses its error texts, and then its results, because otherwise no schedule could run.
+    pub fn encode(mut self) -> Bytes {
+        let reductions: [fn(&mut ScheduleResults); 2] = [
+            |results| {
+                results.failures.iter_mut().for_each(|failures| failures.error = "see the log".to_owned())
+            },
+            |results| *results = ScheduleResults::default(),
+        ];
+
+        let mut value = self.to_json();
+        for reduce in reductions {
+            if value.len() > VALUE_LEN_MAX {
+                self.0.values_mut().for_each(|progress| reduce(&mut progress.results));
+                value = self.to_json();
+            }
+        }
+        value
+    }
+
+    /// Returns the schedules that count as failing, with their names.
+    pub fn into_failing(self) -> Vec<(String, ScheduleFailures)> {
+        let failures = self.0.into_iter().filter_map(|(name, it)| Some((name, it.results.failures?)));
+        failures.filter(|(_, failures)| failures.are_lasting()).collect()
+    }
+
+    fn to_json(&self) -> Bytes {
+        serde_json::to_vec(&self.0).expect("text and numbers").into()
+    }
+}
 
 /// Returns the key of a child's record.
 pub fn key_of(child: &Name) -> Name {

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
 pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
+pub(super) use self::orders::{purge_from, retire};
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::Snapshot;

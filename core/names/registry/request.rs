@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::NodeBoot;
 use crate::names::arbiter::kept::Part;
 use crate::names::children::declaration::Heir;
+use crate::names::children::jobs::JobOrder;
 use crate::names::children::saved::Saved;
 use crate::names::children::shards;
 use crate::names::children::specification::Specification;
@@ -187,6 +188,13 @@ pub enum Request {
         /// The requesting node.
         from: NodeBoot,
     },
+    /// Changes a job. Needs `Feature::Jobs`.
+    Job {
+        /// Name of the job.
+        name: Name,
+        /// The change.
+        order: JobOrder,
+    },
 }
 
 impl Request {
@@ -209,6 +217,7 @@ impl Request {
             | Self::Save { saved: Saved { name, .. }, .. }
             | Self::Respecify { name, .. }
             | Self::Declare { name }
+            | Self::Job { name, .. }
             | Self::Retire { name, .. }
             | Self::Reopen { key: name, .. }
             | Self::Shards { set: name, .. }

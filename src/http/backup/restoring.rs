@@ -7,6 +7,7 @@ use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::trees::WantedChild;
 use tumen_core::cluster::configuration::{ExpectedVersion, Json};
 use tumen_core::names::children::ending::Register;
+use tumen_core::names::children::jobs;
 use tumen_core::names::children::records::is_internal;
 use tumen_core::names::children::saved::{self, Saved};
 use tumen_core::names::children::specification::is_same_child;
@@ -21,6 +22,7 @@ use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::json_body::{InvalidBody, Parser};
 use crate::names::tree_error;
 use crate::node::Node;
+use crate::node::children::jobs::is_previous_form;
 use crate::text::text_of;
 
 /// Number of values or children that are written concurrently.
@@ -86,6 +88,7 @@ pub(super) async fn restore(
             records.retain(|record| selection.has_name(&record.key.0));
             // A node of an older version takes internal records for the users' metadata.
             records.retain(|record| !is_internal(&record.key.0));
+            records.retain(|record| !is_set_of_previous_form(node, record));
             records
                 .iter()
                 .try_for_each(|record| check_mapping(node, record))
@@ -109,6 +112,12 @@ pub(super) async fn restore(
                 .into(),
         )),
     }
+}
+
+/// A job keeps the form that the program declares now. The backup's saved state is restored for a rollback.
+fn is_set_of_previous_form(node: &Node, record: &ValueRecord) -> bool {
+    let set = Name::new(&record.key.0).ok().and_then(|key| shards::Record::decode(&key, &record.value.0));
+    set.is_some_and(|set| is_previous_form(node, &set.name, &set.spec.kind, true))
 }
 
 /// Returns the present name of a singleton that was renamed since the backup.
@@ -233,6 +242,8 @@ async fn restore_meta(
         Some(found) if shards::is_key(&key) => compare_sets(&key, &found.value, &value),
         // A singleton of the new cluster has begun a wait of its own.
         Some(_) if schedules::is_key(&key) => PresentValue::Nothing,
+        // So has each job, whose record the nodes create when they start.
+        Some(_) if jobs::is_key(&key) => PresentValue::Nothing,
         // A note only describes a state.
         Some(_) if Register::of(&key).is_some() => PresentValue::Nothing,
         Some(_) => PresentValue::Other,
@@ -315,6 +326,9 @@ async fn restore_child(
     }
 
     node.names().check_needs(&spec)?;
+    if is_previous_form(node, &name, &spec.kind, false) {
+        return Ok((text_of(name.as_bytes()), PresentValue::Same, false));
+    }
 
     // A builder decides the arguments of its singleton.
     let is_declared = node.names().table().declaration(&name).is_some();

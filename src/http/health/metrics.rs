@@ -6,6 +6,7 @@
 
 mod actors;
 mod backup;
+mod jobs;
 mod margin;
 mod page;
 mod projections;
@@ -66,7 +67,9 @@ fn page(app: &AppState) -> String {
     put_backlogs(&mut page, node);
     projections::put(&mut page, node);
     actors::put(&mut page, node);
-    work::put(&mut page, node);
+    let jobs = node.admin().jobs();
+    work::put(&mut page, node, &jobs);
+    jobs::put(&mut page, &jobs);
     shards::put(&mut page, node);
     streams::put(&mut page, node);
     storage::put(&mut page, &NodeStorage::of(node.runtime()));
@@ -242,6 +245,12 @@ fn put_node(page: &mut Page, node: &Node) {
         ("version", env!("CARGO_PKG_VERSION")),
     ];
     page.sample(&labels, 1);
+
+    let help = "1 for each process that this node has seen crash or disappear in the last 10 minutes.";
+    page.family("tumen_node_lost", Kind::Gauge, help);
+    for lost in node.event_log().recently_lost() {
+        page.sample(&[("node", lost.node.as_str()), ("boot", &format!("{:x}", lost.boot.0))], 1);
+    }
 
     let ready = u64::from(node.readiness().check(crate::node::Probe::default()).is_none());
     page.gauge("tumen_ready", "1 if this node is ready, as GET /ready reports.", ready);

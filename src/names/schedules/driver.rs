@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -15,12 +14,13 @@ use tumen_actors::calls::kept_reply::KeptReply;
 use tumen_actors::cluster::LeaseGuard;
 use tumen_actors::names::NameFailure;
 use tumen_actors::names::children::child::{ChildStartInfo, actor_name};
-use tumen_actors::supervision::{Reported, StopSignal, WorkOutcome, WorkRun};
+use tumen_actors::supervision::{Reported, StopSignal, WorkOutcome, WorkRun, text_of};
 use tumen_actors::transport::Deadline;
 use tumen_actors::upkeep;
 use tumen_core::NodeBoot;
 use tumen_core::backoff::Backoff;
-use tumen_core::names::children::schedules::{Progress, Times, Turn, key_of};
+use tumen_core::names::children::job_run::{AttemptResult, RunOutcome};
+use tumen_core::names::children::schedules::{JobHistory, Progress, ScheduleRecord, Times, Turn, key_of};
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
@@ -34,6 +34,10 @@ use crate::timers::log::ChildSchedule;
 pub(super) const SCHEDULES_MAX: usize = 32;
 /// Interval at which a waiting driver notices a jump of the wall clock, or a restored record.
 const REVIEW_EVERY: Duration = Duration::from_secs(5);
+/// The same for a job, whose driver also has to notice an operator's request for a run.
+const REVIEW_JOB_EVERY: Duration = Duration::from_millis(500);
+/// A failure is stored together with the next attempt if that begins within this time, which saves a replicated write.
+const SHARE_WRITE_WITHIN: Duration = Duration::from_secs(2);
 /// Pauses while the record can't be read or written.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Health shows a record that could not be stored this many times in a row.
@@ -41,7 +45,7 @@ const FAILURES_SHOWN: u32 = 3;
 /// Health shows a missing reply once it delays the next run, but not before this time.
 const MISSING_REPLY_SHOWN_AFTER_MS: u64 = 60_000;
 
-/// The stored form, as JSON.
+/// The content of a [`ScheduleRecord`].
 type Record = BTreeMap<String, Progress>;
 
 /// Returns the text of the times with which a schedule is stored under a child's key.
@@ -53,8 +57,8 @@ pub(super) fn stored_times(node: &Node, key: &Name, schedule: &str) -> Option<St
 /// Returns the names of the schedules under a child's key. Those of other versions of the program stay there, because a deploy
 /// moves the child back and forth.
 pub(super) fn stored_names(node: &Node, key: &Name) -> Vec<String> {
-    let record = node.names().meta(key).and_then(|meta| serde_json::from_slice::<Record>(&meta.value).ok());
-    record.unwrap_or_default().into_keys().collect()
+    let record = node.names().meta(key).and_then(|meta| ScheduleRecord::decode(&meta.value).ok());
+    record.unwrap_or_default().0.into_keys().collect()
 }
 
 /// The state that a child shares with its driver.
@@ -159,8 +163,10 @@ pub(super) struct Driver {
     known: BTreeMap<String, Declared>,
     /// By schedule. These schedules begin no further run, while the others continue.
     pending: BTreeMap<String, PendingRun>,
-    /// The runs whose success is not stored yet.
-    succeeded: Vec<ScheduledRun>,
+    /// The attempts whose results are not stored yet.
+    ended: Vec<(ScheduledRun, AttemptResult)>,
+    /// True once a job's run has lost its reply. That happens only when its instance is about to exit.
+    is_exiting: bool,
 }
 
 /// A run whose handler has kept the reply.
@@ -194,7 +200,8 @@ impl Driver {
             waker,
             known: BTreeMap::new(),
             pending: BTreeMap::new(),
-            succeeded: Vec::new(),
+            ended: Vec::new(),
+            is_exiting: false,
         }
     }
 
@@ -204,11 +211,8 @@ impl Driver {
             let is_last = self.board.state.lock().is_finishing;
             self.review_pending();
 
-            let is_held = self.lease_guard().restore_pause().holds_work();
             let next = match self.own_actor() {
-                Some(actor) => {
-                    self.round(&actor, !is_last && !is_held && !self.stop_signal.is_stopping()).await
-                }
+                Some(actor) => self.round(&actor, !is_last && self.may_begin_run()).await,
                 None => None,
             };
             if is_last {
@@ -217,10 +221,24 @@ impl Driver {
             pause = if next.is_some() { PAUSES.first } else { PAUSES.next(pause) };
             match next {
                 Some(Next::Run(run)) => self.carry_out(run).await,
+                Some(Next::Wait(wait)) if self.is_of_job() => self.wait(wait, REVIEW_JOB_EVERY).await,
                 Some(Next::Wait(wait)) => self.wait(wait, REVIEW_EVERY).await,
                 None => self.wait(Duration::MAX, pause).await,
             }
         }
+    }
+
+    fn may_begin_run(&self) -> bool {
+        // A stopping node moves its children a few at a time, and a job's run might not finish in the time that is left.
+        let is_too_late = self.is_of_job() && self.node.runtime().is_stopping();
+        !is_too_late
+            && !self.is_exiting
+            && !self.stop_signal.is_stopping()
+            && !self.lease_guard().restore_pause().holds_work()
+    }
+
+    fn is_of_job(&self) -> bool {
+        self.board.state.lock().declared.values().any(|declared| declared.times.is_of_job())
     }
 
     async fn wait(&self, wait: Duration, review_after: Duration) {
@@ -267,6 +285,23 @@ impl Driver {
         self.update(&mut record, &declared, now);
         self.log_new_times(&record, &declared, now);
         let next = if may_begin { self.take_turn(&mut record, &declared, now) } else { None };
+
+        let is_retried_soon = |(run, result): &(ScheduledRun, AttemptResult)| {
+            let progress =
+                record.get(run.schedule()).filter(|it| it.has_begun() && it.due_ms() == run.due_ms);
+            let retry_in = progress.map(|it| Duration::from_millis(it.next_attempt_ms().saturating_sub(now)));
+            // An operator may be waiting for the result of a manual attempt.
+            let is_manual = progress
+                .and_then(|it| it.results.manual())
+                .is_some_and(|it| it.end_ms == Some(result.end_ms));
+            !is_manual && retry_in.is_some_and(|wait| wait <= SHARE_WRITE_WITHIN)
+        };
+        if matches!(next, Some(Next::Wait(_)))
+            && !self.ended.is_empty()
+            && self.ended.iter().all(is_retried_soon)
+        {
+            return next;
+        }
         if record != stored {
             self.store(actor, &record).await?;
         }
@@ -276,7 +311,7 @@ impl Driver {
             .lock()
             .cancelled
             .retain(|name| !cancelled.contains(name) || record.contains_key(name));
-        self.succeeded.clear();
+        self.ended.clear();
         self.known = declared;
 
         Some(match next {
@@ -291,7 +326,7 @@ impl Driver {
 
     fn read(&self) -> Record {
         let Some(meta) = self.node.names().meta(&self.key) else { return Record::new() };
-        serde_json::from_slice(&meta.value).unwrap_or_else(|error| {
+        ScheduleRecord::decode(&meta.value).map(|record| record.0).unwrap_or_else(|error| {
             tracing::warn!(key = %self.key, %error, "record of schedules is unreadable, their waits begin again");
             Record::new()
         })
@@ -304,8 +339,15 @@ impl Driver {
         });
         for (name, Declared { times, .. }) in declared {
             let progress = record.entry(name.clone()).or_insert_with(|| Progress::new(&**times, now));
-            if let Some(run) = self.succeeded.iter().find(|run| run.schedule() == name) {
-                progress.handle_ended(&**times, run.due_ms);
+            if times.is_of_job() {
+                progress.results.job.get_or_insert_with(JobHistory::default);
+            }
+            // The directory ends the attempts of a previous instance, unless it was restored or has an older version.
+            if !self.known.contains_key(name) {
+                progress.finish_unreported_attempt(now);
+            }
+            if let Some((run, result)) = self.ended.iter().find(|(run, _)| run.schedule() == name) {
+                progress.handle_result(&**times, run.due_ms, result);
             }
             progress.adjust(&**times, now);
         }
@@ -344,26 +386,38 @@ impl Driver {
         let (schedule, progress, times) = all.min_by_key(|(_, progress, times)| progress.ready_at(*times))?;
 
         let wait = Duration::from_millis(progress.ready_at(times).saturating_sub(now));
-        if wait.is_zero() {
-            match progress.take_turn(times, now) {
-                Turn::Begun { due_ms, attempt } => {
-                    return Some(Next::Run(ScheduledRun::new(&self.child, schedule, due_ms, attempt)));
-                }
-                Turn::Skipped => {
-                    tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped");
-                }
-                Turn::GivenUp => {
-                    tracing::warn!(name = %self.child, %schedule, "scheduled run given up, the next one is due");
-                }
+        let request = if times.is_of_job() { self.pending_request() } else { None };
+        let turn = match request {
+            _ if wait.is_zero() => progress.take_turn(times, now),
+            Some(_) => progress.take_manual_turn(now),
+            None => return Some(Next::Wait(wait)),
+        };
+
+        match turn {
+            Turn::Begun { due_ms, attempt } => {
+                progress.start_attempt(due_ms, attempt, self.boot.node.as_str(), request, now);
+                return Some(Next::Run(ScheduledRun::new(&self.child, schedule, due_ms, attempt)));
+            }
+            Turn::Skipped => {
+                tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped")
+            }
+            Turn::GivenUp => {
+                tracing::warn!(name = %self.child, %schedule, "scheduled run given up, none of its attempts succeeded");
             }
         }
-        Some(Next::Wait(wait))
+        Some(Next::Wait(Duration::ZERO))
+    }
+
+    /// Returns the id of an operator's request for a run of this job.
+    fn pending_request(&self) -> Option<u64> {
+        let job = self.node.names().table().job(&self.child)?;
+        job.is_run_requested.then_some(job.last_request)
     }
 
     /// Repeats the same write until its outcome is known, so that an attempt counts once. `None`: the number is outdated, or a
     /// restore has begun.
     async fn store(&self, actor: &ActorName, record: &Record) -> Option<()> {
-        let value = Bytes::from(serde_json::to_vec(record).expect("text and numbers"));
+        let value = ScheduleRecord(record.clone()).encode();
         let within = self.node.config().call_deadline;
         let mut failures = 0_u32;
         let mut reported = None;
@@ -399,7 +453,7 @@ impl Driver {
         let result = self.board.offer(run.clone());
         self.waker.wake_by_ref();
         match result.await {
-            Ok(Outcome::Replied(reply)) => self.handle_reply(run, reply),
+            Ok(Outcome::Replied(reply)) => self.handle_reply(run, &reply),
             Ok(Outcome::Kept(reply)) => self.add_pending(run, reply),
             // The handler did not begin, or the overseer has reported its interruption.
             Err(_) => {}
@@ -426,10 +480,13 @@ impl Driver {
                 self.report_if_overdue(&mut pending);
                 self.pending.insert(name, pending);
             } else if let Some(reply) = pending.reply.withdraw() {
-                self.handle_reply(pending.run, reply);
+                self.handle_reply(pending.run, &reply);
+            } else if self.is_of_job() {
+                // A panic, a watchdog or a stop has dropped the function. The directory stores the reason of the exit.
+                self.is_exiting = true;
             } else if !self.stop_signal.is_stopping() {
                 let why = "the run dropped its reply; send it when the work is done";
-                self.handle_reply(pending.run, Err(CallError::WorkerFailed(why.into())));
+                self.handle_reply(pending.run, &Err(CallError::WorkerFailed(why.into())));
             }
         }
     }
@@ -441,24 +498,43 @@ impl Driver {
         let Some(actor) = self.own_actor() else { return };
 
         tracing::warn!(name = %self.child, run = pending.run.id(), "scheduled run has not replied, the next one waits");
-        let detail = format!("its schedule {} waits for the reply of its last run", pending.run.schedule());
+        let detail = format!(
+            "its schedule {} waits for the reply of its last run, which may hang. `tumen actors restart child {}` aborts \
+             and retries that run, and a watchdog would do so automatically",
+            pending.run.schedule(),
+            self.child
+        );
         pending.reported = Some(self.report(actor, detail));
     }
 
-    fn handle_reply(&mut self, run: ScheduledRun, reply: Reply) {
-        if let Some(actor) = self.own_actor() {
-            let work = WorkRun::new(Work::Schedule, &actor, run.schedule()).hosted_by(&self.stop_signal);
-            self.lease_guard().overseer().work().record(work, &WorkOutcome::of(&reply));
+    fn handle_reply(&mut self, run: ScheduledRun, reply: &Reply) {
+        // The run is retried whatever its error, so a rejection is a failure too.
+        let error = reply.as_ref().err().map(text_of);
+        let outcome = match &error {
+            None => RunOutcome::Succeeded,
+            Some(_) if self.stop_signal.is_stopping() => RunOutcome::Interrupted,
+            Some(_) => RunOutcome::Failed,
+        };
+
+        if outcome == RunOutcome::Failed {
+            tracing::warn!(name = %self.child, run = run.id(), attempt = run.attempt(), error, "scheduled run failed");
+        }
+        if outcome != RunOutcome::Interrupted
+            && let Some(actor) = self.own_actor()
+        {
+            let counted = error.clone().map_or(WorkOutcome::Succeeded, WorkOutcome::Failed);
+            self.lease_guard()
+                .overseer()
+                .work()
+                .record(WorkRun::new(Work::Schedule, &actor, run.schedule()), &counted);
         }
 
-        match reply {
-            #[cfg(feature = "testing")]
-            Ok(_) if self.loses_success(&run) => {}
-            Ok(_) => self.succeeded.push(run),
-            Err(error) => {
-                tracing::warn!(name = %self.child, run = run.id(), attempt = run.attempt(), %error, "scheduled run failed");
-            }
+        #[cfg(feature = "testing")]
+        if error.is_none() && self.loses_success(&run) {
+            return;
         }
+        let now = self.lease_guard().clock().unix().0;
+        self.ended.push((run, AttemptResult::new(outcome, error.as_deref(), now)));
     }
 
     /// Lets a test end the instance before the end of a run's first attempt is stored, as a crash does.

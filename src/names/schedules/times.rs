@@ -20,7 +20,19 @@ const EXPRESSION_LEN_MAX: usize = 200;
 #[derive(Clone, Debug)]
 pub struct Schedule {
     source: Source,
+    policy: RunPolicy,
+}
+
+/// The rules of a schedule besides its times.
+#[derive(Clone, Copy, Debug)]
+struct RunPolicy {
     lateness_max: Duration,
+    attempts_max: u32,
+    is_of_job: bool,
+}
+
+impl RunPolicy {
+    const DEFAULT: Self = Self { lateness_max: Duration::MAX, attempts_max: u32::MAX, is_of_job: false };
 }
 
 #[derive(Clone, Debug)]
@@ -33,7 +45,7 @@ impl Schedule {
     /// Runs periodically. The period must be at least 100 ms, and is counted from the time at which the child
     /// first set the schedule.
     pub const fn every(period: Duration) -> Self {
-        Self { source: Source::Every(period), lateness_max: Duration::MAX }
+        Self { source: Source::Every(period), policy: RunPolicy::DEFAULT }
     }
 
     /// Runs according to a cron expression, in UTC. For example, `"30 4 * * MON"` means every Monday at
@@ -48,7 +60,7 @@ impl Schedule {
     /// let mondays = tumen::Schedule::cron("30 4 * * MON");
     /// ```
     pub fn cron(expression: impl Into<String>) -> Self {
-        Self { source: Source::Cron(expression.into()), lateness_max: Duration::MAX }
+        Self { source: Source::Cron(expression.into()), policy: RunPolicy::DEFAULT }
     }
 
     /// Like [`Self::cron`], but in a time zone from the IANA database, such as `"Europe/Berlin"`. Starting
@@ -75,7 +87,27 @@ impl Schedule {
     /// ```
     #[must_use]
     pub fn skip_if_later_than(self, lateness: Duration) -> Self {
-        Self { lateness_max: lateness, ..self }
+        Self { policy: RunPolicy { lateness_max: lateness, ..self.policy }, ..self }
+    }
+
+    /// Makes this the schedule of a job, which has a history and which operators can run.
+    pub(crate) fn for_job(self) -> Self {
+        Self { policy: RunPolicy { is_of_job: true, ..self.policy }, ..self }
+    }
+
+    pub(crate) const fn limit_attempts(&mut self, limit: u32) {
+        self.policy.attempts_max = limit;
+    }
+
+    /// Returns the cron expression or the period, for people.
+    pub(crate) fn describe(&self) -> String {
+        let millis = match &self.source {
+            Source::Cron(text) => return text.clone(),
+            Source::Every(period) => period.as_millis(),
+        };
+        let units = [(3_600_000, "h"), (60_000, "min"), (1000, "s")];
+        let (len, unit) = units.into_iter().find(|(len, _)| millis % len == 0).unwrap_or((1, "ms"));
+        format!("every {} {unit}", millis / len)
     }
 
     /// Checks the times before a child has set them.
@@ -86,8 +118,8 @@ impl Schedule {
     /// `stored` returns the text with which the schedule is stored, if it is.
     #[cfg_attr(not(feature = "cron"), expect(unused_variables, reason = "a period has one reading"))]
     pub(super) fn check(self, stored: &dyn Fn() -> Option<String>) -> Result<CheckedTimes, InvalidTimes> {
-        let lateness_max = self.lateness_max;
-        if lateness_max < PERIOD_MIN {
+        let policy = self.policy;
+        if policy.lateness_max < PERIOD_MIN {
             return Err(InvalidTimes::Lateness);
         }
 
@@ -95,11 +127,7 @@ impl Schedule {
             Source::Every(period) if period < PERIOD_MIN => Err(InvalidTimes::Period),
             Source::Every(period) => {
                 let millis = period.as_millis().try_into().unwrap_or(u64::MAX);
-                Ok(CheckedTimes {
-                    text: format!("every {millis} ms"),
-                    rule: Rule::Every { millis },
-                    lateness_max,
-                })
+                Ok(CheckedTimes { text: format!("every {millis} ms"), rule: Rule::Every { millis }, policy })
             }
             Source::Cron(text) if text.len() > EXPRESSION_LEN_MAX => Err(InvalidTimes::TooLong),
             #[cfg(feature = "cron")]
@@ -113,7 +141,7 @@ impl Schedule {
                 if matches!(cron.remark(), Some(Remark::Changed(_))) {
                     compat::cron::mark_changed(&mut text);
                 }
-                Ok(CheckedTimes { text, rule: Rule::Cron(Box::new(cron)), lateness_max })
+                Ok(CheckedTimes { text, rule: Rule::Cron(Box::new(cron)), policy })
             }
             #[cfg(not(feature = "cron"))]
             Source::Cron(_) => Err(InvalidTimes::NoCron),
@@ -160,7 +188,7 @@ pub(super) enum InvalidTimes {
 pub(super) struct CheckedTimes {
     text: String,
     rule: Rule,
-    lateness_max: Duration,
+    policy: RunPolicy,
 }
 
 enum Rule {
@@ -175,6 +203,10 @@ impl CheckedTimes {
     /// Returns the times as the program wrote them.
     pub(super) fn as_written(&self) -> &str {
         compat::cron::as_written(&self.text)
+    }
+
+    pub(super) const fn is_of_job(&self) -> bool {
+        self.policy.is_of_job
     }
 
     pub(super) fn remark(&self) -> Option<&Remark> {
@@ -216,7 +248,11 @@ impl Times for CheckedTimes {
     }
 
     fn lateness_max(&self) -> Duration {
-        self.lateness_max
+        self.policy.lateness_max
+    }
+
+    fn attempts_max(&self) -> u32 {
+        self.policy.attempts_max
     }
 }
 

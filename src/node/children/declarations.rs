@@ -10,11 +10,12 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tumen_actors::crashes::program_id;
-use tumen_core::NodeBoot;
 use tumen_core::cluster::feature::Feature;
+use tumen_core::names::children::jobs::JobForm;
 use tumen_core::names::children::shards;
 use tumen_core::names::{Name, Specification};
 use tumen_core::wire::stable_hash;
+use tumen_core::{Kind, NodeBoot};
 
 use super::shards::DeclaredSet;
 use crate::compat::declarations::{hash_of, hash_of_set};
@@ -42,10 +43,22 @@ pub(crate) struct Singleton {
     pub(crate) former_names: Vec<Name>,
 }
 
+/// A job that the cluster should run. It is also a [`Singleton`] or a [`DeclaredSet`].
+#[derive(Clone, Debug)]
+pub(crate) struct DeclaredJob {
+    pub(crate) name: Name,
+    /// The same text as the name.
+    pub(crate) kind: Kind,
+    pub(crate) form: JobForm,
+    /// The times of a scheduled job, for people.
+    pub(crate) times: Option<String>,
+}
+
 /// The part of a node that knows its own declarations, and collects those of the others.
 pub(crate) struct Declarations {
     cluster: ClusterClient,
     own: Arc<Declared>,
+    jobs: Vec<DeclaredJob>,
     others: Mutex<BTreeMap<NodeBoot, Arc<Declared>>>,
     /// The declarations that this node does not apply, because they can't start.
     held_back: Mutex<Vec<Name>>,
@@ -81,6 +94,7 @@ impl Declarations {
         release: Option<String>,
         singletons: &[Singleton],
         sets: &[DeclaredSet],
+        jobs: Vec<DeclaredJob>,
     ) -> Self {
         let by = cluster.runtime().id().clone();
         let unrequested = Mutex::new(singletons.iter().map(|it| it.name.clone()).collect());
@@ -90,7 +104,7 @@ impl Declarations {
         let singletons = singletons.chain(sets).collect();
         let build = format!("{:016x}", build_id());
         let own = Arc::new(Declared { by, singletons, build, release, held_back: Vec::new() });
-        Self { cluster, own, others: Mutex::default(), held_back: Mutex::default(), unrequested }
+        Self { cluster, own, jobs, others: Mutex::default(), held_back: Mutex::default(), unrequested }
     }
 
     /// Waits until messages to the builder's singletons find their names. A stalled directory must not keep the program from
@@ -121,6 +135,14 @@ impl Declarations {
         if is_held_back {
             held_back.push(name.clone());
         }
+    }
+
+    pub(crate) fn jobs(&self) -> &[DeclaredJob] {
+        &self.jobs
+    }
+
+    pub(crate) fn job(&self, name: &Name) -> Option<&DeclaredJob> {
+        self.jobs.iter().find(|job| job.name == *name)
     }
 
     pub(crate) fn is_own(&self, name: &Name) -> bool {

@@ -13,6 +13,7 @@ use tumen_core::names::{FencingToken, Name, Specification, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
 use tumen_core::{SortedMap, Version};
 
+use super::jobs;
 use super::shards::Sets;
 use super::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
 use crate::error::Result;
@@ -97,6 +98,8 @@ impl<'a> Keeper<'a> {
         }
 
         match (declared, obstacle, known) {
+            // The job still runs in the form of a previous deploy.
+            (Some(_), _, None) if jobs::awaits_own_form(self.node, &self.name) => self.reported = None,
             (Some(declared), Some(why), _) => self.report(&declared.spec, Trouble::FailsToStart, why),
             (Some(declared), None, None) => {
                 self.reported = None;
@@ -122,10 +125,16 @@ impl<'a> Keeper<'a> {
             self.undeclared_since = None;
             self.reported = None;
         } else if self.undeclared_since.get_or_insert_with(Instant::now).elapsed() >= UNDECLARED_AFTER {
-            let detail = format!(
-                "this set of shards is kept; `tumen shards remove {}` deletes it with its schedules and saved state",
-                self.name
-            );
+            let name = &self.name;
+            let detail = if self.sets.table().job(name).is_some() {
+                format!(
+                    "this job is kept; `tumen jobs remove {name}` deletes it with its history and saved state"
+                )
+            } else {
+                format!(
+                    "this set of shards is kept; `tumen shards remove {name}` deletes it with its schedules and saved state"
+                )
+            };
             self.report(&known.record.spec, Trouble::Undeclared, detail);
         }
     }

@@ -3,12 +3,13 @@
 //!
 //! ```text
 //!  ready ─▶ start ─ Ok ───────────────────────────────▶ listen ─ lost ─▶ pause ─▶ start
-//!             └ failed ─▶ the directory keeps trying ───┘   └ terminated or ignored ─▶ end
+//!             └ failed ─▶ the directory keeps trying ───┘   └ terminated ─▶ reported until an operator restarts it
 //! ```
 //!
 //! While it listens, it [follows deploys](deploys) with another name.
 
 mod deploys;
+mod stopped;
 mod undeclared;
 
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use self::deploys::Deploys;
 pub(crate) use self::undeclared::report_undeclared;
 use super::child_kind::ChildKind;
 use super::declarations::Singleton;
+use super::jobs;
 use crate::audit;
 use crate::error::Error;
 use crate::node::handle::Node;
@@ -78,7 +80,7 @@ pub(crate) fn factory_of(kind: &ChildKind, singletons: &[Singleton]) -> ChildFac
     })
 }
 
-/// Keeps the singleton running. Returns when it was terminated or the node has ended.
+/// Keeps the singleton running. Returns when it has decided not to run, or the node has ended.
 pub(crate) async fn keep_running(node: Node, singleton: Singleton) {
     if node.serving().await.is_ok() {
         tokio::select! {
@@ -95,6 +97,11 @@ async fn request_start(node: &Node, singleton: &Singleton) {
     let mut failures = 0_u32;
     loop {
         deploys.take_over().await;
+        while jobs::awaits_own_form(node, name) {
+            node.inquiries().declarations.set_requested(name);
+            upkeep::pause(REVIEW_EVERY).await;
+        }
+
         let mut events = node.names().events();
         let era = era_of(node, name);
         let mut trouble = None;
@@ -110,12 +117,19 @@ async fn request_start(node: &Node, singleton: &Singleton) {
                     () = wait_for_next_era(node, name, era) => continue,
                     never = deploys.follow(&mut is_outdated) => match never {},
                 };
-                let Some(reason) = lost else {
-                    // An operator who terminates a singleton with other arguments wants it to start with the new ones.
-                    if deploys.wait_for_restore().await || deploys.is_renamed() || is_outdated {
+                let reason = match lost {
+                    Some(Reason::Normal | Reason::Ignored) | None => {
+                        // An operator who terminates a singleton with other arguments wants it to start with the new ones.
+                        if deploys.wait_for_restore().await || deploys.is_renamed() || is_outdated {
+                            continue;
+                        }
+                        if lost != Some(Reason::Normal) {
+                            return;
+                        }
+                        stopped::wait_for_restart(node, singleton).await;
                         continue;
                     }
-                    return;
+                    Some(reason) => reason,
                 };
 
                 if begun.elapsed() > Supervision::STABLE_AFTER {
@@ -196,8 +210,7 @@ async fn wait_for_next_era(node: &Node, name: &Name, era: Option<Era>) {
     upkeep::sleep(RETRY_DELAY).await;
 }
 
-/// Waits until the cluster has given the singleton up and returns the reason. Returns `None` if it was terminated, if it is
-/// not to run, or if the reason is not known.
+/// Waits until the cluster no longer restarts the singleton, and returns the reason. `None`: this node is ending.
 async fn wait_until_lost(
     node: &Node,
     events: &mut broadcast::Receiver<Arc<DirectoryEvent>>,
@@ -216,8 +229,7 @@ async fn wait_until_lost(
                 DirectoryEvent::Unregistered { name, number, reason, will_restart: false, .. }
                     if name == singleton && *number >= since =>
                 {
-                    let is_intended = matches!(reason, Reason::Normal | Reason::Ignored);
-                    return (!is_intended).then(|| reason.clone());
+                    return Some(reason.clone());
                 }
                 DirectoryEvent::Registered { .. }
                 | DirectoryEvent::Updated { .. }
@@ -225,7 +237,9 @@ async fn wait_until_lost(
             },
             // The reason was missed. The singleton may have been terminated, which is final, so it must not be started
             // again.
-            Err(RecvError::Lagged(_)) if node.name_client().child_info(singleton).is_none() => return None,
+            Err(RecvError::Lagged(_)) if node.name_client().child_info(singleton).is_none() => {
+                return Some(Reason::Normal);
+            }
             Err(RecvError::Lagged(_)) => {}
             Err(RecvError::Closed) => return None,
         }

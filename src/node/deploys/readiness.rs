@@ -31,7 +31,7 @@ pub(crate) struct Probe {
     pub(crate) all_replicas: bool,
     /// The application's actors have shown that they start in this release.
     pub(crate) tried_actors: bool,
-    /// A node that only the arbiter pauses counts as serving, because the application's own routes work.
+    /// A node that only waits for the arbiter or for its takeover counts as serving, because the application's own routes work.
     pub(crate) arbiter_may_fail: bool,
 }
 
@@ -43,6 +43,8 @@ pub(crate) struct Readiness {
     http_seeds: Option<HttpDiscovery>,
     /// `true` from the start of a stop, however long the node then keeps running.
     is_shutting_down: AtomicBool,
+    /// `true` once the node has been ready.
+    has_served: AtomicBool,
     pub(crate) rollout: Rollout,
 }
 
@@ -59,6 +61,7 @@ impl Readiness {
             settings,
             http_seeds,
             is_shutting_down: AtomicBool::new(false),
+            has_served: AtomicBool::new(false),
             rollout: Rollout::default(),
         }
     }
@@ -102,14 +105,18 @@ impl Readiness {
         if self.is_shutting_down.load(Ordering::Acquire) {
             return Some(NotReady::Stopping);
         }
-        self.cluster.runtime().ready().err().or_else(|| self.settings.weaker_guarantee())
+        let missing = self.cluster.runtime().ready().err().or_else(|| self.settings.weaker_guarantee());
+        if missing.is_none() {
+            self.has_served.store(true, Ordering::Relaxed);
+        }
+        missing
     }
 
     /// Returns why a probe fails.
     pub(crate) fn check(&self, probe: Probe) -> Option<String> {
         if let Some(why) = self.not_ready_text()
             && !self.lacks_only_what_others_lack()
-            && !(probe.arbiter_may_fail && self.lacks_only_the_arbiter())
+            && !(probe.arbiter_may_fail && (self.lacks_only_the_arbiter() || self.may_be_the_only_server()))
         {
             return Some(why);
         }
@@ -142,6 +149,16 @@ impl Readiness {
         matches!(self.missing_condition(), Some(NotReady::NoLease(_)))
             && self.settings.weaker_guarantee().is_none()
             && self.cluster.runtime().waits_only_for_arbiter()
+    }
+
+    /// If the other pod has crashed, a failed probe would take the last pod out of the load balancer until its takeover.
+    fn may_be_the_only_server(&self) -> bool {
+        matches!(
+            self.missing_condition(),
+            Some(NotReady::NoLease(_) | NotReady::NoPlan(_) | NotReady::NotMember(_))
+        ) && self.has_served.load(Ordering::Relaxed)
+            && self.settings.weaker_guarantee().is_none()
+            && self.cluster.runtime().sees_no_other_server()
     }
 
     /// Returns the reason as text for people, with what has to happen first.

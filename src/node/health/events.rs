@@ -12,6 +12,7 @@
 //! a slow one delays no other part of the node. Events from the same source keep their order.
 
 pub(crate) mod delivery;
+mod lost_nodes;
 mod rebalancing;
 pub(crate) mod recorder;
 mod snapshot_diff;
@@ -29,6 +30,7 @@ use tumen_core::cluster::membership::local_view::Connectivity;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::{GroupId, NodeName, PartitionId, Term, UnixMillis};
 
+use self::lost_nodes::LostNodes;
 use self::rebalancing::RebalanceTracker;
 use self::snapshot_diff::{AbsentNodes, differences, snapshot_event};
 use super::cluster_event::{EventKind, PartitionRef};
@@ -66,6 +68,7 @@ struct EventBuffer {
     snapshot: Option<Arc<Snapshot>>,
     leader: Option<KnownLeader>,
     absent: AbsentNodes,
+    lost: LostNodes,
     rebalancing: RebalanceTracker,
 }
 
@@ -79,6 +82,11 @@ impl EventLog {
     /// Creates an empty stream.
     pub(crate) fn new() -> Self {
         Self { shared: Arc::new(SharedLog { buffer: Mutex::default(), newest: watch::Sender::new(0) }) }
+    }
+
+    /// Returns the processes that have disappeared without a graceful stop in the last 10 minutes.
+    pub(crate) fn recently_lost(&self) -> Vec<tumen_core::NodeBoot> {
+        self.shared.buffer.lock().lost.recent()
     }
 
     fn handle(&self, event: NodeEvent) {
@@ -107,6 +115,9 @@ impl EventLog {
             return;
         }
 
+        if let Some(previous) = buffer.snapshot.clone() {
+            buffer.lost.handle_snapshot(&previous, &snapshot);
+        }
         if before.is_none() {
             buffer.absent = AbsentNodes::default();
             buffer.rebalancing.reset();

@@ -82,12 +82,14 @@ impl Views {
 
     fn work_notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
+        let failing = self.cluster.runtime().health().failing_work();
         for totals in self.cluster.runtime().lease_guard().overseer().work().totals() {
-            let WorkTotals { work, kind, method, failing, rejected, last_failure, .. } = totals;
+            let WorkTotals { work, kind, method, rejected, last_failure, .. } = totals;
             if let Some(rejected) = rejected {
                 notes.insert(0, format!("each run is rejected: {rejected}"));
             }
-            if let Some((key, error)) = last_failure.filter(|_| failing.is_none()) {
+            let is_reported = failing.iter().any(|it| it.kind == kind);
+            if let Some((key, error)) = last_failure.filter(|_| !is_reported) {
                 let name = FailingWork::name_of(work.as_str(), &kind, &method);
                 notes.push(format!("the {name} has failed in the last 5 minutes, for {key:?}: {error}"));
             }
@@ -100,6 +102,7 @@ impl Views {
         let outcomes = self.cluster.runtime().router().outcomes();
         let receivers = outcomes.verdict().receivers;
         let shapes = receivers.into_iter().map(|it| RecentCalls {
+            failing_keys: outcomes.failing_keys(&it.receiver).map(|keys| keys.count as u64),
             example: outcomes.failing_keys(&it.receiver).map(|keys| keys.example),
             node: it.receiver.node.map(|node| node.to_string()),
             role: it.receiver.role.to_owned(),

@@ -242,6 +242,7 @@ impl ChildActor {
             Next::Restart => {
                 watched.request_stop();
                 self.run_hooks(&mut *state.host, false).await;
+                self.end_tasks().await;
                 Err(self.end_with(&Interrupted::Restarted))
             }
             Next::Exit(Ok(())) => {

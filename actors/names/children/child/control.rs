@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use tumen_core::names::FencingToken;
 use tumen_core::names::children::running_children::ChildStartError;
 
+use super::JobKind;
 use super::offers::Offers;
 use crate::supervision::Watched;
 
@@ -62,10 +63,12 @@ pub(crate) struct ChildControl {
     /// Set by the order to stop: the time from which no handler begins.
     backlog_until: OnceLock<Instant>,
     node_deadline: NodeDeadline,
+    /// Set if the child runs a job: the time for its function to return.
+    job_stop_limit: Option<Duration>,
 }
 
 impl ChildControl {
-    pub(crate) fn new(watched: Watched, node_deadline: NodeDeadline) -> Self {
+    pub(crate) fn new(watched: Watched, node_deadline: NodeDeadline, job: Option<JobKind>) -> Self {
         Self {
             watched,
             outcome: Mutex::default(),
@@ -73,6 +76,7 @@ impl ChildControl {
             offers: Offers::default(),
             backlog_until: OnceLock::new(),
             node_deadline,
+            job_stop_limit: job.map(|job| job.stop_within),
         }
     }
 
@@ -99,6 +103,15 @@ impl ChildControl {
 
     pub(super) fn may_begin_handler(&self) -> bool {
         self.backlog_until.get().is_none_or(|until| Instant::now() < *until) && !self.watched.is_replaced()
+    }
+
+    /// Time for the tasks to return, from now on.
+    pub(super) fn task_limit(&self) -> Duration {
+        match self.job_stop_limit {
+            // A job has no handlers or hooks, so a stopping node needs the last quarter only for its own handover.
+            Some(limit) => limit.min(self.node_deadline.time_left() / 4 * 3),
+            None => self.stop_limit() / 2,
+        }
     }
 
     /// Time for a step of the stop that begins now.

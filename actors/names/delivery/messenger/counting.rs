@@ -1,11 +1,14 @@
 //! Finds the node and the kind for which the [outcome](crate::calls::outcomes) of a call to an actor counts.
 
+use std::fmt::Display;
+
 use tumen_core::ids::NodeName;
+use tumen_core::names::children::shards::Target;
 use tumen_core::names::{ActorAddress, Claim};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::Role;
 
-use super::{MessageRoute, Messenger};
+use super::{MessageRoute, Messenger, Recipient};
 use crate::calls::outcomes::{CountedCall, is_fault};
 use crate::names::delivery::queue::NameQueue;
 use crate::names::failure::NameFailure;
@@ -48,11 +51,32 @@ impl Messenger {
     }
 }
 
-/// As [`is_fault`], for a call that has waited in a queue.
-pub(super) fn is_name_fault(result: &Result<Reply, NameFailure>) -> bool {
-    match result {
-        Ok(reply) => reply.as_ref().is_err_and(is_fault),
-        Err(NameFailure::Call(why)) => is_fault(&why.clone().into()),
-        Err(_) => true,
+/// Counts the end of a call to a name or a shard.
+#[inline]
+pub(super) fn end(counted: CountedCall<'_>, to: &Recipient<'_>, error: Option<&CallError>) {
+    match error {
+        Some(error) if is_fault(error) => end_with_fault(counted, to, error),
+        _ => counted.end(false),
     }
+}
+
+/// The same for a call that has waited in a queue.
+pub(super) fn end_queued(counted: CountedCall<'_>, to: &Recipient<'_>, result: &Result<Reply, NameFailure>) {
+    match result {
+        Ok(reply) => end(counted, to, reply.as_ref().err()),
+        Err(NameFailure::Call(error)) => end(counted, to, Some(&error.clone().into())),
+        Err(error) => end_with_fault(counted, to, error),
+    }
+}
+
+#[cold]
+fn end_with_fault(counted: CountedCall<'_>, to: &Recipient<'_>, error: &dyn Display) {
+    let key = match to.shard {
+        None => to.name.to_string(),
+        Some(Target::Index(index)) => format!("shard {index} of {}", to.name),
+        // Only the hash of the key travels this far.
+        Some(Target::Key(hash)) => format!("the key with the hash {hash:016x} in {}", to.name),
+    };
+    counted.note_key(&key, error);
+    counted.end(true);
 }

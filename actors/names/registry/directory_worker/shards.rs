@@ -1,8 +1,10 @@
-//! Logs the changes of [sets of shards](tumen_core::names::children::shards).
+//! Logs the changes of [sets of shards](tumen_core::names::children::shards) and of [jobs](tumen_core::names::children::jobs).
 
 use bytes::Bytes;
+use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::Name;
+use tumen_core::names::children::jobs::{self, JobOrder};
 use tumen_core::names::children::shards::{self, Order, Record, Step};
 use tumen_core::names::registry::era::{self, Era};
 use tumen_core::names::registry::request::{DirectoryReply, EntryState};
@@ -19,12 +21,7 @@ impl Primary {
         from: &NodeBoot,
     ) -> Result<DirectoryReply, CallError> {
         let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
-        // After a loss, unknown instances may still run, and a node may still bring the record back.
-        let has_reopened =
-            Era::read(self.directory.meta(&era::key_of(self.id))) >= Era::of(&snapshot, self.id);
-        if !has_reopened && self.context.conflict_handling.is_none() {
-            return Err(CallError::NotReady);
-        }
+        self.check_reopened(&snapshot)?;
         if matches!(order, Order::Resize(_)) && !self.context.lease_guard.mark_relied_on() {
             return Err(CallError::NotReady);
         }
@@ -42,6 +39,35 @@ impl Primary {
             }
         }
         Ok(Ok(EntryState { number: None }))
+    }
+
+    pub(super) fn handle_job_order(
+        &mut self,
+        job: &Name,
+        order: &JobOrder,
+    ) -> Result<DirectoryReply, CallError> {
+        let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
+        self.check_reopened(&snapshot)?;
+        if matches!(order, JobOrder::SetPaused(_)) && !self.context.lease_guard.mark_relied_on() {
+            return Err(CallError::NotReady);
+        }
+
+        match jobs::validate_order(&self.directory, job, order) {
+            Ok(changes) => self.commit_all(&changes, false)?,
+            Err(refused) => return Ok(Err(refused)),
+        }
+        Ok(Ok(EntryState { number: None }))
+    }
+
+    /// After a loss, unknown instances may still run, and a node may still bring a record back.
+    fn check_reopened(&self, snapshot: &Snapshot) -> Result<(), CallError> {
+        let has_reopened =
+            Era::read(self.directory.meta(&era::key_of(self.id))) >= Era::of(snapshot, self.id);
+        if has_reopened || self.context.conflict_handling.is_some() {
+            Ok(())
+        } else {
+            Err(CallError::NotReady)
+        }
     }
 
     fn take_step(&mut self, step: Step, record: &Record, from: &NodeBoot) -> Result<(), CallError> {

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::results::ScheduleResults;
 use crate::backoff::Backoff;
+use crate::names::children::job_run::{AttemptResult, JobRun, RunOutcome};
 
 /// Times from the beginning of one attempt to that of the next.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(600));
@@ -26,6 +28,10 @@ pub trait Times {
     fn after(&self, phase: u64, time: u64) -> u64;
     /// No attempt begins later than this after its run was due.
     fn lateness_max(&self) -> Duration;
+    /// A run is given up after this many attempts, even if no later run is due.
+    fn attempts_max(&self) -> u32 {
+        u32::MAX
+    }
 }
 
 /// The stored state of one schedule.
@@ -39,6 +45,9 @@ pub struct Progress {
     /// Number of times that this run has begun.
     attempts: u32,
     attempted_ms: u64,
+    /// How the attempts have ended.
+    #[serde(default, skip_serializing_if = "ScheduleResults::is_empty")]
+    pub results: ScheduleResults,
 }
 
 /// What happens to a run when its time has come.
@@ -51,9 +60,9 @@ pub enum Turn {
         /// Number of the attempt, from 1.
         attempt: u32,
     },
-    /// It is too late.
+    /// It is too late for its first attempt.
     Skipped,
-    /// All its attempts failed, and a later run is due.
+    /// None of its attempts has succeeded, and it gets no further one.
     GivenUp,
 }
 
@@ -61,7 +70,8 @@ impl Progress {
     /// Begins the wait for the first run.
     pub fn new(times: &impl Times, now: u64) -> Self {
         let next_ms = times.after(now, now);
-        Self { times: times.text().to_owned(), last_ms: now, next_ms, attempts: 0, attempted_ms: 0 }
+        let results = ScheduleResults::default();
+        Self { times: times.text().to_owned(), last_ms: now, next_ms, attempts: 0, attempted_ms: 0, results }
     }
 
     /// Follows changed times, and a clock that was set back. A run that is due or has begun stays.
@@ -77,44 +87,136 @@ impl Progress {
         // A step back over one run doesn't repeat it. After a longer step the schedule would stall.
         let first = times.after(self.last_ms, now);
         if is_waiting && self.next_ms > times.after(first, first).saturating_add(SKEW_MAX_MS) {
-            *self = Self::new(times, now);
+            self.wait_from(times, now);
         }
     }
 
     /// Decides about the next run. `now` is at least [`Self::ready_at`].
     pub fn take_turn(&mut self, times: &impl Times, now: u64) -> Turn {
+        self.finish_unreported_attempt(now);
         if self.attempts == 0 {
-            self.next_ms = self.latest_due(times, now);
+            let latest = self.latest_due(times, now);
+            if latest != self.next_ms {
+                self.results.omit(self.next_ms, RunOutcome::Missed, Some(latest));
+            }
+            self.next_ms = latest;
         }
+
         let due_ms = self.next_ms;
-        let ended = if Duration::from_millis(now.saturating_sub(due_ms)) > times.lateness_max() {
+        let is_late = Duration::from_millis(now.saturating_sub(due_ms)) > times.lateness_max();
+        let is_displaced = self.attempts >= ATTEMPTS_MIN && times.after(due_ms, due_ms) <= now;
+        if !is_late && !is_displaced && self.attempts < times.attempts_max() {
+            return self.count_attempt(now);
+        }
+
+        let turn = if self.attempts == 0 {
+            self.results.omit(due_ms, RunOutcome::Skipped, None);
             Turn::Skipped
-        } else if self.attempts >= ATTEMPTS_MIN && times.after(due_ms, due_ms) <= now {
-            Turn::GivenUp
         } else {
-            self.attempts = self.attempts.saturating_add(1);
-            self.attempted_ms = now;
-            return Turn::Begun { due_ms, attempt: self.attempts };
+            self.results.give_up(due_ms, self.attempts, now);
+            Turn::GivenUp
         };
         self.handle_ended(times, due_ms);
-        ended
+        turn
+    }
+
+    /// Decides which run serves an operator's request, while the next turn is still ahead. A run that has failed is
+    /// repeated with its due time, so that its work isn't done twice under two ids. Any other run is an extra one.
+    pub fn take_manual_turn(&mut self, now: u64) -> Turn {
+        self.finish_unreported_attempt(now);
+        if self.attempts > 0 {
+            return self.count_attempt(now);
+        }
+        let given_up = self.results.failures.as_ref().and_then(|failures| failures.given_up);
+        let (due_ms, attempts) = given_up.unwrap_or((now, 0));
+        Turn::Begun { due_ms, attempt: attempts.saturating_add(1) }
+    }
+
+    /// Records the attempt that a turn has begun on this node. `request` is the operator's request that it serves.
+    pub fn start_attempt(&mut self, due_ms: u64, attempt: u32, node: &str, request: Option<u64>, now: u64) {
+        self.results.running = Some(JobRun {
+            due_ms: Some(due_ms),
+            start_ms: Some(now),
+            node: Some(node.to_owned()),
+            attempts: attempt,
+            outcome: RunOutcome::Running,
+            request,
+            ..JobRun::default()
+        });
+    }
+
+    /// An attempt of the run with this due time has ended. The record may have been restored since the attempt began.
+    pub fn handle_result(&mut self, times: &impl Times, due_ms: u64, result: &AttemptResult) {
+        if self.results.running.as_ref().is_some_and(|run| run.due_ms == Some(due_ms)) {
+            self.finish_attempt(result);
+        }
+        if result.outcome == RunOutcome::Succeeded {
+            self.handle_ended(times, due_ms);
+        }
+    }
+
+    /// Ends the attempt in progress, if there is one.
+    pub(crate) fn finish_attempt(&mut self, result: &AttemptResult) {
+        let Some(run) = self.results.finish_attempt(result) else { return };
+        // Only the next run of the schedule is retried, and not an extra run.
+        if let Some(due_ms) = run.due_ms
+            && due_ms != self.next_ms
+            && run.outcome.is_failure()
+        {
+            self.results.give_up(due_ms, run.attempts, result.end_ms);
+        }
+    }
+
+    /// Ends an attempt whose result will never arrive.
+    pub fn finish_unreported_attempt(&mut self, now: u64) {
+        let detail = "the attempt ended without a result, as in a crash";
+        self.finish_attempt(&AttemptResult::new(RunOutcome::Failed, Some(detail), now));
     }
 
     /// The run with this due time has ended. No effect if it isn't the next one.
     pub fn handle_ended(&mut self, times: &impl Times, due_ms: u64) {
         if due_ms == self.next_ms {
-            *self = Self::new(times, due_ms);
+            self.wait_from(times, due_ms);
         }
     }
 
     /// Time of the next turn.
     pub fn ready_at(&self, times: &impl Times) -> u64 {
-        let repeat_at = self.attempted_ms.saturating_add(PAUSES.after(self.attempts).as_millis() as u64);
-        match self.attempts {
-            0 => self.next_ms,
-            1..ATTEMPTS_MIN => repeat_at,
-            _ => repeat_at.min(times.after(self.next_ms, self.next_ms)),
+        if self.attempts >= times.attempts_max() {
+            return self.attempted_ms;
         }
+        if self.attempts >= ATTEMPTS_MIN {
+            return self.next_attempt_ms().min(times.after(self.next_ms, self.next_ms));
+        }
+        self.next_attempt_ms()
+    }
+
+    /// Due time of the oldest run that hasn't ended. `u64::MAX`: there will be no further run.
+    pub const fn due_ms(&self) -> u64 {
+        self.next_ms
+    }
+
+    /// Time of that run's next attempt. A later run may take its place earlier.
+    pub fn next_attempt_ms(&self) -> u64 {
+        if self.attempts == 0 {
+            return self.next_ms;
+        }
+        self.attempted_ms.saturating_add(PAUSES.after(self.attempts).as_millis() as u64)
+    }
+
+    /// Returns whether that run has begun.
+    pub const fn has_begun(&self) -> bool {
+        self.attempts > 0
+    }
+
+    fn count_attempt(&mut self, now: u64) -> Turn {
+        self.attempts = self.attempts.saturating_add(1);
+        self.attempted_ms = now;
+        Turn::Begun { due_ms: self.next_ms, attempt: self.attempts }
+    }
+
+    fn wait_from(&mut self, times: &impl Times, time: u64) {
+        *self = Self { results: std::mem::take(&mut self.results), ..Self::new(times, time) };
     }
 
     /// The last of the missed times. It is found by bisection, because there may be millions.

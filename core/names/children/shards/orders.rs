@@ -245,13 +245,30 @@ fn validate_restore(directory: &Directory, key: &Name, value: &[u8]) -> Result<V
 }
 
 fn purge(directory: &Directory, record: &Record) -> Vec<Change> {
+    purge_from(directory, &record.name, record.count.max(record.wanted))
+}
+
+/// Deletes the saved state of the shards from the index `first` on.
+pub(in crate::names::children) fn purge_from(directory: &Directory, set: &Name, first: u32) -> Vec<Change> {
     let mut indexes = BTreeSet::new();
-    for prefix in state_prefixes(&record.name) {
+    for prefix in state_prefixes(set) {
         indexes.extend(directory.meta_under(&prefix).filter_map(|(key, _)| index_in_key(key)));
     }
 
-    let removed = indexes.range(record.count.max(record.wanted)..).map(|index| name_of(&record.name, *index));
+    let removed = indexes.range(first..).map(|index| name_of(set, *index));
     removed.flat_map(|name| ending::end(directory, &name, Cause::Terminated)).collect()
+}
+
+/// Takes the next step to remove a set, and keeps the saved state of its shards.
+pub(in crate::names::children) fn retire(directory: &Directory, set: Record) -> Result<Vec<Change>, Refused> {
+    if set.wanted > 0 || set.count > 0 || !shards_in(directory, &set.name).is_empty() {
+        // A node that joins meanwhile and declares the set finds another declared count, and so starts the shards again.
+        return put(directory, &Record { declared: 0, wanted: 0, paused_from: None, ..set });
+    }
+
+    let mut changes = vec![directory.validate_remove_meta(&key_of(&set.name))?];
+    changes.extend(guard_removal(directory, &set.name));
+    Ok(changes)
 }
 
 fn put(directory: &Directory, record: &Record) -> Result<Vec<Change>, Refused> {

@@ -14,7 +14,7 @@ import { refreshSearch } from "./search.js";
 import { showTimeline } from "./timeline.js";
 import { refreshTop } from "./top.js";
 import { refreshTree } from "./tree.js";
-import { showWork } from "./work.js";
+import { refreshJobs, showWork } from "./work.js";
 
 /** The newest value of each part of the frames, and the rates by node. */
 let state = {};
@@ -30,6 +30,7 @@ function onFrame(frame, isFirst) {
   if (frame.loads) state.rates = showLoad(state);
   if (frame.loads) showWork(state);
   showHealth(state);
+  refreshJobs();
   refreshMargin();
   refreshBackup();
   showInvariants(state);

@@ -5,15 +5,16 @@ use tumen_core::cluster::membership::member::Status;
 
 use super::page::{Kind, Page};
 use crate::node::Node;
+use crate::tasks::Job;
 
-pub(super) fn put(page: &mut Page, node: &Node) {
+pub(super) fn put(page: &mut Page, node: &Node, jobs: &[Job]) {
     put_totals(page, &node.runtime().lease_guard().overseer().work().totals());
-    put_pauses(page, node);
+    put_pauses(page, node, jobs);
 
     let help = "Keys, up to 3, for which background work keeps failing anywhere in the cluster.";
     page.family("tumen_work_failing_keys", Kind::Gauge, help);
     for it in node.runtime().health().failing_work() {
-        page.sample(&[("work", &it.work), ("kind", &it.kind), ("method", &it.method)], it.keys.len());
+        page.sample(&[("work", &it.work), ("kind", &it.kind), ("method", &it.method)], it.failing_keys());
     }
 }
 
@@ -38,7 +39,7 @@ fn put_totals(page: &mut Page, totals: &[WorkTotals]) {
     put("tumen_work_last_success_timestamp_seconds", Kind::Gauge, help, |it| Some(it.succeeded_at?.0 / 1000));
 }
 
-fn put_pauses(page: &mut Page, node: &Node) {
+fn put_pauses(page: &mut Page, node: &Node, jobs: &[Job]) {
     page.family("tumen_paused", Kind::Gauge, "1 for each thing that an operator has paused in the cluster.");
     // A node without the cluster's configuration holds its work as a precaution.
     let Some(snapshot) = node.cluster().snapshot() else { return };
@@ -48,8 +49,11 @@ fn put_pauses(page: &mut Page, node: &Node) {
     if pause.effects_hold().is_some() {
         put(if pause.holds_work() { "all work" } else { "effects" }, "");
     }
-    for set in node.admin().shard_sets().iter().filter(|set| set.resumes_with.is_some()) {
-        put("shards", &set.name);
+    let mut sets = node.admin().shard_sets();
+    sets.retain(|set| set.resumes_with.is_some());
+    sets.iter().for_each(|set| put("shards", &set.name));
+    for job in jobs.iter().filter(|job| job.is_paused && sets.iter().all(|set| set.name != job.name)) {
+        put("job", &job.name);
     }
     for member in snapshot.members.iter().filter(|member| member.status == Status::Leaving) {
         put("node", member.name().as_str());

@@ -44,6 +44,8 @@ fn report(node: &Node, name: &Name) -> Option<Reported> {
     let child = node.name_client().child_info(name)?;
     let detail = if node.names().trees().has_saved_state_below(name) {
         "it is kept, and can't be renamed, because the children that it owns have saved state".to_owned()
+    } else if node.names().table().job(name).is_some() {
+        format!("this job is kept; `tumen jobs remove {name}` deletes it with its history and saved state")
     } else {
         format!("it is kept; `tumen singletons stop {name}` deletes it with its schedules and saved state")
     };

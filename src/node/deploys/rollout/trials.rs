@@ -125,6 +125,10 @@ impl Trial {
             can_be_tried(snapshot, &child.spec) && !is_pinned
         };
         let first = self.subject.find(node, may_move)?;
+        // The new form of a job starts only after the last node with the previous form has left.
+        if !node.names().can_run(&first.spec.kind, &first.name) {
+            return None;
+        }
         let hosts = hosts_of(node, snapshot, &first.spec);
         let eldest_host = eldest(hosts.iter().copied())?;
         if !hosts.iter().any(|host| host.id() == node.id()) {

@@ -1,14 +1,20 @@
 //! Connects an instance of a child to its [linked tasks](crate::tasks).
 
 use std::pin::pin;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use tumen_core::call_chain::CallChain;
+use tumen_core::supervision::Trouble;
 
 use super::batches::Lease;
 use super::{ChildActor, ChildState};
 use crate::call_chain;
 use crate::supervision::{Failure, Interrupted};
 use crate::tasks::News;
+
+/// Time after which health reports that an aborted task delays the next instance.
+const REPORT_DELAY_AFTER: Duration = Duration::from_secs(3);
 
 impl ChildActor {
     /// Handles the next message of the tasks. Returns the end that a task or a linked actor has caused.
@@ -51,7 +57,7 @@ impl ChildActor {
             return Ok(None);
         }
 
-        let mut finished = pin!(self.tasks.finish(self.control.stop_limit()));
+        let mut finished = pin!(self.tasks.finish_within(self.control.task_limit()));
         loop {
             tokio::select! {
                 biased;
@@ -70,6 +76,19 @@ impl ChildActor {
     /// Aborts all tasks and linked actors. The next instance must not start while a thread still polls one.
     pub(super) async fn end_tasks(&self) {
         self.tasks.end();
-        let _ = tokio::time::timeout(self.control.stop_limit(), self.tasks.wait_for_aborted()).await;
+
+        let watched = &self.control.watched;
+        let mut reported = None;
+        while timeout(REPORT_DELAY_AFTER, self.tasks.wait_for_aborted()).await.is_err() {
+            // The cluster no longer waits for a replaced instance, and this node can serve again only after its exit.
+            if watched.is_replaced() {
+                return;
+            }
+            let detail = "one of its tasks was aborted, but still blocks a thread. The next instance, and so any move \
+                          or drain, waits until that task reaches an `await` or this process exits";
+            reported.get_or_insert_with(|| {
+                watched.overseer().report(watched.actor().clone(), Trouble::Blocking, detail.to_owned())
+            });
+        }
     }
 }

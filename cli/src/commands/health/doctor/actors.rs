@@ -7,7 +7,7 @@ use tumen::supervision::Trouble;
 use super::Finding;
 use super::survey::Survey;
 
-const ADVICE: [(Trouble, &str); 11] = [
+const ADVICE: [(Trouble, &str); 12] = [
     (
         Trouble::Blocking,
         "Move blocking work to `spawn_blocking`. If the handler never returns, restart its node.",
@@ -19,7 +19,8 @@ const ADVICE: [(Trouble, &str); 11] = [
     ),
     (
         Trouble::KeepsFailing,
-        "Fix the cause or deploy a fix. This warning clears automatically once the failures stop.",
+        "Fix the cause or deploy a fix. This warning clears once the failures stop. A run that hangs never fails by itself: \
+         `tumen actors restart child NAME` aborts it, and a watchdog (`task_watchdog`) does so automatically.",
     ),
     (
         Trouble::Overloaded,
@@ -48,6 +49,11 @@ const ADVICE: [(Trouble, &str); 11] = [
         Trouble::StateDropped,
         "`tumen children states` lists the children. Restore a backup if you need their state, then run \
          `tumen children dismiss`. A warning about a lost handover clears automatically after 10 minutes.",
+    ),
+    (
+        Trouble::Stopped,
+        "Start it with `tumen actors restart child NAME`, or deploy a version that does not declare it. \
+         To stop a job for a while, use `tumen jobs pause`.",
     ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];

@@ -1,6 +1,6 @@
 //! Compares the calls of all nodes, to find the link, the node or the kind that explains their failures.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use tumen::http::shapes::RecentCalls;
@@ -12,6 +12,8 @@ use super::{Finding, load};
 const CODE: &str = "calls_failing";
 /// Maximum number of findings.
 const FINDINGS_MAX: usize = 8;
+/// Number of failing keys from which the cause is probably not in the keys.
+const KEYS_OF_OUTAGE: u64 = 3;
 
 /// The calls from one node to one kind on one node.
 #[derive(Clone, Copy)]
@@ -44,7 +46,9 @@ pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
         .flat_map(|view| view.calls.iter().map(|calls| Path::new(survey, &view.name, calls)))
         .collect();
 
-    let mut found = Vec::new();
+    // One bad key fails on its node whatever else works there, so it is no evidence against a node or a link.
+    let of_keys: Vec<_> = paths.extract_if(.., |it| it.fails_for_few_keys()).collect();
+    let mut found: Vec<_> = key_finding(&of_keys).into_iter().collect();
     while found.len() < FINDINGS_MAX {
         let best = best_suspects(&paths);
         let Some((first, others)) = best.split_first() else { break };
@@ -53,6 +57,22 @@ pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
         found.push(finding(*first, others, &explained));
     }
     found
+}
+
+fn key_finding(paths: &[Path<'_>]) -> Option<Finding> {
+    let examples: BTreeSet<_> =
+        paths.iter().filter_map(|path| Some((&path.calls.kind, path.calls.example.as_ref()?))).collect();
+    let examples: Vec<_> =
+        examples.iter().take(FINDINGS_MAX).map(|(kind, example)| format!("{kind} {example}")).collect();
+    if examples.is_empty() {
+        return None;
+    }
+
+    let what =
+        format!("Calls keep failing for only one or two keys of a kind, such as {}.", examples.join("; "));
+    let advice = "Read the error, and check the data of that key or the state of that child. `tumen actors` shows \
+                  whether its actor is stuck or keeps crashing.";
+    Some(Finding::new(CODE, what, advice))
 }
 
 /// Returns the suspects with the best score: each failing path speaks against its suspects, and each other one for them.
@@ -138,6 +158,14 @@ impl<'a> Path<'a> {
 
     const fn fails(&self) -> bool {
         self.calls.failed > 0
+    }
+
+    /// A timeout has no example until it has expired, and a saturated or full node explains the failures of any key.
+    fn fails_for_few_keys(&self) -> bool {
+        self.fails()
+            && self.calls.failing_keys.is_some_and(|keys| keys < KEYS_OF_OUTAGE)
+            && self.busy_node.is_none()
+            && !self.is_to_full_node
     }
 
     fn suspects(&self) -> Vec<Suspect<'a>> {

@@ -1,6 +1,6 @@
 //! Findings and notes about background work: what fails, what is rejected, and what an operator has paused.
 
-use tumen::http::shapes::{Cluster, HealthReason, ShardSets};
+use tumen::http::shapes::{Cluster, HealthReason, Jobs, ShardSets};
 
 use super::Finding;
 use super::survey::Survey;
@@ -16,8 +16,9 @@ pub(super) fn findings(reasons: &[HealthReason]) -> Vec<Finding> {
         let (code, advice) = match code.as_str() {
             "work_failing" => (
                 "work_failing",
-                "Fix the cause of the error; this warning clears at the next success. If several keys fail, check \
-                 what they share, such as a password, another service or the last deploy.",
+                "Fix the cause of the error. This warning clears at the next success, or about a minute after the last failure \
+                 of an endless task. For a job, `tumen jobs show NAME` lists the runs, and `tumen jobs run NAME` \
+                 repeats a failed run. If several keys fail, check what they share, such as a password, another service or the last deploy.",
             ),
             "clock_skewed" => (
                 "clock_skewed",
@@ -38,12 +39,22 @@ pub(super) fn notes(client: &Client, cluster: &Cluster, survey: &Survey) -> Vec<
     for name in sets.iter().filter(|set| set.resumes_with.is_some()).map(|set| &set.name) {
         notes.push(format!("the set {name} is paused until `tumen shards resume {name}`"));
     }
+    let jobs = client.get::<Jobs>("/cluster/jobs").map(|it| it.value.jobs).unwrap_or_default();
+    for name in jobs.iter().filter(|job| job.is_paused).map(|job| &job.name) {
+        notes.push(format!("the job {name} is paused until `tumen jobs resume {name}`"));
+    }
     for name in cluster.nodes.iter().filter(|node| node.state == "leaving").map(|node| &node.name) {
         notes.push(format!("{name} is drained or stopping; `tumen undrain {name}` ends a drain"));
     }
 
     let of_nodes =
         survey.views.values().flat_map(|view| view.work_notes.iter().map(|note| (&view.name, note)));
+    let omitted = of_nodes.clone().count().saturating_sub(NOTES_MAX);
     notes.extend(of_nodes.take(NOTES_MAX).map(|(node, note)| format!("on {node}, {note}")));
+    if omitted > 0 {
+        notes.push(format!(
+            "and {omitted} more notes about background work, which `GET /cluster/views` lists"
+        ));
+    }
     notes
 }

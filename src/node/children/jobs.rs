@@ -1,0 +1,116 @@
+//! The [jobs](tumen_core::names::children::jobs) that a node declares. The node keeps their records up to date, and
+//! removes the form of a previous deploy once no member declares that form any more.
+//!
+//! The keepers of singletons and sets start the declared form, as soon as its name is free. [`status`] describes a job for
+//! operators.
+
+pub(crate) mod status;
+
+use std::time::Duration;
+
+use tumen_actors::names::NameFailure;
+use tumen_actors::supervision::Reported;
+use tumen_actors::upkeep;
+use tumen_core::Kind;
+use tumen_core::cluster::feature::Feature;
+use tumen_core::names::children::jobs::{JobForm, JobOrder, is_named_like};
+use tumen_core::names::children::shards;
+use tumen_core::names::registry::request::Request;
+use tumen_core::names::{Claim, Name};
+use tumen_core::supervision::{ActorName, Trouble};
+
+use super::declarations::DeclaredJob;
+use crate::node::handle::Node;
+
+const REVIEW_EVERY: Duration = Duration::from_millis(500);
+
+/// Runs for as long as the node.
+pub(crate) async fn keep(node: Node, job: DeclaredJob) {
+    if node.serving().await.is_err() {
+        return;
+    }
+
+    let mut reported = None;
+    loop {
+        if let Err(error) = review(&node, &job, &mut reported).await {
+            tracing::debug!(job = %job.name, %error, "job not brought up to date, retrying");
+        }
+        upkeep::pause(REVIEW_EVERY).await;
+    }
+}
+
+async fn review(node: &Node, job: &DeclaredJob, reported: &mut Option<Reported>) -> Result<(), NameFailure> {
+    let is_sharded = job.form == JobForm::Sharded;
+    if !has_other_form(node, &job.name, is_sharded) {
+        *reported = None;
+        return record_form(node, job).await;
+    }
+
+    let other_key = if is_sharded { job.name.clone() } else { shards::key_of(&job.name) };
+    if is_restoring(node) || !node.inquiries().declarations.none_declares(&other_key).await {
+        *reported = None;
+        return Ok(());
+    }
+
+    if let Some(obstacle) = upgrade_obstacle(node) {
+        let detail = format!("its previous form has stopped, but its new form can't start yet: {obstacle}");
+        let actor = ActorName::singleton(&job.kind, &job.name);
+        *reported =
+            Some(node.runtime().lease_guard().overseer().report(actor, Trouble::FailsToStart, detail));
+        return Ok(());
+    }
+    tracing::info!(job = %job.name, form = ?job.form, "job changes its form, the previous form keeps its saved state");
+    send(node, &job.name, JobOrder::Replace(job.form, job.times.clone())).await
+}
+
+/// Creates or updates the record of a job. During a deploy the nodes disagree about a job, so only a node that runs the
+/// job replaces an existing record.
+pub(crate) async fn record_form(node: &Node, job: &DeclaredJob) -> Result<(), NameFailure> {
+    let table = node.names().table();
+    let is_due = match table.job(&job.name) {
+        None => true,
+        Some(record) if record.form == job.form && record.times == job.times => false,
+        Some(_) if job.form == JobForm::Sharded => node.shard_client().sets.get(&job.name).is_some(),
+        Some(_) => table.claim(&job.name).as_ref().and_then(Claim::node) == Some(node.id()),
+    };
+    if !is_due || is_restoring(node) || upgrade_obstacle(node).is_some() {
+        return Ok(());
+    }
+    send(node, &job.name, JobOrder::Declare(job.form, job.times.clone())).await
+}
+
+/// Returns whether this node declares a job under the name, which still exists in another form.
+pub(crate) fn awaits_own_form(node: &Node, name: &Name) -> bool {
+    let job = node.inquiries().declarations.job(name);
+    job.is_some_and(|job| has_other_form(node, name, job.form == JobForm::Sharded))
+}
+
+/// Returns whether a singleton or a set from a backup is a job that has another form by now.
+pub(crate) fn is_previous_form(node: &Node, name: &Name, kind: &Kind, is_sharded: bool) -> bool {
+    is_named_like(kind, name) && has_other_form(node, name, is_sharded)
+}
+
+/// Returns why the cluster can't change the record of a job yet.
+pub(crate) fn upgrade_obstacle(node: &Node) -> Option<String> {
+    let snapshot = node.snapshot()?;
+    let older = snapshot.servers().find(|it| it.status.may_serve() && !it.info.has(Feature::Jobs))?;
+    Some(format!("that needs tumen 0.1.14 on all nodes; upgrade {} first", older.name()))
+}
+
+pub(crate) async fn send(node: &Node, job: &Name, order: JobOrder) -> Result<(), NameFailure> {
+    node.names().send(Request::Job { name: job.clone(), order }, node.config().call_deadline).await
+}
+
+fn has_other_form(node: &Node, name: &Name, is_sharded: bool) -> bool {
+    if is_sharded {
+        return node
+            .name_client()
+            .child_info(name)
+            .is_some_and(|child| is_named_like(&child.spec.kind, name));
+    }
+    node.shard_client().sets.get(name).is_some_and(|set| is_named_like(&set.record.spec.kind, name))
+}
+
+fn is_restoring(node: &Node) -> bool {
+    node.runtime().lease_guard().restore_pause().blocks_timers()
+}
