@@ -7,7 +7,7 @@ tests:
     interval: 1m
     input_series:
       - &up { series: 'up{job="tumen", instance="a"}', values: 1x90 }
-      - { series: 'tumen_info{node="a", boot="1"}', values: 1x90 }
+      - { series: 'tumen_info{cluster="shop", node="a", boot="1"}', values: 1x90 }
       - { series: 'tumen_invariant_violations', values: 0x90 }
       - { series: 'tumen_disk_failed', values: 0x90 }
       - { series: 'tumen_capacity_used_ratio', values: 0.8x90 }
@@ -26,6 +26,7 @@ tests:
       - { series: 'tumen_fsync_seconds_bucket{le="+Inf"}', values: 0+100x90 }
       - { series: 'tumen_backup_age_seconds', values: 93600x90 }
       - { series: 'tumen_certificate_expiry_timestamp_seconds', values: 2592000x90 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: &firing 'group by (alertname, severity) (ALERTS{alertstate="firing"})'
         eval_time: 90m
@@ -36,6 +37,7 @@ tests:
     input_series:
       - *up
       - { series: 'up{job="tumen", instance="b"}', values: 0x90 }
+      - { series: 'tumen_info{job="tumen", instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -50,6 +52,8 @@ tests:
     input_series:
       - { series: 'up{job="tumen", instance="a"}', values: 1 0 0 0 1 }
       - { series: 'up{job="tumen", instance="b"}', values: 1 0 0 0 0 }
+      - { series: 'tumen_info{job="tumen", instance="a", cluster="shop"}', values: 1 stale _ _ 1 }
+      - { series: 'tumen_info{job="tumen", instance="b", cluster="shop"}', values: 1 stale }
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -67,6 +71,7 @@ tests:
     interval: 1m
     input_series:
       - { series: 'up{job="tumen", instance="a"}', values: 1 stale }
+      - { series: 'tumen_info{job="tumen", instance="a", cluster="shop"}', values: 1 stale }
       - { series: 'up{job="other", instance="b"}', values: 1x90 }
     promql_expr_test:
       - expr: *firing
@@ -77,6 +82,16 @@ tests:
         exp_samples:
           - { labels: '{alertname="TumenClusterDown", severity="critical"}', value: 1 }
 
+  - name: no node has ever been scraped
+    interval: 1m
+    input_series:
+      - { series: 'up{job="other", instance="b"}', values: 1x90 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - { labels: '{alertname="TumenClusterDown", severity="critical"}', value: 1 }
+
   - name: a node without a majority
     interval: 1m
     input_series:
@@ -84,6 +99,7 @@ tests:
       - { series: 'tumen_health_reasons{instance="a", code="no_lease", status="critical", node=""}', values: 1x90 }
       - { series: 'tumen_health_reasons{instance="a", code="partitions_unserved", status="critical", node=""}', values: 1x90 }
       - { series: 'tumen_health_reasons{instance="a", code="no_leader", status="degraded", node=""}', values: 1x90 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 0m
@@ -107,6 +123,8 @@ tests:
       - { series: 'tumen_invariant_violations', values: 1x90 }
       - { series: 'tumen_disk_failed', values: 1x90 }
       - { series: 'tumen_health_reasons{instance="a", code="disk_full", status="critical", node="a"}', values: 1x90 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 0m
@@ -123,6 +141,8 @@ tests:
       - { series: 'tumen_fsync_seconds_bucket{le="1"}', values: 0+100x90 }
       - { series: 'tumen_fsync_seconds_bucket{le="+Inf"}', values: 0+100x90 }
       - { series: 'tumen_health_reasons{instance="a", code="disk_stalled", status="degraded", node="a"}', values: _x20 1x10 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 10m
@@ -143,6 +163,7 @@ tests:
       - *up
       - { series: 'tumen_capacity_used_ratio', values: 0.81x90 }
       - { series: 'tumen_margin_short', values: 1x90 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 4m
@@ -160,6 +181,7 @@ tests:
       - { series: 'tumen_actors_troubled', values: 1x90 }
       - { series: 'tumen_shards_running', values: 3x90 }
       - { series: 'tumen_shards_wanted', values: 4x90 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -178,6 +200,7 @@ tests:
       - { series: 'tumen_call_seconds_count{outcome="ok"}', values: 0+980x90 }
       - { series: 'tumen_call_seconds_count{outcome="timeout"}', values: 0+20x90 }
       - { series: 'tumen_calls_failing_ratio', values: 0.5x90 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -195,6 +218,7 @@ tests:
       - *up
       - { series: 'tumen_health_reasons{instance="a", code="messages_stuck", status="degraded", node=""}', values: 1x3 stale }
       - { series: 'tumen_health_reasons{instance="a", code="dead_letters", status="degraded", node=""}', values: _x5 1x10 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 2m
@@ -216,6 +240,7 @@ tests:
     input_series:
       - *up
       - { series: 'tumen_health_reasons{instance="a", code="restore_unfinished", status="critical", node=""}', values: 1x4 stale }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 0m
@@ -234,8 +259,10 @@ tests:
       - *up
       - { series: 'tumen_health_reasons{instance="a", code="node_away", status="degraded", node="b"}', values: 1x2 stale }
       - { series: 'tumen_health_reasons{instance="a", code="copies_missing", status="degraded", node=""}', values: 1x2 stale }
-      - { series: 'tumen_info{node="b", boot="1"}', values: 1 stale }
-      - { series: 'tumen_info{node="b", boot="2"}', values: _x3 1x20 }
+      - { series: 'tumen_info{cluster="shop", node="b", boot="1"}', values: 1 stale }
+      - { series: 'tumen_info{cluster="shop", node="b", boot="2"}', values: _x3 1x20 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 2m
@@ -251,6 +278,7 @@ tests:
       - { series: 'tumen_health_reasons{instance="a", code="node_left", status="degraded", node=""}', values: 1x90 }
       - { series: 'tumen_lease_held{instance="a"}', values: 0x90 }
       - { series: 'tumen_partitions_unserved{instance="a"}', values: 64x90 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 4m
@@ -264,10 +292,11 @@ tests:
     interval: 1m
     input_series:
       - *up
-      - { series: 'tumen_info{node="b", boot="0"}', values: 1 stale }
-      - { series: 'tumen_info{node="b", boot="1"}', values: _x1 1 stale }
-      - { series: 'tumen_info{node="b", boot="2"}', values: _x2 1 stale }
-      - { series: 'tumen_info{node="b", boot="3"}', values: _x3 1x20 }
+      - { series: 'tumen_info{cluster="shop", node="b", boot="0"}', values: 1 stale }
+      - { series: 'tumen_info{cluster="shop", node="b", boot="1"}', values: _x1 1 stale }
+      - { series: 'tumen_info{cluster="shop", node="b", boot="2"}', values: _x2 1 stale }
+      - { series: 'tumen_info{cluster="shop", node="b", boot="3"}', values: _x3 1x20 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 2m
@@ -285,6 +314,7 @@ tests:
     input_series:
       - *up
       - { series: 'tumen_health_reasons{instance="a", code="clock_skewed", status="degraded", node="b"}', values: 1x90 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -301,6 +331,8 @@ tests:
       - { series: 'tumen_calls_failing_ratio{role="entity", kind="cart", peer="b"}', values: 0.5x90 }
       - { series: 'tumen_calls_failing_keys{role="entity", kind="cart", peer="b"}', values: 1x19 3x10 }
       - { series: 'tumen_health_reasons{instance="a", code="calls_failing", status="degraded", node=""}', values: 1x90 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 15m
@@ -320,6 +352,8 @@ tests:
       - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="a"}', values: 7x19 8+100x20 }
       - { series: 'tumen_work_failures_total{work="effect", kind="order", method="charge", instance="a"}', values: 0+100x19 1900x20 }
       - { series: 'tumen_health_reasons{instance="a", code="work_failing", status="degraded", node=""}', values: 1x19 stale }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="b", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 0m
@@ -343,6 +377,9 @@ tests:
       - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="a"}', values: 1x90 }
       - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="b"}', values: 1x90 }
       - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="c"}', values: 1x90 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="b", cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="c", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -355,6 +392,8 @@ tests:
       - *up
       - { series: 'tumen_work_failing_keys{work="effect", kind="order", method="charge", instance="a"}', values: 3x90 }
       - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="b"}', values: 0+100x90 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="b", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 5m
@@ -367,6 +406,7 @@ tests:
       - *up
       - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="a"}', values: 0+100x90 }
       - { series: 'tumen_work_failures_total{work="effect", kind="order", method="charge", instance="a"}', values: 0+100x90 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 15m
@@ -382,6 +422,8 @@ tests:
       - *up
       - { series: 'tumen_work_rejections_in_a_row{work="effect", kind="order", method="charge", instance="a"}', values: 10+10x90 }
       - { series: 'tumen_work_successes_total{work="effect", kind="order", method="charge", instance="b"}', values: 5x9 6+1x20 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="b", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 1m
@@ -397,6 +439,7 @@ tests:
       - *up
       - { series: 'tumen_paused{what="effects", name=""}', values: 1x70 stale }
       - { series: 'tumen_messages_oldest_seconds', values: 0+60x70 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 59m
@@ -415,6 +458,8 @@ tests:
       - *up
       - { series: 'tumen_backup_age_seconds{instance="a"}', values: 93601+60x9 0+60x9 }
       - { series: 'tumen_backup_age_seconds{instance="b"}', values: 93601+60x9 0+60x9 }
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x200 }
+      - { series: 'tumen_info{instance="b", cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 5m
@@ -429,6 +474,7 @@ tests:
     input_series:
       - *up
       - { series: 'tumen_certificate_expiry_timestamp_seconds', values: 1123200x90 }
+      - { series: 'tumen_info{cluster="shop"}', values: 1x200 }
     promql_expr_test:
       - expr: *firing
         eval_time: 59m
@@ -437,3 +483,84 @@ tests:
         eval_time: 60m
         exp_samples:
           - { labels: '{alertname="TumenCertificateExpires", severity="warning"}', value: 1 }
+
+  - name: one of two clusters in one scrape job dies, and its pods disappear
+    interval: 1m
+    input_series:
+      - { series: 'tumen_info{job="pods", instance="a", cluster="shop"}', values: 1x4 stale }
+      - { series: 'tumen_info{job="pods", instance="b", cluster="billing"}', values: 1x90 }
+    promql_expr_test:
+      - expr: 'group by (alertname, tumen_cluster, namespace) (ALERTS{alertstate="firing"})'
+        eval_time: 4m
+        exp_samples: []
+      - expr: 'group by (alertname, tumen_cluster, namespace) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="TumenClusterDown", tumen_cluster="shop"}', value: 1 }
+      - expr: 'group by (alertname, tumen_cluster, namespace) (ALERTS{alertstate="firing"})'
+        eval_time: 60m
+        exp_samples:
+          - { labels: '{alertname="TumenClusterDown", tumen_cluster="shop"}', value: 1 }
+
+  - name: a working staging cluster with the same name hides no stop in production
+    interval: 1m
+    input_series:
+      - { series: 'tumen_info{job="pods", namespace="production", instance="a", cluster="eu-1", exported_cluster="shop"}', values: 1x90 }
+      - { series: 'tumen_info{job="pods", namespace="staging", instance="b", cluster="eu-1", exported_cluster="shop"}', values: 1x90 }
+      - { series: 'tumen_work_failing_keys{job="pods", namespace="production", instance="a", cluster="eu-1", work="effect", kind="order", method="charge"}', values: 3x90 }
+      - { series: 'tumen_work_successes_total{job="pods", namespace="staging", instance="b", cluster="eu-1", work="effect", kind="order", method="charge"}', values: 0+100x90 }
+    promql_expr_test:
+      - expr: 'group by (alertname, tumen_cluster, namespace) (ALERTS{alertstate="firing"})'
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkStopped", namespace="production", tumen_cluster="shop"}', value: 1 }
+
+  - name: a warning lasts until the page that replaces it fires
+    interval: 1m
+    input_series:
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x90 }
+      - { series: 'tumen_work_failing_keys{instance="a", work="effect", kind="order", method="charge"}', values: 1x4 3x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkFailing", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - { labels: '{alertname="TumenWorkStopped", severity="critical"}', value: 1 }
+
+  - name: a node in a scrape job with another name is down
+    interval: 1m
+    input_series:
+      - { series: 'up{job="pods", instance="a"}', values: 1x90 }
+      - { series: 'up{job="pods", instance="b"}', values: 1 0x90 }
+      - { series: 'up{job="pods", instance="not-tumen"}', values: 0x90 }
+      - { series: 'tumen_info{job="pods", instance="a", cluster="shop"}', values: 1x90 }
+      - { series: 'tumen_info{job="pods", instance="b", cluster="shop"}', values: 1 stale }
+    promql_expr_test:
+      - expr: 'group by (alertname, instance) (ALERTS{alertstate="firing"})'
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="TumenNodeDown", instance="b"}', value: 1 }
+
+  - name: pods crash one after the other, and return under new names
+    interval: 1m
+    input_series:
+      - { series: 'tumen_info{instance="b", cluster="shop", node="b"}', values: 1 1 stale }
+      - { series: 'tumen_info{instance="c", cluster="shop", node="c"}', values: _ 1 1 stale }
+      - { series: 'tumen_info{instance="d", cluster="shop", node="d"}', values: _ _ 1x90 }
+      - { series: 'tumen_node_lost{instance="b", node="a", boot="1"}', values: _ 1 stale }
+      - { series: 'tumen_node_lost{instance="c", node="b", boot="2"}', values: _ _ 1 stale }
+      - { series: 'tumen_node_lost{instance="d", node="c", boot="3"}', values: _x3 1x9 stale }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 2m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="TumenNodeRestarts", severity="warning"}', value: 1 }
+      - expr: *firing
+        eval_time: 15m
+        exp_samples: []

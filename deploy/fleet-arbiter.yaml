@@ -86,6 +86,8 @@ spec:
             # The node records its running handlers here. After a restart, the cluster can then block the code that crashed the container.
             - { name: XDG_RUNTIME_DIR, value: /var/lib/tumen }
             - { name: TUMEN_HTTP_ADDR, value: ":8080" }
+            # With this lease, a stall of 3 s in one pod interrupts no job on the other. A crashed pod's jobs move correspondingly later.
+            - { name: TUMEN_LEASE, value: 5s }
             - { name: TUMEN_STOP_DELAY, value: 5s }
             - { name: TUMEN_STOP_DEADLINE, value: 60s }
             # Must be longer than a pod's start time, minReadySeconds and the stop delay combined.
@@ -99,7 +101,8 @@ spec:
             - { name: TUMEN_HTTP_TOKEN_FILE, value: /etc/tumen/token }
           ports: [{ name: cluster, containerPort: 7100 }, { name: http, containerPort: 8080 }]
           # `actors=tried` stops a rollout whose workers or children can't start.
-          # `arbiter=may-fail` keeps the pods in the service while the API server is unreachable. Only calls to actors fail in that time.
+          # `arbiter=may-fail` keeps a pod in the service while the API server is unreachable, or the other pod has crashed.
+          # Only calls to actors fail in that time.
           readinessProbe: { httpGet: { path: "/ready?actors=tried&arbiter=may-fail", port: 8080 }, periodSeconds: 2 }
           livenessProbe: { httpGet: { path: /health, port: 8080 }, timeoutSeconds: 5, failureThreshold: 6 }
           # There is no CPU limit, because throttling delays each call and each renewal of the lease.

@@ -153,6 +153,35 @@ async fn a_pod_that_is_cut_off_alone_fails_its_probe() {
 }
 
 #[tokio::test]
+async fn the_survivor_of_a_crash_passes_its_probe_throughout() {
+    let cluster = TestCluster::new(2).seed(1).fleet().arbiter().start(setup).await;
+    let pods = leader_first(&cluster, 2);
+    let probe = async || http(&cluster, pods[1], "GET /ready?arbiter=may-fail", &[], "").await;
+    sleep(WINDOW).await;
+
+    cluster.crash(pods[0]).await;
+    let mut has_waited = false;
+    for _ in 0..15 * WINDOW.as_secs() {
+        let (status, text) = probe().await;
+        assert_eq!(status, 200, "{text}");
+        has_waited |= cluster.node(pods[1]).not_ready().is_some();
+        sleep(SECOND / 5).await;
+    }
+    assert!(has_waited);
+    assert_eq!(cluster.node(pods[1]).not_ready(), None);
+}
+
+#[tokio::test]
+async fn a_pod_that_reads_the_renewals_of_others_fails_its_probe() {
+    let cluster = TestCluster::new(2).seed(1).fleet().arbiter().start(setup).await;
+    let pod = leader_first(&cluster, 2)[1];
+
+    cluster.split(&[pod]);
+    sleep(2 * WINDOW).await;
+    assert_eq!(http(&cluster, pod, "GET /ready?arbiter=may-fail", &[], "").await.0, 503);
+}
+
+#[tokio::test]
 async fn a_release_with_wrong_credentials_fails_its_probe() {
     let arbiter = TestArbiter::default();
     let shared = arbiter.clone();

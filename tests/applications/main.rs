@@ -39,6 +39,7 @@ mod http_lookups;
 mod http_schemas;
 mod identities;
 mod indexes;
+mod jobs;
 mod kept_decoded;
 mod kept_state;
 mod later_replies;

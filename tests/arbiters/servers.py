@@ -176,7 +176,7 @@ class Pod(Process):
 
     numbers = itertools.count(1)
 
-    def __init__(self, variables):
+    def __init__(self, variables, example="fleet"):
         number = next(self.numbers)
         name = f"pod-{number}"
         self.http = f"127.0.0.1:{8000 + number}"
@@ -198,7 +198,7 @@ class Pod(Process):
         for key, secret in ("TUMEN_COOKIE_FILE", cookie), ("TUMEN_HTTP_TOKEN_FILE", TOKEN):
             Path(paths[key]).write_text(secret)
             Path(paths[key]).chmod(0o440)
-        program = Path(os.environ["TARGET_DIR"], "debug/examples/fleet")
+        program = Path(os.environ["TARGET_DIR"], "debug/examples", example)
         super().__init__(name, ["unshare", "--uts", "--mount", "sh", "-c", script, program], variables)
 
     def prepare_mounts(self):
@@ -231,9 +231,12 @@ class Pod(Process):
         return self.command("doctor")
 
     def command(self, line):
+        return self.run_command(line).stdout
+
+    def run_command(self, line):
         words = [Path(os.environ["TARGET_DIR"], "debug/tumen"), *line.split()]
         variables = ENVIRONMENT | {"TUMEN_HTTP": f"http://{self.http}", "TUMEN_HTTP_TOKEN": TOKEN}
-        return subprocess.run(words, env=variables, capture_output=True, text=True, timeout=60).stdout
+        return subprocess.run(words, env=variables, capture_output=True, text=True, timeout=60)
 
     def wait_for_log(self, text):
         wait_for(f"{text!r} in the log of {self.name}", lambda: text in self.log.read_text())

@@ -1,6 +1,7 @@
 //! Each sort of background work, with each fault, for all keys and for one: health and metrics show it, and then recover.
 
 mod application;
+mod incidents;
 
 use std::cell::Cell;
 use std::time::{Duration, SystemTime};
@@ -118,6 +119,13 @@ async fn check_one_key(cluster: &TestCluster, switch: &Switch, sort: Sort, fault
 async fn check_rejections(cluster: &TestCluster, switch: &Switch, sort: Sort) {
     switch.set(Fault::Rejects, None);
     pass(cluster, SHOWS_WITHIN).await;
+
+    if sort == Sort::ChildSchedule {
+        // tumen retries such a run, whatever its error.
+        let text = reason(&cluster.node(0), "work_failing");
+        assert!(text.contains("the card is declined"), "{text}");
+        return;
+    }
 
     assert_healthy(cluster, "with rejections");
     assert!(total(cluster, "tumen_work_rejections_total", sort).await >= 10);
@@ -239,6 +247,35 @@ async fn failing_calls_name_their_key_and_count_their_keys() {
         let counts = samples(&cluster, "tumen_calls_failing_keys", "kind=\"order\"").await;
         assert_eq!(counts.into_iter().max(), Some(keys));
     }
+}
+
+#[tokio::test]
+async fn one_bad_key_of_a_worker_or_a_child_is_told_from_an_outage() {
+    let (cluster, switch) = start(&[]).await;
+    let node = cluster.node(0);
+    switch.set(Fault::FailsQuickly, None);
+    for _ in 0..200 {
+        drop(node.worker::<application::Cache>("ann").handle().await);
+        drop(node.shard::<application::Feed>("feeds", "ann").handle().await);
+        sleep(SECOND / 20).await;
+    }
+
+    for kind in ["cache", "feed"] {
+        assert_eq!(samples(&cluster, "tumen_calls_failing_keys", &format!("kind=\"{kind}\"")).await, [1]);
+    }
+}
+
+#[tokio::test]
+async fn pods_that_crash_are_counted_and_those_of_a_deploy_are_not() {
+    let cluster = TestCluster::new(3).seed(1).fleet().start(|node| node.partitions(1)).await;
+    cluster.rolling_restart().await;
+    assert_eq!(samples(&cluster, "tumen_node_lost", "").await, [0; 0]);
+
+    let crashed = cluster.numbers()[0];
+    cluster.crash(crashed).await;
+    cluster.forget_node(crashed);
+    sleep(15 * SECOND).await;
+    assert_eq!(samples(&cluster, "tumen_node_lost", "").await, [1, 1]);
 }
 
 /// Lets time pass, and the nodes exchange their reports afterwards.

@@ -41,6 +41,7 @@ mod histories;
 mod idempotency_keys;
 mod identifiers;
 mod indexes;
+mod job_storm;
 mod kinds;
 mod kinds_on_disk;
 mod labels;

@@ -8,6 +8,7 @@ use tumen::EffectContext;
 use tumen::entity::Projected;
 use tumen::prelude::*;
 use tumen::supervision::Watchdog;
+use tumen::tasks::TaskContext;
 use tumen::testing::TestCluster;
 
 use crate::SECOND;
@@ -28,10 +29,15 @@ pub(super) enum Sort {
     Message,
     /// A task without a watchdog would also be reported as a task, so a timer ends the instance.
     Restart,
+    /// A sharded job without a watchdog, which never reports a success.
+    EndlessJob,
+    ScheduledJob,
 }
 
 impl Sort {
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 12] = [
+        Self::EndlessJob,
+        Self::ScheduledJob,
         Self::EntitySchedule,
         Self::EntityTimer,
         Self::ChildSchedule,
@@ -48,6 +54,8 @@ impl Sort {
         match self {
             Self::ChildSchedule | Self::ChildTimer | Self::Task | Self::Restart => "feed",
             Self::WorkerTimer => "cache",
+            Self::EndlessJob => "consumer",
+            Self::ScheduledJob => "report",
             _ => "order",
         }
     }
@@ -61,6 +69,8 @@ impl Sort {
             Self::Projection => ("projection", "rows"),
             Self::Message => ("message", "handle"),
             Self::Restart => ("restart", ""),
+            Self::EndlessJob => ("task", "run"),
+            Self::ScheduledJob => ("schedule", "run"),
         }
     }
 
@@ -220,7 +230,7 @@ impl Order {
     }
 }
 
-struct Feed {
+pub(super) struct Feed {
     name: String,
 }
 
@@ -249,7 +259,7 @@ impl Feed {
         Ok(Self { name })
     }
 
-    async fn handle(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
+    pub(super) async fn handle(&mut self, cx: &mut ChildContext<Self>) -> Result<()> {
         cx.get::<Switch>()?.work(&self.name).await
     }
 
@@ -276,7 +286,7 @@ async fn consume(
 }
 
 #[derive(Default)]
-struct Cache;
+pub(super) struct Cache;
 
 #[tumen::worker("cache")]
 impl Cache {
@@ -287,9 +297,21 @@ impl Cache {
         Ok(())
     }
 
-    async fn handle(&mut self, cx: &mut Context<Self>) -> Result<()> {
+    pub(super) async fn handle(&mut self, cx: &mut Context<Self>) -> Result<()> {
         cx.get::<Switch>()?.work(cx.partition_name()).await
     }
+}
+
+async fn run_endless<T>(cx: TaskContext<T>) -> Result<()> {
+    while !cx.is_stopping() {
+        cx.node_handle().resource::<Switch>()?.work(&cx.name().to_string()).await?;
+        drop(tokio::time::timeout(SECOND, cx.stopping()).await);
+    }
+    Ok(())
+}
+
+async fn run_once<T>(cx: TaskContext<T>) -> Result<()> {
+    cx.node_handle().resource::<Switch>()?.work(&cx.name().to_string()).await
 }
 
 /// Starts three nodes that run these sorts of work.
@@ -297,7 +319,13 @@ pub(super) async fn start(sorts: &[Sort]) -> (TestCluster, Switch) {
     let switch = Switch { sorts: sorts.to_vec(), ..Switch::default() };
     let provided = switch.clone();
     let setup = move |node: tumen::Builder| {
-        let node = node.partitions(6).provide(provided.clone());
+        let mut node = node.partitions(6).provide(provided.clone());
+        if provided.has(Sort::EndlessJob) {
+            node = node.sharded_task("consumer", 6, run_endless);
+        }
+        if provided.has(Sort::ScheduledJob) {
+            node = node.scheduled_task("report", PERIOD, run_once);
+        }
         node.register::<Order>().register::<Cache>().register::<Feed>().shards::<Feed>("feeds", 4, ())
     };
     let cluster = TestCluster::new(3).seed(1).start(setup).await;

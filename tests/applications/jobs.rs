@@ -1,0 +1,376 @@
+//! What operators see of jobs and do with them, and how jobs behave in deploys.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, SystemTime};
+
+use tokio::time::sleep;
+use tumen::prelude::*;
+use tumen::tasks::{Job, JobForm, JobState, RunOutcome, ScheduledRun, TaskContext};
+use tumen::testing::TestCluster;
+use tumen::{Builder, Schedule};
+use tumen_core::cluster::feature::Feature;
+
+use crate::http_client::HttpClient;
+use crate::{SECOND, assert_fails};
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// What the functions have done, and what they do next.
+#[derive(Clone, Default)]
+struct World(Arc<Mutex<WorldState>>);
+
+#[derive(Default)]
+struct WorldState {
+    /// The names of the instances whose futures exist.
+    running: Vec<String>,
+    /// The saved value that each instance has found.
+    found: Vec<(String, u32)>,
+    /// The due time and the number of each attempt.
+    attempts: Vec<(SystemTime, u32)>,
+    completed: u32,
+    run_takes: Duration,
+    error: Option<&'static str>,
+}
+
+impl World {
+    fn with<T>(&self, read: impl FnOnce(&mut WorldState) -> T) -> T {
+        read(&mut self.0.lock().unwrap())
+    }
+
+    fn running(&self) -> usize {
+        self.with(|state| state.running.len())
+    }
+}
+
+async fn count_starts<T>(cx: TaskContext<T>) -> Result<()> {
+    let world = cx.node_handle().resource::<World>()?;
+    let name = cx.name().to_string();
+    let starts = cx.saved()?.unwrap_or(0);
+    world.with(|state| state.found.push((name.clone(), starts)));
+    world.with(|state| state.running.push(name.clone()));
+    let _guard = scopeguard::guard((), |()| world.with(|state| state.running.retain(|it| *it != name)));
+
+    cx.save(&(starts + 1)).await?;
+    cx.stopping().await;
+    Ok(())
+}
+
+async fn report(cx: TaskContext<ScheduledRun>) -> Result<()> {
+    let world = cx.node_handle().resource::<World>()?;
+    world.with(|state| state.attempts.push((cx.scheduled_run().due(), cx.scheduled_run().attempt())));
+    sleep(world.with(|state| state.run_takes)).await;
+    match world.with(|state| state.error) {
+        Some("panic") => panic!("out of bounds"),
+        Some(error) => return Err(Error::rejected(error)),
+        None => world.with(|state| state.completed += 1),
+    }
+    Ok(())
+}
+
+type Declare = fn(Builder) -> Builder;
+
+const SINGLETON: Declare = |node| node.singleton_task("job", count_starts);
+const SHARDED: Declare = |node| node.sharded_task("job", 4, count_starts);
+const HOURLY: Declare = |node| node.scheduled_task("job", HOUR, report);
+
+fn setup(world: &World, declare: Declare) -> impl Fn(Builder) -> Builder + Send + Sync + use<> {
+    let world = world.clone();
+    move |node| declare(node.partitions(1).provide(world.clone()))
+}
+
+async fn start(nodes: usize, declare: Declare) -> (TestCluster, World) {
+    let world = World::default();
+    let cluster = TestCluster::new(nodes).seed(1).disks().start(setup(&world, declare)).await;
+    sleep(5 * SECOND).await;
+    (cluster, world)
+}
+
+async fn deploy(cluster: &TestCluster, world: &World, declare: Declare) {
+    cluster.deploy(setup(world, declare));
+    cluster.rolling_restart().await;
+    sleep(10 * SECOND).await;
+}
+
+fn job(cluster: &TestCluster) -> Job {
+    cluster.any_node().admin().job("job").unwrap()
+}
+
+fn host(cluster: &TestCluster) -> usize {
+    cluster.number_of(&job(cluster).nodes[0].parse().unwrap())
+}
+
+fn outcomes(cluster: &TestCluster) -> Vec<RunOutcome> {
+    job(cluster).history.iter().map(|run| run.outcome).collect()
+}
+
+fn health(cluster: &TestCluster) -> String {
+    let reasons = cluster.any_node().health().reasons.clone();
+    reasons.iter().map(|reason| format!("{}: {reason}\n", reason.code())).collect()
+}
+
+async fn run_by_hand(cluster: &TestCluster) -> RunOutcome {
+    let node = cluster.any_node();
+    let request = node.admin().run_job("job").await.unwrap();
+    node.admin().wait_for_run("job", request).await.unwrap().outcome
+}
+
+#[tokio::test]
+async fn a_deploy_changes_the_form_and_a_rollback_finds_the_saved_state() {
+    let (cluster, world) = start(3, SHARDED).await;
+    assert_eq!(world.running(), 4);
+
+    deploy(&cluster, &world, SINGLETON).await;
+    assert_eq!(world.with(|state| state.running.clone()), ["job"]);
+    assert_eq!(job(&cluster).form, JobForm::Singleton);
+    assert_eq!(health(&cluster), "");
+
+    world.with(|state| state.found.clear());
+    deploy(&cluster, &world, SHARDED).await;
+    assert_eq!(world.running(), 4);
+    assert_eq!(job(&cluster).shards, Some(4));
+    deploy(&cluster, &world, SINGLETON).await;
+
+    let found = world.with(|state| state.found.clone());
+    assert!(found.iter().all(|(_, starts)| *starts > 0), "{found:?}");
+    assert_eq!(world.running(), 1);
+}
+
+#[tokio::test]
+async fn a_pod_with_another_form_passes_the_rollout_probe() {
+    for (before, after) in [(SHARDED, SINGLETON), (SINGLETON, SHARDED)] {
+        let world = World::default();
+        let cluster = TestCluster::new(2).seed(1).fleet().arbiter().start(setup(&world, before)).await;
+        sleep(5 * SECOND).await;
+        let running = world.running();
+
+        cluster.deploy(setup(&world, after));
+        let client = HttpClient::at(&cluster, cluster.add_node().await);
+        client.send("GET /ready?actors=tried", "").await;
+        sleep(20 * SECOND).await;
+
+        let (status, text) = client.send("GET /ready?actors=tried", "").await;
+        assert_eq!(status, 200, "{text}");
+        assert_eq!(world.running(), running);
+    }
+}
+
+#[tokio::test]
+async fn a_run_in_progress_finishes_during_a_stop() {
+    let (cluster, world) = start(3, |node| HOURLY(node).stop_deadline(60 * SECOND)).await;
+    world.with(|state| state.run_takes = 30 * SECOND);
+    cluster.any_node().admin().run_job("job").await.unwrap();
+    sleep(SECOND).await;
+
+    cluster.stop(host(&cluster)).await;
+    sleep(5 * SECOND).await;
+    assert_eq!(outcomes(&cluster), [RunOutcome::Succeeded]);
+    assert_eq!(world.with(|state| state.attempts.len()), 1);
+}
+
+#[tokio::test]
+async fn a_run_that_is_aborted_at_its_last_attempt_is_reported() {
+    let declare: Declare = |node| HOURLY(node).task_attempts("job", 1).task_stop_within("job", SECOND);
+    let (cluster, world) = start(3, declare).await;
+    world.with(|state| state.run_takes = 600 * SECOND);
+    cluster.advance(HOUR + 10 * SECOND).await;
+
+    cluster.any_node().admin().move_child("job").await.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(outcomes(&cluster), [RunOutcome::GivenUp]);
+    assert!(health(&cluster).contains("work_failing"), "{}", health(&cluster));
+}
+
+#[tokio::test]
+async fn a_failing_job_is_reported_through_restarts_until_a_manual_run_succeeds() {
+    let (cluster, world) = start(3, HOURLY).await;
+    world.with(|state| state.error = Some("no password"));
+    cluster.advance(HOUR + 300 * SECOND).await;
+
+    cluster.restart_all().await;
+    sleep(5 * SECOND).await;
+    assert!(health(&cluster).contains("no password"), "{}", health(&cluster));
+    assert_eq!(job(&cluster).state, JobState::Failing);
+    assert_eq!(run_by_hand(&cluster).await, RunOutcome::Failed);
+
+    world.with(|state| state.error = None);
+    assert_eq!(run_by_hand(&cluster).await, RunOutcome::Succeeded);
+    sleep(3 * SECOND).await;
+    assert_eq!(health(&cluster), "");
+
+    // The manual attempts have repeated the failed run, so that run is complete.
+    let attempts = world.with(|state| state.attempts.clone());
+    assert!(attempts.iter().all(|(due, _)| *due == attempts[0].0), "{attempts:?}");
+    assert_eq!(outcomes(&cluster), [RunOutcome::Succeeded]);
+    assert_eq!(job(&cluster).history[0].attempts as usize, attempts.len());
+}
+
+#[tokio::test]
+async fn a_run_that_becomes_too_late_after_a_failure_is_reported() {
+    let declare: Declare =
+        |node| node.scheduled_task("job", Schedule::every(HOUR).skip_if_later_than(5 * SECOND), report);
+    let (cluster, world) = start(1, declare).await;
+    world.with(|state| state.error = Some("panic"));
+    cluster.advance(HOUR + 60 * SECOND).await;
+    sleep(3 * SECOND).await;
+
+    assert_eq!(outcomes(&cluster), [RunOutcome::GivenUp]);
+    assert!(health(&cluster).contains("out of bounds"), "{}", health(&cluster));
+}
+
+#[tokio::test]
+async fn a_manual_run_waits_for_the_present_one_and_shifts_nothing() {
+    let (cluster, world) = start(1, HOURLY).await;
+    let due = job(&cluster).due_ms;
+    world.with(|state| state.run_takes = 10 * SECOND);
+    cluster.node(0).admin().run_job("job").await.unwrap();
+    sleep(SECOND).await;
+
+    assert_eq!(run_by_hand(&cluster).await, RunOutcome::Succeeded);
+    let job = job(&cluster);
+    assert_eq!(job.due_ms, due);
+    assert_eq!(job.history.len(), 2);
+    assert!(job.history[0].end_ms <= job.history[1].start_ms, "{job:?}");
+
+    let (_, metrics) = HttpClient::of(&cluster).send("GET /metrics", "").await;
+    let expected = format!("tumen_job_due_timestamp_seconds{{name=\"job\"}} {}", due.unwrap() / 1000);
+    assert!(metrics.contains(&expected), "{metrics}");
+    assert!(!metrics.contains("work=\"task\""), "{metrics}");
+}
+
+#[tokio::test]
+async fn the_history_is_bounded_and_a_run_costs_two_writes() {
+    let (cluster, world) = start(1, |node| node.scheduled_task("job", SECOND, report)).await;
+    let name = tumen::names::Name::new("job").unwrap();
+    let directory = tumen_core::names::directory_of(&name);
+    let entries = || cluster.node(0).runtime().names().table().position(directory).sequence;
+
+    for error in [None, Some("no password")] {
+        world.with(|state| state.error = error);
+        let entries_before = entries();
+        world.with(|state| state.attempts.clear());
+        sleep(40 * SECOND).await;
+
+        let attempts = world.with(|state| state.attempts.len()) as u64;
+        // An attempt that fails is stored with the next one, and each fifth gives its run up.
+        let expected = if error.is_none() { 2 * attempts } else { attempts + attempts / 5 };
+        assert!(entries() - entries_before <= expected + 2, "{} for {attempts}", entries() - entries_before);
+    }
+    assert_eq!(job(&cluster).history.len(), 10);
+}
+
+#[tokio::test]
+async fn a_pause_survives_a_deploy_and_a_restart_of_all_pods() {
+    let world = World::default();
+    let cluster = TestCluster::new(2).seed(1).fleet().arbiter().start(setup(&world, SHARDED)).await;
+    sleep(5 * SECOND).await;
+
+    let paused = cluster.any_node().admin().pause_job("job").await.unwrap();
+    assert_eq!(paused.state, JobState::Paused);
+    assert_eq!(world.running(), 0);
+
+    deploy(&cluster, &world, SINGLETON).await;
+    cluster.restart_all().await;
+    sleep(10 * SECOND).await;
+    assert_eq!(world.with(|state| state.found.len()), 4);
+    let (_, metrics) = HttpClient::of(&cluster).send("GET /metrics", "").await;
+    assert!(metrics.contains("tumen_paused{what=\"job\",name=\"job\"} 1"), "{metrics}");
+    assert_eq!(outcomes(&cluster), [RunOutcome::Interrupted; 4]);
+
+    let resumed = cluster.any_node().admin().resume_job("job").await.unwrap();
+    assert_eq!(resumed.state, JobState::Running);
+    assert_eq!(world.running(), 1);
+}
+
+#[tokio::test]
+async fn the_history_of_an_endless_job_names_each_exit() {
+    let (cluster, _) = start(3, SINGLETON).await;
+    cluster.any_node().admin().move_child("job").await.unwrap();
+    sleep(SECOND).await;
+    cluster.crash(host(&cluster)).await;
+    sleep(15 * SECOND).await;
+
+    assert_eq!(outcomes(&cluster), [RunOutcome::Interrupted, RunOutcome::NodeLost, RunOutcome::Running]);
+}
+
+#[tokio::test]
+async fn only_an_undeclared_job_is_removed_with_the_state_of_all_its_forms() {
+    let (cluster, world) = start(3, SHARDED).await;
+    deploy(&cluster, &world, SINGLETON).await;
+    assert_fails(cluster.any_node().admin().remove_job("job").await, "a member declares the job");
+
+    deploy(&cluster, &world, |node| node).await;
+    assert!(health(&cluster).contains("tumen jobs remove job"), "{}", health(&cluster));
+    assert_eq!(job(&cluster).state, JobState::Undeclared);
+
+    cluster.any_node().admin().remove_job("job").await.unwrap();
+    sleep(5 * SECOND).await;
+    assert_eq!(cluster.any_node().admin().jobs(), []);
+    assert_eq!(cluster.any_node().runtime().names().table().select_meta(b"", 10), []);
+    assert_eq!(health(&cluster), "");
+}
+
+#[tokio::test]
+async fn a_stopped_singleton_is_reported_until_an_operator_starts_it() {
+    let (cluster, world) = start(3, SINGLETON).await;
+    let node = cluster.any_node();
+    node.terminate_child("job").await.unwrap();
+    sleep(5 * SECOND).await;
+    assert!(health(&cluster).contains("actor_stopped"), "{}", health(&cluster));
+    assert_eq!(job(&cluster).state, JobState::Stopped);
+
+    node.admin().restart_actor(tumen::supervision::ActorId::child("job")).await.unwrap();
+    sleep(10 * SECOND).await;
+    assert_eq!(world.running(), 1);
+    assert_eq!(health(&cluster), "");
+}
+
+#[tokio::test]
+async fn impossible_orders_are_rejected() {
+    let (cluster, _) = start(1, |node| HOURLY(node).singleton_task("importer", count_starts)).await;
+    let node = cluster.node(0);
+    assert_fails(node.admin().run_job("importer").await, "has no schedule");
+    assert_fails(node.admin().pause_job("nothing").await, "there is no job");
+    node.admin().pause_job("job").await.unwrap();
+    assert_fails(node.admin().run_job("job").await, "is paused");
+
+    let (cluster, world) = start(1, |node| SINGLETON(node).hide_feature(Feature::Jobs)).await;
+    assert_fails(cluster.node(0).admin().pause_job("job").await, "needs tumen 0.1.14");
+    assert_eq!(world.running(), 1);
+    assert_eq!(job(&cluster).state, JobState::Running);
+
+    let node = || Node::builder("shop", "node-1").listen("127.0.0.1:0");
+    assert_fails(SINGLETON(node()).task_attempts("job", 3).start().await, "only a `scheduled_task`");
+    assert_fails(HOURLY(node()).task_attempts("job", 0).start().await, "at least 1");
+    assert_fails(HOURLY(node()).task_requires("job", "two words").start().await, "invalid labels");
+    assert_fails(node().task_never_rebalanced("job").start().await, "is not declared");
+}
+
+#[tokio::test]
+async fn a_job_runs_only_on_nodes_with_its_labels() {
+    let world = World::default();
+    let declare: Declare = |node| SHARDED(node).task_requires("job", "gpu");
+    let cluster = TestCluster::new(3).seed(1).labels(2, &["gpu"]).start(setup(&world, declare)).await;
+    sleep(5 * SECOND).await;
+
+    assert_eq!(world.running(), 4);
+    assert_eq!(job(&cluster).nodes, [cluster.node(2).name().to_string()]);
+}
+
+#[tokio::test]
+async fn the_error_of_a_job_has_its_causes() {
+    #[derive(Debug, thiserror::Error)]
+    #[error("db error")]
+    struct DbError(#[source] std::io::Error);
+
+    async fn log_in(_: TaskContext) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        Err(DbError(std::io::Error::other("password authentication failed")).into())
+    }
+    let (cluster, _) = start(1, |node| node.singleton_task("job", log_in)).await;
+    sleep(40 * SECOND).await;
+
+    let expected = "only on node-0, only for \"job\"): db error: password authentication failed";
+    let expected = expected.replace("node-0", cluster.node(0).name().as_str());
+    assert!(health(&cluster).contains(&expected), "{}", health(&cluster));
+    assert!(!health(&cluster).contains("the worker failed"), "{}", health(&cluster));
+    assert_eq!(job(&cluster).state, JobState::Failing);
+}
