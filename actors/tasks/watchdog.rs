@@ -104,3 +104,25 @@ impl Watchdog {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_time_for_which_a_task_blocks_its_thread_counts() {
+        let steps = AtomicU64::new(0);
+        let task = async {
+            loop {
+                steps.fetch_add(1, Ordering::Relaxed);
+                std::thread::sleep(Duration::from_millis(200));
+                tokio::task::yield_now().await;
+            }
+        };
+
+        let watchdog = Watchdog::new(Duration::from_millis(300));
+        assert!(watchdog.watch(task, || false, || ()).await.is_err());
+        // Each of the eight checks would wait for at least one step.
+        assert!(steps.into_inner() < u64::from(CHECKS));
+    }
+}

@@ -323,16 +323,19 @@ impl FailingWork {
 impl fmt::Display for FailingWork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { work, kind, method, count, seconds, keys, error, node, .. } = self;
-        write!(f, "{} ({count} times in {seconds} s, ", Self::name_of(work, kind, method))?;
+        write!(f, "{} ({count} times in {seconds} s", Self::name_of(work, kind, method))?;
         if let Some(node) = node {
-            write!(f, "only on {node}, ")?;
+            write!(f, ", only on {node}")?;
         }
 
-        let key = keys.last().map_or("", String::as_str);
-        match keys.len() {
-            0 | 1 => write!(f, "only for {key:?}): {error}"),
-            _ => write!(f, "for several keys, such as {key:?}): {error}"),
+        match keys.as_slice() {
+            // The key of a job is its name.
+            [key] if key == kind => {}
+            [] => {}
+            [key] => write!(f, ", only for {key:?}")?,
+            [.., key] => write!(f, ", for several keys, such as {key:?}")?,
         }
+        write!(f, "): {error}")
     }
 }
 

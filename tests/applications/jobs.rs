@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::sleep;
 use tumen::prelude::*;
 use tumen::tasks::{Job, JobForm, JobState, RunOutcome, ScheduledRun, TaskContext};
-use tumen::testing::TestCluster;
+use tumen::testing::{Operation, TestCluster};
 use tumen::{Builder, Schedule};
 use tumen_core::cluster::feature::Feature;
 
@@ -145,8 +145,11 @@ async fn a_pod_with_another_form_passes_the_rollout_probe() {
 
         cluster.deploy(setup(&world, after));
         let client = HttpClient::at(&cluster, cluster.add_node().await);
-        client.send("GET /ready?actors=tried", "").await;
-        sleep(20 * SECOND).await;
+        // The trials begin with the first probe of a serving node.
+        for _ in 0..10 {
+            client.send("GET /ready?actors=tried", "").await;
+            sleep(SECOND).await;
+        }
 
         let (status, text) = client.send("GET /ready?actors=tried", "").await;
         assert_eq!(status, 200, "{text}");
@@ -186,6 +189,7 @@ async fn a_failing_job_is_reported_through_restarts_until_a_manual_run_succeeds(
     world.with(|state| state.error = Some("no password"));
     cluster.advance(HOUR + 300 * SECOND).await;
 
+    cluster.kill_all().await;
     cluster.restart_all().await;
     sleep(5 * SECOND).await;
     assert!(health(&cluster).contains("no password"), "{}", health(&cluster));
@@ -268,13 +272,14 @@ async fn a_pause_survives_a_deploy_and_a_restart_of_all_pods() {
     assert_eq!(paused.state, JobState::Paused);
     assert_eq!(world.running(), 0);
 
+    let starts = world.with(|state| state.found.len());
     deploy(&cluster, &world, SINGLETON).await;
-    cluster.restart_all().await;
+    cluster.operate(Operation::RecreateDeploy).await;
     sleep(10 * SECOND).await;
-    assert_eq!(world.with(|state| state.found.len()), 4);
+    assert_eq!(world.with(|state| state.found.len()), starts);
     let (_, metrics) = HttpClient::of(&cluster).send("GET /metrics", "").await;
     assert!(metrics.contains("tumen_paused{what=\"job\",name=\"job\"} 1"), "{metrics}");
-    assert_eq!(outcomes(&cluster), [RunOutcome::Interrupted; 4]);
+    assert_eq!(outcomes(&cluster), vec![RunOutcome::Interrupted; starts]);
 
     let resumed = cluster.any_node().admin().resume_job("job").await.unwrap();
     assert_eq!(resumed.state, JobState::Running);
@@ -368,7 +373,7 @@ async fn the_error_of_a_job_has_its_causes() {
     let (cluster, _) = start(1, |node| node.singleton_task("job", log_in)).await;
     sleep(40 * SECOND).await;
 
-    let expected = "only on node-0, only for \"job\"): db error: password authentication failed";
+    let expected = "only on node-0): db error: password authentication failed";
     let expected = expected.replace("node-0", cluster.node(0).name().as_str());
     assert!(health(&cluster).contains(&expected), "{}", health(&cluster));
     assert!(!health(&cluster).contains("the worker failed"), "{}", health(&cluster));

@@ -17,7 +17,9 @@ class Jobs(unittest.TestCase):
 
     def setUp(self):
         self.name = self.id().rpartition(".")[2]
-        self.events = FOLDER / f"{self.name}.events"
+        # The pods can write to no other shared folder.
+        self.events = FOLDER / "run" / f"{self.name}.events"
+        self.events.parent.mkdir(exist_ok=True)
         self.events.touch()
         self.behaviour = FOLDER / f"{self.name}.behaviour"
         self.pods = []
@@ -30,7 +32,7 @@ class Jobs(unittest.TestCase):
     def add_pod(self, form):
         variables = {
             "FORM": form,
-            "EVENTS": str(self.events),
+            "EVENTS": f"/var/run/{self.events.name}",
             "BEHAVIOUR": str(self.behaviour),
             "TUMEN_CLUSTER": self.name,
             "TUMEN_ARBITER": self.server.url,

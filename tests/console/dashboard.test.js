@@ -2,10 +2,12 @@
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
-import { readFileSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
+import { tmpdir } from "node:os";
 import { test } from "node:test";
 
+import { freeAddresses } from "./cluster.js";
 import { checkViews, eventually, open, shows, start } from "./support.js";
 
 const get = async (url) => (await fetch(url)).json();
@@ -284,4 +286,30 @@ test("a failover has its arrow although a frame has shown the primary as lost", 
 test("every health reason has advice", () => {
   const codes = source("core/cluster/health/reason.rs").match(/fn code\(.*?\n {4}}/s)[0].match(/(?<=")\w+(?=")/g);
   assert.deepEqual(codes.filter((code) => !source("src/http/health/console/health.js").includes(` ${code}: "`)), []);
+});
+
+test("the table of jobs marks a failing job, and follows the commands", async (t) => {
+  const [listenAt, http] = await freeAddresses(2);
+  const folder = mkdtempSync(`${tmpdir()}/tumen-jobs-`);
+  t.after(() => rmSync(folder, { recursive: true }));
+  const variables = { FORM: "scheduled", EVENTS: `${folder}/events`, BEHAVIOUR: `${folder}/behaviour` };
+  start(t, "examples/jobs_under_test", [], { ...variables, TUMEN_LISTEN: listenAt, TUMEN_HTTP_ADDR: http, TUMEN_BOOTSTRAP_EXPECT: "1" });
+  const exitCode = async (...args) => (await once(start(t, "tumen", ["jobs", ...args, "--http", http]), "exit"))[0];
+  await eventually(async () => assert.equal((await get(`http://${http}/cluster/jobs/job`)).state, "idle"));
+  const page = await open(t, `http://${http}/`);
+  await shows(page, "jobs-table", /job\s+every 1 h\s+idle/);
+
+  writeFileSync(variables.BEHAVIOUR, "fail");
+  assert.equal(await exitCode("run", "job", "--wait"), 1);
+  await shows(page, "jobs-table", /failing.*db error: password authentication failed/s);
+  assert.equal(await page.innerText("#jobs-table .critical"), "failing");
+  await shows(page, "reasons", /password authentication failed/);
+  await checkViews(page, "jobs");
+
+  rmSync(variables.BEHAVIOUR);
+  assert.equal(await exitCode("run", "job", "--wait"), 0);
+  await shows(page, "jobs-table", /idle.*\d+ s ago/s);
+  assert.equal(await exitCode("pause", "job"), 0);
+  await shows(page, "jobs-table", /paused/);
+  assert.deepEqual(page.faults, []);
 });

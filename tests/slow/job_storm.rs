@@ -17,14 +17,13 @@ use tumen::prelude::*;
 use tumen::shards::Shard;
 use tumen::tasks::TaskContext;
 use tumen::testing::TestCluster;
-use tumen_harness::storm_seeds;
+use tumen_harness::{quick_or_long, storm_seeds};
 
 use self::operator::Operator;
 use crate::SECOND;
 
 const PERIOD_MS: u64 = 5000;
 const SHARDS: u32 = 3;
-const STEPS: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
@@ -126,7 +125,7 @@ struct Storm<'a> {
 
 impl Storm<'_> {
     async fn run(&mut self) -> Result<(), String> {
-        for step in 0..STEPS {
+        for step in 0..quick_or_long(5, 10) {
             let what = self.take_step().await;
             self.check().await.map_err(|problem| format!("step {step}, {what}: {problem}"))?;
         }

@@ -197,7 +197,7 @@ fn job_row(job: &Job) -> [String; 7] {
 
     let last_success = match job.last_success_ms {
         Some(time) => format!("{} ago", span_text(job.now_ms.saturating_sub(time))),
-        None if job.form == JobForm::Scheduled => "never".to_owned(),
+        None if job.form == JobForm::Scheduled => "none recorded".to_owned(),
         None => String::new(),
     };
     let next_run = match job.next_run_ms {

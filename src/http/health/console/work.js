@@ -59,7 +59,7 @@ function span(ms) {
 }
 
 function jobCells({ name, form, schedule, shards, state, nodes, last_success_ms, next_run_ms, last_error, now_ms }) {
-  const withoutSuccess = form === "scheduled" ? "never" : null;
+  const withoutSuccess = form === "scheduled" ? "none recorded" : null;
   return [
     name,
     schedule ?? (shards === null ? form : counted(shards, "shard")),
