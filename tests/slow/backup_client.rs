@@ -2,7 +2,10 @@
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use tumen::http::salvage::part_in;
 use tumen::testing::TestCluster;
+use tumen_core::entities::backup::ExportPart;
+use tumen_core::partitions::session::keys::owners_of_entity;
 
 use crate::SECOND;
 use crate::http_client::http;
@@ -24,6 +27,13 @@ pub(crate) struct Backup {
     pub(crate) keys: String,
 }
 
+impl Backup {
+    /// The lines of entities and their messages.
+    fn entities(&self) -> impl Iterator<Item = &str> {
+        self.kinds.iter().filter(|(kind, _)| kind == ENTITIES).flat_map(|(_, lines)| lines.lines())
+    }
+}
+
 /// What a restore does with the cluster's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Existing {
@@ -42,7 +52,11 @@ pub(crate) struct Operator<'a> {
 
 impl<'a> Operator<'a> {
     pub(crate) fn of(cluster: &'a TestCluster) -> Self {
-        Self { cluster, node: cluster.numbers()[0] }
+        Self::at(cluster, cluster.numbers()[0])
+    }
+
+    pub(crate) const fn at(cluster: &'a TestCluster, node: usize) -> Self {
+        Self { cluster, node }
     }
 
     /// Backs up all kinds that can be. As the command does, it begins again if a primary has lost its copy.
@@ -137,12 +151,71 @@ impl<'a> Operator<'a> {
         id: &str,
         options: &str,
     ) -> Result<Value, String> {
-        let (_, records) = backup.kinds.iter().find(|(kind, _)| kind == ENTITIES).unwrap();
-        let list = |lines: &str| lines.lines().collect::<Vec<_>>().join(",");
-        let body =
-            format!(r#"{{"entity":"{id}","records":[{}],"keys":[{}]}}"#, list(records), list(&backup.keys));
-        let report = self.try_request(&format!("POST /backup/entity?{options}"), &body).await?;
-        Ok(serde_json::from_str(&report).unwrap())
+        let records: Vec<&str> = backup.entities().collect();
+        let keys: Vec<&str> = backup.keys.lines().collect();
+        self.post_entity(id, &records, Some(&keys), options).await
+    }
+
+    /// The same for an entity that is too large for one request.
+    pub(crate) async fn restore_large_entity(
+        self,
+        backup: &Backup,
+        id: &str,
+        options: &str,
+    ) -> Result<Value, String> {
+        let mut records = Vec::new();
+        let mut items = Vec::new();
+        let mut own = Vec::new();
+        for line in backup.entities() {
+            match ExportPart::decode(&part_in(line.as_bytes()).unwrap()).unwrap() {
+                ExportPart::Items { id: owner, .. } if owner == id => items.push(line),
+                ExportPart::Items { .. } => {}
+                ExportPart::Record(record) if record.id() == id => {
+                    own.push(line);
+                    records.push(line)
+                }
+                ExportPart::Record(_) | ExportPart::Letter { .. } => records.push(line),
+            }
+        }
+        let (kind, key) = id.split_once('/').unwrap();
+        let owners = owners_of_entity(kind, key).map(|owner| format!(r#""owner":"{owner:016x}""#));
+        let keys: Vec<&str> =
+            backup.keys.lines().filter(|line| owners.iter().any(|owner| line.contains(owner))).collect();
+
+        let begin = json!({ "backup": format!("{}@monday+{id}", backup.cluster) }).to_string();
+        let begun = self.try_json("POST /restore", &begin).await?;
+        let restore = format!("restore={}", begun["id"]);
+        if begun["stage"] == "children" {
+            self.try_request(&format!("DELETE /restore?{restore}"), "").await?;
+            return Err("an earlier attempt had the report".to_owned());
+        }
+
+        for line in own.iter().chain(&items) {
+            self.try_request(&format!("POST /backup/kinds/{ENTITIES}?forget_keys=true&{restore}"), line)
+                .await?;
+        }
+        self.try_request(&format!("POST /backup/keys?{restore}"), &keys.join("\n")).await?;
+        let report = self.post_entity(id, &records, None, &format!("{options}&{restore}")).await?;
+
+        let last = self.try_json(&format!("POST /restore/children?{restore}"), "").await?;
+        self.try_request(&format!("DELETE /restore?restore={}", last["id"]), "").await?;
+        Ok(report)
+    }
+
+    async fn post_entity(
+        self,
+        id: &str,
+        records: &[&str],
+        keys: Option<&[&str]>,
+        options: &str,
+    ) -> Result<Value, String> {
+        let keys = keys.map_or_else(|| "null".to_owned(), |keys| format!("[{}]", keys.join(",")));
+        let body = format!(r#"{{"entity":"{id}","records":[{}],"keys":{keys}}}"#, records.join(","));
+        self.try_json(&format!("POST /backup/entity?{options}"), &body).await
+    }
+
+    async fn try_json(self, line: &str, body: &str) -> Result<Value, String> {
+        Ok(serde_json::from_str(&self.try_request(line, body).await?).unwrap())
     }
 
     async fn delete(self, backup: &Backup, id: &Value, partitions: u64) {

@@ -84,6 +84,7 @@ mod test_kit;
 mod timer_rollback;
 mod trees;
 mod troubled_actors;
+mod undo_storm;
 mod unknown_changes;
 mod unreadable;
 mod waits;
