@@ -121,9 +121,9 @@ fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
 /// Returns a stored letter with its id, if it has one.
 pub(crate) fn with_id(table: &Table, tray: Tray, number: Number, letter: Bytes) -> Bytes {
     // An id that can't be read is no reason to hold the letter back.
-    match tray.id_collection().map(|collection| table.item(collection, &tray.id_key(number))) {
-        Some(Ok(Some(id))) => Letter::with_id(letter, id.value()),
-        Some(Ok(None) | Err(_)) | None => letter,
+    match table.item(tray.id_collection(), &tray.id_key(number)) {
+        Ok(Some(id)) => Letter::with_id(letter, id.value()),
+        Ok(None) | Err(_) => letter,
     }
 }
 

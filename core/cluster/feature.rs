@@ -98,14 +98,16 @@ pub enum Feature {
     /// The node takes part in a [cut](crate::backup) of all data, restores idempotency keys, reads the ids of letters, and obeys
     /// a hold of all work.
     Cuts,
-    /// The node restores [one entity](crate::entities::backup::one_entity) in one step, and obeys the
+    /// The node derives the ids of effects from the parameters of messages, and obeys the
     /// [floor of numbers](super::configuration::FLOOR_KEY).
     SafeRestores,
+    /// The node gives every letter an identity, and takes the steps that restore [one entity](crate::entities::backup::one_entity).
+    LetterIdentities,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 45] = [
+    pub const ALL: [Self; 46] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -151,6 +153,7 @@ impl Feature {
         Self::Projections,
         Self::Cuts,
         Self::SafeRestores,
+        Self::LetterIdentities,
     ];
 }
 

@@ -240,6 +240,7 @@ impl Feature {
             Self::Projections => "projections",
             Self::Cuts => "cuts",
             Self::SafeRestores => "safe-restores",
+            Self::LetterIdentities => "letter-identities",
         }
     }
 }

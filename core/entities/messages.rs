@@ -28,7 +28,7 @@ pub use self::budget::{BudgetUse, LETTER_OVERHEAD};
 pub use self::delayed::DelayedShares;
 pub use self::inbox::{Failure, Inboxes};
 pub use self::letter::Letter;
-pub use self::moves::{DELAYED_IDS, ID_PREFIX, MARKS, Marks, Moves, Tray};
+pub use self::moves::{ID_PREFIX, IDS_IN_FILES, MARKS, Marks, Moves, Tray};
 pub use self::outbox::Outbox;
 pub use self::tally::{Gap, Received, Sent, Tally};
 use serde::{Deserialize, Serialize};

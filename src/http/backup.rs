@@ -134,7 +134,9 @@ pub(super) async fn contents(State(app): State<AppState>) -> Result<Json<Content
     let support = shapes::RestoreSupport {
         can_replace: can_replace(&app),
         has_cuts: app.node.cuts().are_possible(),
-        can_restore_entity: app.node.backups().all_have_safe_restores(),
+        can_restore_entity: app.node.backups().can_restore_entity(),
+        has_message_ids: app.node.backups().can_restore_entity(),
+        has_present_effect_ids: snapshot.all_have(Feature::SafeRestores),
     };
     let settings = shapes::BackupSettings { settings: settings::of(&app.node) };
     Ok(Json(Contents {

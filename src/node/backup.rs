@@ -5,8 +5,11 @@
 //! 1. `consistent_snapshots` makes all partitions copy their data at one moment, and reads those copies.
 //! 2. `worker_state` and `entity_export` read the state of workers and entities without knowing their types.
 //! 3. `restores` pauses the application while `worker_state` writes the records back, and resumes it afterwards.
+//!
+//! `one_entity` restores a single entity, and accounts for its messages.
 
 pub(crate) mod consistent_snapshots;
 pub(crate) mod entity_export;
+pub(crate) mod one_entity;
 pub(crate) mod restores;
 pub(crate) mod worker_state;

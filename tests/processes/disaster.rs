@@ -11,6 +11,7 @@ mod apps;
 mod deploy;
 mod nightly;
 mod proxy;
+mod undo;
 
 use std::fs;
 use std::path::Path;
@@ -82,7 +83,7 @@ fn a_consumer_counts_each_record_once_through_both_kinds_of_restore() {
     assert_eq!(original.counted_at(RECORDS), RECORDS.to_string());
     assert_eq!(original.ask("deposit ann late"), "1");
 
-    original.run(&["restore", &backup, "--replace", "--yes"]);
+    original.run(&["restore", &backup, "--replace", "--drop-messages", "--yes"]);
     assert_eq!(original.counted_at(RECORDS), RECORDS.to_string());
     assert_eq!(original.ask("deposit ann late"), "1");
     assert_eq!(original.ask("show ann"), "1 with 0 lines");
@@ -131,6 +132,7 @@ fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
     cluster.refuse(&["restore", &backup, "--entity", "account/bob", "--yes"], "has no entity");
     let printed = cluster.run(&["restore", &backup, "--entity", "account/ann", "--dry-run"]);
     assert_has(line_with(&printed, "account/carl"), "--drop-messages drops it");
+    assert_has(line_with(&printed, "account/carl"), r#"{"amount":100}"#);
     assert_eq!(cluster.ask("show ann"), "2 with 3 lines");
     let printed = cluster.run(&["restore", &backup, "--entity", "account/ann", "--yes", "--drop-messages"]);
     assert_has(line_with(&printed, "account/bob"), "delayed message");
@@ -150,7 +152,7 @@ fn one_entity_comes_back_without_its_messages_and_no_other_changes() {
     let (is_done, _, errors) = cluster.tumen(&["restore", &backup, "--entity", "account/ann", "--yes"]);
     assert_has(&errors, "another restore is unfinished");
     assert!(!is_done && !errors.contains("--overwrite"), "{errors}");
-    assert_has(&cluster.run(&large), "overdue schedules: rent; they are skipped");
+    assert_has(&cluster.run(&large), "the schedule rent is overdue, and WILL NOT RUN AGAIN");
     assert_eq!(cluster.ask("show large"), "0 with 5000 lines");
 
     interrupt_in_pause(&cluster, &large);
@@ -170,8 +172,7 @@ fn line_with<'a>(text: &'a str, part: &str) -> &'a str {
 
 /// Presses Ctrl-C when the command has paused the application and sends its first records. Returns what it has printed.
 fn interrupt_in_pause(cluster: &Apps, args: &[&str]) -> String {
-    let (proxy, requests) =
-        proxy::start(&cluster.nodes[0].http, "POST /backup/kinds/tumen.entities?forget_keys");
+    let (proxy, requests) = proxy::start(&cluster.nodes[0].http, "POST /backup/kinds/tumen.entities?restore");
     let mut command = Command::new(env!("CARGO_BIN_EXE_tumen"));
     let command = command.args(args).args(["--http", &proxy]).stderr(Stdio::piped()).spawn().unwrap();
 

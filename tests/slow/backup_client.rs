@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tokio::time::sleep;
-use tumen::http::salvage::part_in;
+use tumen::http::salvage::{message_of_key, part_in};
 use tumen::testing::TestCluster;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::partitions::session::keys::owners_of_entity;
@@ -165,15 +165,10 @@ impl<'a> Operator<'a> {
     ) -> Result<Value, String> {
         let mut records = Vec::new();
         let mut items = Vec::new();
-        let mut own = Vec::new();
         for line in backup.entities() {
             match ExportPart::decode(&part_in(line.as_bytes()).unwrap()).unwrap() {
                 ExportPart::Items { id: owner, .. } if owner == id => items.push(line),
                 ExportPart::Items { .. } => {}
-                ExportPart::Record(record) if record.id() == id => {
-                    own.push(line);
-                    records.push(line)
-                }
                 ExportPart::Record(_) | ExportPart::Letter { .. } => records.push(line),
             }
         }
@@ -190,11 +185,13 @@ impl<'a> Operator<'a> {
             return Err("an earlier attempt had the report".to_owned());
         }
 
-        for line in own.iter().chain(&items) {
-            self.try_request(&format!("POST /backup/kinds/{ENTITIES}?forget_keys=true&{restore}"), line)
-                .await?;
+        let (first_keys, other_keys): (Vec<&str>, Vec<&str>) =
+            keys.iter().partition(|line| message_of_key(line.as_bytes()).is_some());
+        self.post_entity(id, &records, Some(&first_keys), &restore).await?;
+        for line in items {
+            self.try_request(&format!("POST /backup/kinds/{ENTITIES}?{restore}"), line).await?;
         }
-        self.try_request(&format!("POST /backup/keys?{restore}"), &keys.join("\n")).await?;
+        self.try_request(&format!("POST /backup/keys?{restore}"), &other_keys.join("\n")).await?;
         let report = self.post_entity(id, &records, None, &format!("{options}&{restore}")).await?;
 
         let last = self.try_json(&format!("POST /restore/children?{restore}"), "").await?;

@@ -1,11 +1,12 @@
 //! `tumen restore --entity` changes exactly one entity, or nothing.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use serde_json::Value;
-use tokio::time::sleep;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
 use tumen::EffectContext;
 use tumen::prelude::*;
 use tumen::testing::TestCluster;
@@ -21,6 +22,9 @@ const ANN: &str = "account/ann";
 thread_local! {
     /// While this is true, credits and payouts fail, and so keep waiting.
     static IS_BANK_DOWN: Cell<bool> = const { Cell::new(false) };
+    static ARE_RESULTS_STUCK: Cell<bool> = const { Cell::new(false) };
+    /// The ids of all charges.
+    static CHARGED: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     static PAID_OUT: RefCell<Vec<u64>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -67,8 +71,24 @@ impl Account {
         Ok(())
     }
 
-    fn paid(&mut self, _result: Result<()>) {
+    fn paid(&mut self, _result: Result<()>) -> Result<()> {
+        if ARE_RESULTS_STUCK.get() {
+            return Err(Error::failed("stuck"));
+        }
         self.results += 1;
+        Ok(())
+    }
+
+    /// Charges, and sets itself again with other parameters.
+    fn bill(&mut self, cx: &mut EntityContext<Self>, month: u64) -> Result<()> {
+        cx.effect().charge()?;
+        cx.schedule_once("bill", 10 * MINUTE).bill(month.min(1) + 1)
+    }
+
+    #[effect]
+    async fn charge(cx: &EffectContext) -> Result<()> {
+        CHARGED.with_borrow_mut(|all| all.push(cx.id().to_string()));
+        Ok(())
     }
 
     fn results(&self) -> u64 {
@@ -82,6 +102,8 @@ impl Account {
 
 async fn start() -> TestCluster {
     IS_BANK_DOWN.set(false);
+    ARE_RESULTS_STUCK.set(false);
+    CHARGED.take();
     PAID_OUT.take();
     TestCluster::new(3)
         .seed(1)
@@ -181,10 +203,10 @@ async fn overdue_schedules_run_only_on_request() {
     assert_eq!(credits(&cluster, "bob").await, [1, 2]);
 
     for options in ["check=true", ""] {
-        assert_eq!(
-            restore(&cluster, &backup, options).await["overdue"],
-            serde_json::json!(["deposit", "rent"])
-        );
+        let report = restore(&cluster, &backup, options).await;
+        assert_eq!(report["overdue"], json!(["deposit", "rent"]));
+        assert_eq!(report["schedules"][0], json!({ "name": "deposit", "fate": "never_runs" }));
+        assert_eq!(report["schedules"][1], json!({ "name": "rent", "fate": "continues" }));
     }
     let_pass(&cluster, MINUTE / 2).await;
     assert_eq!(credits(&cluster, "bob").await, [1, 2]);
@@ -196,6 +218,93 @@ async fn overdue_schedules_run_only_on_request() {
     restore(&cluster, &backup, "run_overdue=true").await;
     sleep(SECOND).await;
     assert_eq!(credits(&cluster, "bob").await, [1, 1, 2, 2, 2]);
+}
+
+#[tokio::test]
+async fn a_schedule_that_sets_itself_again_continues_with_new_ids() {
+    // The first backup has a run with other parameters than the present one, and the second has one with the same.
+    for (months_before, is_large) in [(0, false), (2, false), (2, true)] {
+        let cluster = start().await;
+        cluster.any_node().entity::<Account>("ann").bill(0).await.unwrap();
+        for _ in 0..months_before {
+            let_pass(&cluster, 10 * MINUTE).await;
+        }
+        let backup = Operator::of(&cluster).back_up().await;
+        let_pass(&cluster, 10 * MINUTE).await;
+
+        let report = if is_large {
+            Operator::of(&cluster).restore_large_entity(&backup, ANN, "").await.unwrap()
+        } else {
+            restore(&cluster, &backup, "").await
+        };
+        assert_eq!(report["schedules"], json!([{ "name": "bill", "fate": "present_kept" }]));
+
+        for _ in 0..2 {
+            let_pass(&cluster, 10 * MINUTE).await;
+        }
+        let charged = CHARGED.take();
+        assert_eq!(charged.len(), months_before + 4);
+        assert_eq!(BTreeSet::from_iter(&charged).len(), charged.len(), "{charged:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_result_of_an_effect_shares_its_fate() {
+    let cluster = start().await;
+    let ann = cluster.any_node().entity::<Account>("ann");
+    IS_BANK_DOWN.set(true);
+    ARE_RESULTS_STUCK.set(true);
+    ann.withdraw(1).await.unwrap();
+    let backup = Operator::of(&cluster).back_up().await;
+    ann.withdraw(2).await.unwrap();
+    IS_BANK_DOWN.set(false);
+    sleep(2 * SECOND).await;
+
+    let report = restore(&cluster, &backup, "drop_messages=true").await;
+    assert_eq!(fates(&report), ["message: dropped_after_attempt", "message: kept"]);
+    ARE_RESULTS_STUCK.set(false);
+    let_pass(&cluster, MINUTE).await;
+    assert_eq!(ann.results().await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn an_incomplete_backup_proves_nothing_about_a_message() {
+    let cluster = start().await;
+    let ann = cluster.any_node().entity::<Account>("ann");
+    ann.credit(1).await.unwrap();
+    let backup = Operator::of(&cluster).back_up().await;
+    ann.transfer(7, MINUTE).await.unwrap();
+
+    let body = format!(r#"{{"entity":"{ANN}","records":[{}],"incomplete":true}}"#, backup.kinds[0].1);
+    let report = Operator::of(&cluster).json("POST /backup/entity?drop_messages=true", &body).await;
+    assert_eq!(report["unknown"][0]["found_in"], "cluster");
+    assert_eq!(report["unknown"][0]["message"]["amount"], 7);
+    let_pass(&cluster, MINUTE).await;
+    assert_eq!(credits(&cluster, "bob").await, [7]);
+}
+
+#[tokio::test]
+async fn an_entity_continues_if_the_restoring_node_crashes() {
+    let mut was_held = false;
+    for tenths in [3, 5, 7, 9] {
+        let cluster = start().await;
+        cluster.any_node().entity::<Account>("ann").credit(1).await.unwrap();
+        let backup = Operator::of(&cluster).back_up().await;
+        let primary = cluster.primary_of("ann");
+        let restoring = (primary + 1) % 3;
+        let ann = cluster.node(primary).entity::<Account>("ann");
+
+        cluster.set_latency(SECOND / 10);
+        let operator = Operator::at(&cluster, restoring);
+        drop(timeout(SECOND / 10 * tenths, operator.restore_entity(&backup, ANN, "")).await);
+        cluster.crash(restoring).await;
+        cluster.set_latency(SECOND / 1000);
+        was_held |= timeout(4 * SECOND, ann.credit(2)).await.is_err();
+
+        sleep(20 * SECOND).await;
+        ann.credit(3).await.unwrap();
+    }
+    assert!(was_held, "no crash came while the entity was held");
 }
 
 /// Lets Ann produce each sort of work before a backup (10 to 12) and after it (20 to 22). All of it waits, except transfer 1.
@@ -270,7 +379,7 @@ async fn only_the_work_from_after_the_backup_is_dropped() {
 
 #[tokio::test]
 async fn the_restore_is_rejected_alongside_an_older_node() {
-    let older = |node: tumen::Builder| node.register::<Account>().hide_feature(Feature::SafeRestores);
+    let older = |node: tumen::Builder| node.register::<Account>().hide_feature(Feature::LetterIdentities);
     let cluster = TestCluster::new(1).seed(1).start(older).await;
     cluster.any_node().entity::<Account>("ann").credit(1).await.unwrap();
     let backup = Operator::of(&cluster).back_up().await;

@@ -89,6 +89,11 @@ pub(crate) enum Cause {
     Call(Box<Delivery>),
     /// Its record is being read from files.
     Loading,
+    /// No handler runs, and none may begin, because the restore with this token is searching for the entity's letters.
+    Held {
+        token: u64,
+        until: Instant,
+    },
     /// A call whose handler has ended, or any handler that was abandoned.
     Logging,
     /// A letter of its inbox.
@@ -106,7 +111,12 @@ impl Cause {
             Self::Call(_) => Work::Call,
             Self::Letter(_) => Work::Letter,
             Self::Reminder => Work::Reminder,
-            Self::Loading | Self::Logging | Self::Timer | Self::Restart | Self::Deactivation => Work::Timer,
+            Self::Loading
+            | Self::Held { .. }
+            | Self::Logging
+            | Self::Timer
+            | Self::Restart
+            | Self::Deactivation => Work::Timer,
         }
     }
 }

@@ -183,7 +183,7 @@ impl EntityHost {
                 former_timers: activation.timers.timers(),
                 has_handler_begun: false,
                 has_rejected: false,
-                outgoing: Outgoing::new(self.messages.shared.clone(), self.messages.gives_ids()),
+                outgoing: Outgoing::new(self.messages.shared.clone(), self.messages.derives_ids()),
                 stop_signal: self.stop_signal.clone(),
                 tasks_signal: self.partition.slot.tasks().signal(),
                 spawner: activation.spawner(),
@@ -214,7 +214,12 @@ impl EntityHost {
                 // This comes before the handler, which may set a reminder with the same name.
                 instance.scope().reminders.handle_fired(self.partition.unix());
             }
-            Cause::Loading | Cause::Logging | Cause::Timer | Cause::Restart | Cause::Deactivation => {}
+            Cause::Loading
+            | Cause::Held { .. }
+            | Cause::Logging
+            | Cause::Timer
+            | Cause::Restart
+            | Cause::Deactivation => {}
         }
         callers
     }
@@ -274,6 +279,7 @@ fn origin_of(cause: &Cause, id: &str, stored: Option<&EntityRecord>) -> Option<O
         }
         Cause::Call(_)
         | Cause::Loading
+        | Cause::Held { .. }
         | Cause::Logging
         | Cause::Timer
         | Cause::Restart

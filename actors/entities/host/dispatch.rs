@@ -147,11 +147,11 @@ impl EntityHost {
     /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers, letters and queued
     /// calls take turns, so that none can block the others.
     pub(crate) fn advance(&mut self, place: ActivationPlace, allows_timers: bool) {
-        let activation = &mut self.active[place];
-        if activation.running.is_some() {
+        if self.active[place].running.is_some() && !self.expire_hold(place) {
             return;
         }
 
+        let activation = &mut self.active[place];
         let kind = activation.kind.name;
         let has_letter = self.messages.is_active()
             && self.messages.inboxes.next_of(&activation.id).is_some()
@@ -191,10 +191,10 @@ impl EntityHost {
         while let Some(delivery) = self.mailboxes.pop(&mut self.active[place]) {
             if delivery.message == RESTORE_ONE {
                 self.restore_entity(delivery);
-                continue;
+            } else {
+                self.admit_call(place, delivery);
             }
-            self.admit_call(place, delivery);
-            if self.active[place].running.is_some() {
+            if self.active[place].running.is_some() && !self.expire_hold(place) {
                 return;
             }
         }

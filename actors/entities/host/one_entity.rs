@@ -1,14 +1,17 @@
 //! A partition's share of the [restore of one entity](tumen_core::entities::backup::one_entity).
 
+use std::collections::BTreeSet;
 use std::ops::Bound::Unbounded;
 
 use bytes::Bytes;
-use tumen_core::entities::backup::one_entity::{EntityRestore, Fate, Pending, Waiting};
+use tumen_core::entities::backup::one_entity::{EntityRestore, Fate, Found, InBackup, Listing, Step};
 use tumen_core::entities::effects::{self, Cancellation};
-use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
+use tumen_core::entities::messages::{Letter, Moves, Tray};
 use tumen_core::entities::split_id;
-use tumen_core::partitions::request::{CallError, Reply};
+use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::session::key_rows::{CopiedKey, has_owner, message_of_row};
 use tumen_core::partitions::session::keys::owners_of_entity;
+use tumen_core::table::Row;
 
 use super::EntityHost;
 use super::restores::{Restoring, replaced_records};
@@ -16,52 +19,61 @@ use crate::calls::delivery::{Answer, Delivery};
 use crate::codec;
 use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::index_functions;
-use crate::entities::messages::store::{MOVED_AT_ONCE, MessageEntry, letters};
+use crate::entities::messages::store::{MessageEntry, letters};
+use crate::entities::partition::place::ActivationPlace;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::replication::NewKeys;
 
-/// Number of messages and effects that a partition lists. It drops further ones without listing them.
-const LISTED_MAX: usize = 10_000;
+/// Length of the letters that a partition lists, in bytes. It leaves room in a reply for the rest.
+const LISTED_LEN_MAX: usize = 6 << 20;
+/// Upper bound of what a listing adds to a letter and its addresses, in bytes.
+const LISTED_OVERHEAD: usize = 80;
 
-/// A message or an effect with its place.
-struct Found {
-    pending: Pending,
-    tray: Tray,
-    number: Number,
-    bytes: Bytes,
-}
-
-impl Found {
-    /// The entity in whose inbox it waits. Empty for all others.
-    fn inbox(&self) -> &str {
-        if self.tray == Tray::Inbox { &self.pending.to } else { "" }
-    }
-}
+/// A letter with its stored bytes.
+type Stored = (Found, Bytes);
 
 impl EntityHost {
     /// Reads the rows that a request needs, and tries the index functions, because the worker must not hang in either.
     pub(super) fn prepare_entity_restore(&self, delivery: Delivery) {
-        let Ok(EntityRestore { parts, .. }) = codec::decode_body(&delivery.body) else {
+        let Ok(EntityRestore { backup, step }) = codec::decode_body(&delivery.body) else {
             return delivery.reply(Err(malformed()));
         };
+        let parts = if let Step::Replace { parts, .. } = step { parts } else { Vec::new() };
         let table = self.partition.records.table().clone();
         let kinds = self.partition.records.kinds().clone();
         self.reads.prefetch_with(delivery, async move {
-            table.run(|table| letters(table, Tray::DELAYED, Unbounded).for_each(drop)).await;
-            let records = table.run(move |table| replaced_records(table, &parts)).await;
-            index_functions::try_all(&kinds, &records).await;
+            let read = table.run(move |table| {
+                letters(table, Tray::DELAYED, Unbounded)
+                    .chain(letters(table, Tray::DEAD, Unbounded))
+                    .for_each(drop);
+                drop(table.entity(&backup.entity));
+                replaced_records(table, &parts)
+            });
+            index_functions::try_all(&kinds, &read.await).await;
         });
     }
 
-    /// Lets a request wait for its turn among the entity's calls, if it replaces the entity.
+    /// Lets a request wait for its turn among the entity's calls, if its step needs one.
     pub(super) fn queue_entity_restore(&mut self, delivery: Delivery) {
-        let request = codec::decode_body::<EntityRestore>(&delivery.body).unwrap_or_default();
-        match self.active.find(&request.id) {
-            Some(place) if !request.parts.is_empty() => {
+        let Ok(EntityRestore { backup: InBackup { entity, .. }, step }) = codec::decode_body(&delivery.body)
+        else {
+            return delivery.reply(Err(malformed()));
+        };
+        let needs_turn = match step {
+            Step::Hold { token, .. } => !self.is_held(&entity, token),
+            Step::Replace { hold, .. } => hold.is_none() && self.active.is_busy(&entity),
+            Step::Search | Step::Drop(_) | Step::Release(_) => false,
+        };
+        if !needs_turn {
+            return self.restore_entity(delivery);
+        }
+
+        match self.activate(&entity, split_id(&entity).unwrap_or_default().0) {
+            Ok(place) => {
                 self.mailboxes.push_unlimited(&mut self.active[place], delivery);
                 self.advance(place, true);
             }
-            _ => self.restore_entity(delivery),
+            Err(why) => delivery.reply(Err(why)),
         }
     }
 
@@ -76,96 +88,219 @@ impl EntityHost {
             return delivery.send_outcome(outcome);
         }
 
-        let reply = self.replace_and_sweep(&delivery.body);
-        let mut log = self.partition.lock_log();
+        let mut dropped = Vec::new();
+        let reply = self.take_step(&delivery.body, &mut dropped).and_then(|listing| encode_reply(&listing));
         if reply.is_err() {
-            log.abandon(&delivery);
-            drop(log);
+            self.partition.lock_log().abandon(&delivery);
             return delivery.reply(reply);
         }
-        // The reply waits until the entries before it are committed. It has no changes, so the log can't reject it for its size.
-        drop(log.finish(Some(Answer { delivery, reply }), Default::default()));
-    }
 
-    fn replace_and_sweep(&mut self, body: &[u8]) -> Reply {
-        let request: EntityRestore = codec::decode_body(body).map_err(|_| malformed())?;
-        // The search comes first, so that its errors leave the entity unchanged.
-        let mut found = self.find_letters(&request)?;
-        if !request.parts.is_empty() {
-            self.replace_entity(&request)?;
+        let answer = Some(Answer { delivery, reply });
+        if dropped.is_empty() {
+            // The reply waits until the entries before it are committed.
+            return drop(self.partition.lock_log().finish(answer, Default::default()));
         }
 
-        if request.drops {
-            let mut unwanted: Vec<_> =
-                found.iter_mut().filter(|it| it.pending.fate == Fate::RolledBack).collect();
-            for same_inbox in unwanted.chunk_by_mut(|one, next| one.inbox() == next.inbox()) {
-                same_inbox.chunks_mut(MOVED_AT_ONCE).for_each(|chunk| self.drop_letters(chunk));
+        // The reply shares its entry with the deletions, so a retry after a failover learns what was dropped.
+        let entry = MessageEntry { answer, moves: self.dropping(&dropped), ..MessageEntry::default() };
+        let logged = self.messages.log(&mut self.partition.lock_log(), entry);
+        if logged.is_ok() {
+            self.handle_dropped(&dropped);
+        }
+    }
+
+    /// Returns the reply. The letters that it lists as dropped are added to `dropped`.
+    fn take_step(&mut self, body: &[u8], dropped: &mut Vec<Stored>) -> Result<Option<Listing>, CallError> {
+        let EntityRestore { backup, step } = codec::decode_body(body).map_err(|_| malformed())?;
+        let place = self.active.find(&backup.entity);
+        if let Step::Release(token) = step {
+            if let Some(place) = place.filter(|_| self.is_held(&backup.entity, token)) {
+                self.active[place].running = None;
+                self.advance(place, true);
+            }
+            return Ok(None);
+        }
+
+        // The search comes first, so that its errors leave the entity unchanged.
+        let mut found = self.find_letters(&backup)?;
+        match step {
+            Step::Search | Step::Release(_) => {}
+            Step::Hold { token, within } => {
+                if let Some(place) = place {
+                    let until = self.partition.now.instant + within;
+                    self.active[place].running = Some(Cause::Held { token, until });
+                }
+            }
+            Step::Replace { hold: Some(token), .. } if !self.is_held(&backup.entity, token) => {
+                return Ok(None);
+            }
+            Step::Replace { parts, keys, .. } => {
+                // Only a free entity can be replaced.
+                let hold = place.and_then(|place| self.active[place].running.take());
+                let replaced = self.replace_entity(&backup, &parts, keys, &found);
+                if let Some(place) = place {
+                    self.active[place].running = hold;
+                }
+                replaced?;
+            }
+            Step::Drop(numbers) => {
+                found.retain(|(it, _)| it.fate == Fate::RolledBack && numbers.contains(&it.number));
+                for (it, _) in &mut found {
+                    it.fate = if self.may_have_run(it) { Fate::DroppedAfterAttempt } else { Fate::Dropped };
+                }
+                dropped.clone_from(&found);
             }
         }
-        let pending = found.into_iter().map(|it| it.pending).take(LISTED_MAX).collect();
-        encode_reply(&Waiting { at: self.partition.unix(), pending })
+        self.listing(&backup, found).map(Some)
     }
 
-    fn replace_entity(&mut self, request: &EntityRestore) -> Result<(), CallError> {
-        let (kind, key) = split_id(&request.id).ok_or_else(malformed)?;
-        let owners = owners_of_entity(kind, key);
-        let keys = request.keys.as_deref().map(|keys| NewKeys { owners: &owners, keys });
+    /// Returns whether no handler of the entity has begun since the hold with this token.
+    fn is_held(&self, entity: &str, token: u64) -> bool {
+        match self.active.get(entity) {
+            Some(it) => matches!(it.running, Some(Cause::Held { token: held, .. }) if held == token),
+            // This program has no handlers for it.
+            None => self.partition.records.kinds().get(split_id(entity).unwrap_or_default().0).is_err(),
+        }
+    }
 
-        let Restoring { changes, moves, replaced } = self.plan_parts(&request.parts)?;
+    /// Frees a busy entity if it is only held, and that hold has expired. Returns whether the entity is free.
+    #[inline]
+    pub(super) fn expire_hold(&mut self, place: ActivationPlace) -> bool {
+        let Some(Cause::Held { until, .. }) = self.active[place].running else { return false };
+        if self.partition.now.instant < until && self.active[place].stop.is_none() {
+            self.schedule.set_check(&mut self.active, place, Some(until));
+            return false;
+        }
+        self.active[place].running = None;
+        true
+    }
+
+    fn replace_entity(
+        &mut self,
+        backup: &InBackup,
+        parts: &[Bytes],
+        mut keys: Option<Vec<CopiedKey>>,
+        found: &[Stored],
+    ) -> Result<(), CallError> {
+        // The key of a client's message stays while that message waits. Otherwise a retry would store it a second time.
+        let posted = posted_in(found);
+        let mut deleted = Vec::new();
+        if let Some(keys) = &mut keys {
+            let [of_calls, mut of_messages] = self.keys_of(&backup.entity);
+            of_messages.retain(|row| match message_of_row(row) {
+                Some(id) => !posted.contains(&Some(id)),
+                None => posted.is_empty(),
+            });
+            deleted = [of_calls, of_messages].concat();
+
+            // A message that has been handled since the backup is rolled back, so its client must be able to send it again.
+            let is_rolled_back = |id| backup.ids.contains(&id) && !posted.contains(&Some(id));
+            keys.retain(|key| !key.message().is_some_and(is_rolled_back));
+        }
+        let keys = keys.as_deref().map(|keys| NewKeys { deleted: &deleted, keys });
+
+        let Restoring { changes, moves, replaced } = self.plan_parts(parts)?;
         let entry = MessageEntry { answer: None, changes, moves, receiver: effects::PREFIX, keys };
         self.messages.log(&mut self.partition.lock_log(), entry)?;
         self.handle_replaced(&replaced);
         Ok(())
     }
 
-    fn find_letters(&self, request: &EntityRestore) -> Result<Vec<Found>, CallError> {
+    /// The rows of an entity's idempotency keys: those of its calls, and those of the messages that clients have sent it.
+    fn keys_of(&self, entity: &str) -> [Vec<Row>; 2] {
+        let (kind, key) = split_id(entity).unwrap_or_default();
+        let reader = self.partition.records.table().read();
+        owners_of_entity(kind, key)
+            .map(|owner| reader.keys_at_end().filter(|row| has_owner(row, owner)).cloned().collect())
+    }
+
+    fn find_letters(&self, backup: &InBackup) -> Result<Vec<Stored>, CallError> {
         let table = self.partition.records.table();
-        let trays = [Tray::OUTBOX, Tray::INBOX, Tray::DELAYED];
-        let mut found = Vec::new();
-        for stored in trays.into_iter().flat_map(|tray| letters(table, tray, Unbounded)) {
+        let index = self.partition.slot.fence().partition.index;
+        let mut all = Vec::new();
+        for stored in Tray::COLLECTIONS.into_iter().flat_map(|tray| letters(table, tray, Unbounded)) {
             let (tray, number, bytes) = stored?;
             let Some(letter) = Letter::decode(&bytes) else { continue };
-            if self.messages.shared.effects().get(number).is_some_and(|effect| effect.drops_result) {
+            let Some(mut found) = Found::of(&backup.entity, tray, number, &letter) else { continue };
+            found.partition = Some(index);
+
+            let is_discarded = self.messages.shared.effects().get(number).is_some_and(|it| it.drops_result);
+            let has_arrived =
+                tray == Tray::Outbox(index) && found.is_accepted(&self.messages.marks().accepted);
+            if is_discarded || has_arrived {
                 continue;
             }
 
             let running = self.active.get(letter.to).and_then(|receiver| receiver.running.as_ref());
             let is_taken = matches!(running, Some(Cause::Letter(taken)) if taken.number == number);
-            if let Some(pending) = request.judge(tray, &letter, is_taken) {
-                found.push(Found { pending, tray, number, bytes });
-            }
+            found.fate = backup.judge(&found, is_taken);
+            all.push((found, bytes));
         }
-        Ok(found)
+        Ok(all)
     }
 
-    /// Drops letters of one inbox, or of none, in one log entry. If the log rejects the entry, their fates stay as they are.
-    fn drop_letters(&mut self, letters: &mut [&mut Found]) {
+    fn listing(&self, backup: &InBackup, found: Vec<Stored>) -> Result<Listing, CallError> {
+        let record = self.partition.records.table().entity(&backup.entity)?;
+        let mut has_unknown_keys = false;
+        if record.is_some() && (backup.has_posted || !posted_in(&found).is_empty()) {
+            let [_, of_messages] = self.keys_of(&backup.entity);
+            has_unknown_keys = of_messages.iter().any(|row| message_of_row(row).is_none());
+        }
+
+        // These come first, so that each further restore can drop more of a list that is too long.
+        let (mut found, others): (Vec<_>, Vec<_>) =
+            found.into_iter().map(|(it, _)| it).partition(|it| it.fate == Fate::RolledBack);
+        found.extend(others);
+        let mut len = 0;
+        found.retain(|it| {
+            len += LISTED_OVERHEAD + it.letter.len() + it.sender.len() + it.receiver.len();
+            len <= LISTED_LEN_MAX
+        });
+
+        Ok(Listing {
+            found,
+            is_truncated: len > LISTED_LEN_MAX,
+            accepted: self.messages.marks().accepted.clone(),
+            reminders: record.map(|record| record.reminders()).unwrap_or_default(),
+            has_unknown_keys,
+        })
+    }
+
+    /// Returns whether a letter belongs to an effect that may have acted.
+    fn may_have_run(&self, found: &Found) -> bool {
+        let effects = self.messages.shared.effects();
+        found.receiver.is_empty() && effects.get(found.number).is_none_or(|it| it.progress.may_have_run())
+    }
+
+    fn dropping(&self, dropped: &[Stored]) -> Moves {
         let mut moves = Moves::default();
-        for Found { tray, number, bytes, .. } in letters.iter().map(|it| &**it) {
-            let Some(letter) = Letter::decode(bytes) else { continue };
-            if let Some(id) = effects::id_of(letter.to).filter(|_| effects::is_effect(letter.to)) {
-                let cancellation =
-                    Cancellation { entity: letter.from, target: &format!("{id:x}"), drops_results: true };
+        for (Found { tray, number, id, sender, .. }, bytes) in dropped {
+            if *tray == Tray::Inbox && Letter::is_effect(bytes) {
+                let target = &format!("{:x}", id.unwrap_or_default());
+                let cancellation = Cancellation { entity: sender, target, drops_results: true };
                 moves.added.push((Tray::Inbox, cancellation.encode(self.partition.unix())));
             } else {
                 moves.removed.push((*tray, *number));
             }
         }
+        moves
+    }
 
-        let inbox = letters[0].inbox().to_owned();
-        if self.messages.log_moves(&self.partition, moves, &inbox).is_err() {
-            return;
-        }
-        // No handler ends here, so nothing else would let the receiver's next letter begin.
-        self.messages.inboxes.defer(&inbox);
-
-        for Found { pending, tray, number, bytes } in letters.iter_mut().map(|it| &mut **it) {
+    /// The log has the deletions of these letters.
+    fn handle_dropped(&mut self, dropped: &[Stored]) {
+        for (Found { tray, number, .. }, bytes) in dropped {
             if let Tray::Delayed(_) = tray {
                 self.messages.shared.delayed().remove(bytes);
+            } else if let Some(letter) = Letter::decode(bytes).filter(|_| *tray == Tray::Inbox) {
+                self.messages.inboxes.remove(letter.to, *number);
+                // No handler ends here, so nothing else would let the receiver's next letter begin.
+                self.messages.inboxes.defer(letter.to);
             }
-            let may_have_run =
-                self.messages.shared.effects().get(*number).is_some_and(|it| it.progress.may_have_run());
-            pending.fate = if may_have_run { Fate::DroppedAfterAttempt } else { Fate::Dropped };
         }
     }
+}
+
+/// The identities of the messages that clients have sent.
+fn posted_in(found: &[Stored]) -> BTreeSet<Option<u128>> {
+    found.iter().filter(|(it, _)| it.sender.is_empty()).map(|(it, _)| it.id).collect()
 }

@@ -1,6 +1,7 @@
 //! An operator's orders about a letter that fails or is dead. It may be a sent message, an effect or a projection's cursor.
 
 use crate::calls::delivery::Delivery;
+use crate::calls::export_parts::with_id;
 use crate::codec;
 use crate::entities::handlers::activations::Activations;
 use crate::entities::messages::retries;
@@ -10,6 +11,7 @@ use crate::entities::partition::suspects::Suspects;
 use crate::entities::projections::cursors::{self, Follower};
 use crate::entities::replies::malformed;
 use crate::table::Table;
+use bytes::Bytes;
 use tumen_core::entities::messages::requests::Order;
 use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
 use tumen_core::entities::projections::is_projection;
@@ -19,8 +21,14 @@ use tumen_core::partitions::request::CallError;
 /// Reads the letter that an encoded [`Order`] is about.
 pub(super) fn prefetch(table: &Table, body: &[u8]) {
     if let Ok((number, _)) = codec::decode_body::<(Number, Order)>(body) {
-        drop(table.item(Tray::DEAD, &Tray::Dead.key(number)));
+        drop(dead_letter(table, number));
     }
+}
+
+/// Reads a dead letter with its id, which it keeps when it is retried.
+fn dead_letter(table: &Table, number: Number) -> Result<Option<Bytes>, CallError> {
+    let row = table.item(Tray::DEAD, &Tray::Dead.key(number))?;
+    Ok(row.map(|row| with_id(table, Tray::Dead, number, Bytes::copy_from_slice(row.value()))))
 }
 
 /// Carries out an [`Order`].
@@ -59,8 +67,8 @@ fn plan(
     number: Number,
     order: Order,
 ) -> Result<Option<(Moves, String)>, CallError> {
-    let dead = partition.records.table().item(Tray::DEAD, &Tray::Dead.key(number))?;
-    if let Some(letter) = dead.as_ref().and_then(|row| Letter::decode(row.value())) {
+    let dead = dead_letter(partition.records.table(), number)?;
+    if let Some(letter) = dead.as_deref().and_then(Letter::decode) {
         let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
         match order {
             // Its position has passed, so the read model would ignore the skipped change.

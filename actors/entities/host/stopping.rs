@@ -50,8 +50,8 @@ impl EntityHost {
         self.effects.finish(&done);
         for place in self.active.places() {
             let activation = &mut self.active[place];
-            // A load has no handler to log, and a disk that hangs would delay the stop.
-            if activation.running.as_ref().is_some_and(|cause| !matches!(cause, Cause::Loading)) {
+            // A load or a hold has no handler to log, and a disk that hangs would delay the stop.
+            if !matches!(activation.running, None | Some(Cause::Loading | Cause::Held { .. })) {
                 activation.awaited_by.push(Arc::clone(&done));
             }
         }

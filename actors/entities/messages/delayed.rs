@@ -3,6 +3,7 @@
 use std::ops::Bound::{Excluded, Unbounded};
 use std::task::Poll;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tumen_core::UnixMillis;
@@ -10,12 +11,12 @@ use tumen_core::entities::messages::requests::{Listed, Search};
 use tumen_core::entities::messages::{DELAYED_LEN_MAX, DelayedShares, Letter, Moves, Number, Tray};
 use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::table::Row;
 
 use super::dead_letters::page;
 use super::store::{MessageEntry, MessageStore, letters};
 use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
+use crate::calls::export_parts::with_id;
 use crate::codec;
 use crate::entities::partition::Partition;
 use crate::entities::replies::malformed;
@@ -86,21 +87,22 @@ pub(crate) fn prefetch(table: &Table, body: &[u8]) {
 }
 
 pub(crate) fn handle_drop(partition: &Partition, messages: &mut MessageStore, mut delivery: Delivery) {
-    let (moves, row) = match find(partition.records.table(), &delivery.take_body()) {
+    let (moves, letter) = match find(partition.records.table(), &delivery.take_body()) {
         Ok(found) => found,
         Err(why) => return partition.reject(delivery, why),
     };
     if messages.log_request(partition, delivery, MessageEntry { moves, ..MessageEntry::default() }) {
-        messages.shared.delayed().remove(row.value());
+        messages.shared.delayed().remove(&letter);
     }
 }
 
-/// Returns the moves that drop the requested letter, and its row.
-fn find(table: &Table, body: &[u8]) -> Result<(Moves, Row), CallError> {
+/// Returns the moves that drop the requested letter, and that letter.
+fn find(table: &Table, body: &[u8]) -> Result<(Moves, Bytes), CallError> {
     let (due, number): (UnixMillis, Number) = codec::decode_body(body).map_err(|_| malformed())?;
     let tray = Tray::Delayed(due);
     let row = table
         .item(Tray::DELAYED, &tray.key(number))?
         .ok_or_else(|| Refusal::NoSuchLetter.error(NO_SUCH_LETTER))?;
-    Ok((Moves { removed: [(tray, number)].into(), ..Moves::default() }, row))
+    let letter = with_id(table, tray, number, Bytes::copy_from_slice(row.value()));
+    Ok((Moves { removed: [(tray, number)].into(), ..Moves::default() }, letter))
 }

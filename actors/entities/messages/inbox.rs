@@ -179,8 +179,8 @@ fn posting(
     if posted.delay.is_zero() && messages.inboxes.full().contains_key(posted.to) {
         return Err(backlog_full(posted.to));
     }
-    let id = messages.gives_ids().then(random_u128);
-    let (due, letter) = seal(&posted, id, "", partition.unix(), delivery.callers.trace(), "")?;
+    let id = random_u128();
+    let (due, letter) = seal(&posted, Some(id), "", partition.unix(), delivery.callers.trace(), "")?;
     if due.is_some() {
         messages.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
     } else {
@@ -189,5 +189,9 @@ fn posting(
     let moves = Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
     partition.log.check_room()?;
     partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
+
+    if let Some(note) = &mut delivery.key_note {
+        note.protect_message(id);
+    }
     Ok(moves)
 }

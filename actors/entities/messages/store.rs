@@ -58,9 +58,7 @@ pub(crate) struct MessageStore {
     /// Number of entries that no write quorum had when the log was last locked.
     lag: u64,
     /// True if the program has effects, whose ids follow from those of letters.
-    gives_ids: bool,
-    /// True if a letter may have an id.
-    has_ids: bool,
+    derives_ids: bool,
     /// False as long as the partition has had nothing to do with letters or events. The host then skips all work for them.
     is_active: bool,
     /// True if the node's figures are out of date.
@@ -86,8 +84,7 @@ impl MessageStore {
             next_delayed: None,
             quorum: QuorumWaits::default(),
             lag: 0,
-            gives_ids: kinds.all.iter().any(|kind| kind.effects.len() > kind.projections.len()),
-            has_ids: false,
+            derives_ids: kinds.all.iter().any(|kind| kind.effects.len() > kind.projections.len()),
             is_active: false,
             has_changed: false,
             is_stale: false,
@@ -104,8 +101,8 @@ impl MessageStore {
         &self.marks
     }
 
-    pub(crate) const fn gives_ids(&self) -> bool {
-        self.gives_ids
+    pub(crate) const fn derives_ids(&self) -> bool {
+        self.derives_ids
     }
 
     pub(crate) const fn is_active(&self) -> bool {
@@ -168,7 +165,6 @@ impl MessageStore {
     }
 
     fn load(&mut self, table: &Table) {
-        self.has_ids = self.gives_ids || id_rows(table).next().is_some();
         let mut outbox = Outbox::default();
         for (tray, number, letter) in letters(table, Tray::OUTBOX, Unbounded).flatten() {
             if let Tray::Outbox(target) = tray {
@@ -314,8 +310,7 @@ impl MessageStore {
         let MessageEntry { answer, mut changes, moves, receiver, keys } = entry;
         // Letters are numbered by their entry's position, which is only known under the lock (O3).
         let first = Number::first_at(log.next_position());
-        self.has_ids |= moves.added.iter().any(|(_, letter)| Letter::id_in(letter).is_some());
-        for change in moves.changes(first, self.has_ids) {
+        for change in moves.changes(first) {
             changes.push_payload(log.kind(), change).expect("the entry has room for its letters");
         }
         // Memory follows the log, so a refused entry changes nothing here.

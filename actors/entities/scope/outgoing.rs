@@ -106,8 +106,8 @@ pub struct Outgoing {
     pub(super) origin: Option<Box<Origin>>,
     /// The stored entity's collection with the origins of its reminders.
     pub(crate) origins: Option<CollectionId>,
-    /// True if letters get ids.
-    gives_ids: bool,
+    /// True if the ids of letters and effects follow from the origin. Otherwise they are random.
+    derives_ids: bool,
     /// See [`EntityScope::incarnation`].
     pub(crate) incarnation: Option<CollectionId>,
     /// `None` until there is something, because most handlers have nothing.
@@ -130,12 +130,12 @@ pub(crate) struct Produced {
 }
 
 impl Outgoing {
-    pub(crate) const fn new(messages: SharedMessages, gives_ids: bool) -> Self {
+    pub(crate) const fn new(messages: SharedMessages, derives_ids: bool) -> Self {
         Self {
             messages,
             origin: None,
             origins: None,
-            gives_ids,
+            derives_ids,
             taken: None,
             incarnation: None,
             produced: None,
@@ -153,16 +153,16 @@ impl Outgoing {
 
     /// Prepares for a handler, which may take this letter. `origin` is asked only if it is needed.
     pub(crate) fn begin(&mut self, letter: Option<&[u8]>, origin: impl FnOnce() -> Option<Origin>) {
-        self.origin = if self.gives_ids { origin().map(Box::new) } else { None };
+        self.origin = if self.derives_ids { origin().map(Box::new) } else { None };
         self.taken = letter.and_then(Letter::decode).map(|letter| stable_hash(letter.name.as_bytes()));
     }
 
     /// Returns the id for a letter of the present handler.
-    fn next_id(&mut self, posted: &Posted<'_>, parameters: &dyn Fn() -> Option<u64>) -> Option<u128> {
+    fn next_id(&mut self, posted: &Posted<'_>, parameters: &dyn Fn() -> Option<u64>) -> u128 {
         let origin = self.origin.as_mut();
         let derived =
             origin.and_then(|origin| Some(origin.next_letter(posted.name, posted.to, parameters()?)));
-        derived.or_else(|| self.gives_ids.then(random_u128))
+        derived.unwrap_or_else(random_u128)
     }
 
     /// The fullest backlog to which the present handler may add. The handler of a letter may add to a fuller one than a call,
@@ -234,7 +234,7 @@ impl EntityScope {
 
         let trace = call_chain::current_trace();
         let id = self.outgoing.next_id(posted, parameters);
-        let (due, letter) = seal(posted, id, &self.id, self.clock.unix(), trace.as_ref(), "")?;
+        let (due, letter) = seal(posted, Some(id), &self.id, self.clock.unix(), trace.as_ref(), "")?;
         if due.is_some() {
             self.outgoing.messages.check_delayed(
                 &self.table,

@@ -180,7 +180,7 @@ pub(super) fn deletions_in(entry: &Entry) -> impl Iterator<Item = &EntityRecord>
     })
 }
 
-fn deletion_of(row: &Row) -> Payload {
+pub(super) fn deletion_of(row: &Row) -> Payload {
     Payload::Runtime(Row::deletion(row.key()))
 }
 

@@ -26,7 +26,7 @@ use tumen_core::time::Moment;
 
 use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
-use super::logged_rows::{LoggedRows, deletions_in};
+use super::logged_rows::{LoggedRows, deletion_of, deletions_in};
 use super::pending_batch::PendingBatch;
 use super::{InMode, ReplicaActions};
 use crate::caller::changes::Outside;
@@ -128,10 +128,10 @@ pub(crate) struct Handled {
     pub(crate) has_logged_steps: bool,
 }
 
-/// The idempotency keys of a backup, which replace all keys of these owners.
+/// The idempotency keys of a backup, and the rows of the present keys that they replace.
 #[derive(Clone, Copy)]
 pub(crate) struct NewKeys<'a> {
-    pub(crate) owners: &'a [u64],
+    pub(crate) deleted: &'a [Row],
     pub(crate) keys: &'a [CopiedKey],
 }
 
@@ -571,7 +571,7 @@ impl PrimaryState {
         now: Moment,
         fence: &Fence,
         mut changes: Changes,
-        NewKeys { owners, keys }: NewKeys<'_>,
+        NewKeys { deleted, keys }: NewKeys<'_>,
     ) -> Result<(), CallError> {
         self.key_time(now);
         let next = LogPosition::new(fence.epoch, self.log_end() + 1);
@@ -580,14 +580,14 @@ impl PrimaryState {
         }
         let rows = self.rows.as_mut().ok_or(CallError::NotReady)?;
 
-        let deleted = rows.forgetting(owners);
+        let deleted: Vec<Payload> = deleted.iter().map(deletion_of).collect();
         let written = rows.restoring(keys, next, self.key_retention)?;
         // The first row of each key counts, so a key of the backup stays.
         let mut seen = BTreeSet::new();
         let is_first =
             |row: &&Payload| matches!(row, Payload::Runtime(row) if seen.insert(row.key().to_vec()));
         let rows: Vec<Payload> =
-            written.iter().chain(&deleted).flat_map(Entry::rows).filter(is_first).cloned().collect();
+            written.iter().flat_map(Entry::rows).chain(&deleted).filter(is_first).cloned().collect();
 
         // Only deletions can exceed one entry. Either all entries are appended, or none.
         let entry =

@@ -64,7 +64,7 @@ fn features_and_marks_keep_their_spelling() {
         +supervision +trees +lease-setting +singletons +effect-control +batches +grace +index-samples \
         +cast-runs +shards +kept-state +copy-parts +mover +optional-moves +call-ids +detached-attempts +topic-traces \
         +shard-mappings +streams +tagged-fields +request-times +refused-ends +top +presence +pins +waits +projections \
-        +cuts +safe-restores";
+        +cuts +safe-restores +letter-identities";
     assert_eq!(Feature::ALL.map(Feature::service).join(" "), features);
     for feature in Feature::ALL {
         assert!(node(&[&feature.service()]).has(feature));

@@ -1,75 +1,131 @@
 //! The restore of one entity while the application runs.
 //!
-//! The entity's primary replaces the state and the idempotency keys in one log entry, between two handlers. Messages and effects
-//! that the entity produced after the backup may still be waiting, although their cause is gone. Every partition lists those, and
-//! drops them on request.
+//! Ann's transfers from after the backup may still be waiting, although the restore rolls back their debits. They can be in any
+//! partition, and they move. So the entity is *held* while the partitions are searched: it sends nothing and takes nothing.
+//!
+//! ```text
+//!  her partition      Hold ━━━━━━━━━━━━━━━━━━━━━ Replace ━━━━ Drop ━━━━ Release
+//!  other partitions          Search                           Drop
+//! ```
+//!
+//! The first three steps each list her letters, in the order in which a letter travels to its receiver and back. So none slips
+//! between the lists. Everything in them was sent before the replacement, and is rolled back unless the backup has its identity.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::UnixMillis;
 use crate::entities::effects;
-use crate::entities::messages::{Letter, Tray};
+use crate::entities::messages::{Letter, Number, Tray};
 use crate::entities::projections::is_projection;
 use crate::partitions::request::MessageId;
 use crate::partitions::session::key_rows::CopiedKey;
-use crate::wire::stable_hash;
+use crate::table::entities::Reminders;
 
-/// An [`EntityRestore`]. The reply is a [`Waiting`]. The value is arbitrary, but must never change.
-pub const RESTORE_ONE: MessageId = MessageId(0x656e_7469_7479_0009);
+/// An [`EntityRestore`]. The reply is an optional [`Listing`]. The value is arbitrary, but must never change. The value that ends
+/// in `0009` belongs to a released request, and stays unused.
+pub const RESTORE_ONE: MessageId = MessageId(0x656e_7469_7479_0090);
+
+/// Length of the longest message whose parameters are listed, in bytes.
+const LISTED_BODY_LEN_MAX: usize = 256;
 
 /// One partition's share of the restore of an entity.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EntityRestore {
-    /// Id of the entity.
-    pub id: String,
-    /// Its record and its items, as [`ExportPart`](super::ExportPart)s. If there are none, the entity stays as it is.
-    pub parts: Vec<Bytes>,
-    /// The idempotency keys that replace its present ones. `None`: the present ones stay.
-    pub keys: Option<Vec<CopiedKey>>,
-    /// The [fingerprints](Pending::fingerprint) of its messages and effects in the backup.
-    pub in_backup: BTreeSet<u64>,
-    /// True if the messages and effects that it produced after the backup are dropped.
-    pub drops: bool,
-    /// The time at which the entity was replaced, if that has happened. Later messages come from the restored entity.
-    pub replaced_at: Option<UnixMillis>,
+    /// The entity, and its letters in the backup.
+    pub backup: InBackup,
+    /// What the partition does.
+    pub step: Step,
 }
 
-/// The reply to an [`EntityRestore`].
+/// A step of the restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Waiting {
-    /// The time of the reply, on the primary's clock.
-    pub at: UnixMillis,
-    /// The entity's messages and effects in the partition.
-    pub pending: Vec<Pending>,
+pub enum Step {
+    /// Waits for its turn in the entity's mailbox, and then lets no handler begin. Lists the letters.
+    Hold {
+        /// Identity of this hold.
+        token: u64,
+        /// Time after which the entity continues without a release.
+        within: Duration,
+    },
+    /// Lists the letters.
+    Search,
+    /// Replaces the state and the idempotency keys in one log entry, and lists the letters. The reply is `None` if the hold has
+    /// not lasted, and then nothing has changed.
+    Replace {
+        /// Token of the hold. `None`: the request waits for its own turn.
+        hold: Option<u64>,
+        /// The record and its items, as [`ExportPart`](super::ExportPart)s.
+        parts: Vec<Bytes>,
+        /// The idempotency keys of the backup. `None`: the present ones stay.
+        keys: Option<Vec<CopiedKey>>,
+    },
+    /// Drops the rolled-back letters with these numbers, and lists those that it has dropped.
+    Drop(BTreeSet<Number>),
+    /// Ends the hold with this token. The reply is `None`.
+    Release(u64),
+}
+
+/// What a backup proves about an entity's letters.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct InBackup {
+    /// Id of the entity.
+    pub entity: String,
+    /// The identities of its letters.
+    pub ids: BTreeSet<u128>,
+    /// The receivers of those that it has sent without an identity. Any letter for them may be one of those.
+    pub receivers_without_id: BTreeSet<String>,
+    /// True if a client's message waits for the entity.
+    pub has_posted: bool,
+    /// True if the backup has every letter that was waiting.
+    pub is_complete: bool,
+}
+
+/// An entity's letters in one partition.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Listing {
+    /// The letters.
+    pub found: Vec<Found>,
+    /// True if the partition has further ones.
+    pub is_truncated: bool,
+    /// [`Marks::accepted`](crate::entities::messages::Marks::accepted).
+    pub accepted: BTreeMap<u32, Number>,
+    /// The entity's present reminders.
+    pub reminders: Reminders,
+    /// True if an idempotency key doesn't record its message, and that message may be one that waits or has waited.
+    pub has_unknown_keys: bool,
 }
 
 /// A message from or to the entity, or one of its effects.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Pending {
-    /// Its sort, for people, such as `delayed message`.
-    pub what: String,
-    /// Name of its method.
-    pub name: String,
-    /// Id of the sender. Empty if no entity sent it.
-    pub from: String,
-    /// Id of the receiver. Empty for an effect.
-    pub to: String,
+pub struct Found {
+    /// Index of its partition. `None`: it was found in the backup.
+    pub partition: Option<u32>,
+    /// Its tray.
+    pub tray: Tray,
+    /// Its number there.
+    pub number: Number,
     /// What becomes of it.
     pub fate: Fate,
-    /// A hash that stays the same while it waits, and in a backup.
-    pub fingerprint: u64,
+    /// Its identity in every tray, and in backups. `None`: an older version has sent or stored it.
+    pub id: Option<u128>,
+    /// The entity whose change has caused it. Empty for a client's message.
+    pub sender: String,
+    /// The entity to which it was first sent. Empty for an effect and its result.
+    pub receiver: String,
+    /// The letter, without long texts and parameters.
+    pub letter: Bytes,
 }
 
-/// What becomes of a [`Pending`] message or effect.
+/// What becomes of a message or an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fate {
     /// Only the backup has it.
     NotSentAgain,
-    /// It is delivered, and should be: the backup has it too, or another entity has sent it.
+    /// It is delivered, and should be: the backup has it too, or the entity has not caused it.
     Kept,
     /// It is delivered unless it is dropped, although the restore rolls back the change that produced it.
     RolledBack,
@@ -77,67 +133,124 @@ pub enum Fate {
     InFlight,
     /// It was dropped.
     Dropped,
-    /// It is an effect that was dropped after an attempt had begun.
+    /// It is an effect that was dropped after an attempt had begun, or the result of one.
     DroppedAfterAttempt,
+    /// Its partition has not confirmed the order to drop it.
+    MaybeDropped,
+    /// Nothing proves whether the cluster and the backup both have it. It is left alone.
+    Unknown,
 }
 
-impl Pending {
-    /// Describes a letter. `None`: it doesn't concern this entity, or it is only tumen's own bookkeeping.
-    pub fn of(entity: &str, tray: Tray, letter: &Letter<'_>, fate: Fate) -> Option<Self> {
-        let Letter { from, to, name, since, body, .. } = *letter;
+impl Found {
+    /// Describes a letter in a backup. `None`: it doesn't concern this entity, or it is only tumen's own bookkeeping.
+    pub fn of(entity: &str, tray: Tray, number: Number, letter: &Letter<'_>) -> Option<Self> {
+        let Letter { from, to, name, body, .. } = *letter;
         let is_effect = effects::is_effect(to);
         let is_internal = is_effect && (effects::name_of(to).is_none() || is_projection(name));
         if is_internal || (from != entity && to != entity) {
             return None;
         }
 
-        let what = match tray {
-            Tray::Dead => "dead letter",
-            _ if is_effect => "effect",
-            Tray::Delayed(_) => "delayed message",
-            Tray::Inbox | Tray::Outbox(_) => "message",
+        let (sender, receiver) = match letter {
+            _ if is_effect => (from, ""),
+            _ if letter.is_result() => (to, ""),
+            _ if letter.is_returned() => (to, from),
+            _ => (from, to),
         };
-        // The receiver of an effect contains its id.
-        let fingerprint = if is_effect {
-            stable_hash(to.as_bytes())
-        } else {
-            stable_hash(
-                &[from.as_bytes(), to.as_bytes(), name.as_bytes(), &since.0.to_le_bytes(), body].join(&0),
-            )
-        };
-        let to = if is_effect { "" } else { to };
+        let body = if body.len() > LISTED_BODY_LEN_MAX { &[] } else { body };
+        let rejection = if letter.is_returned() { "rejected" } else { "" };
         Some(Self {
-            what: what.into(),
-            name: name.into(),
-            from: from.into(),
-            to: to.into(),
-            fate,
-            fingerprint,
+            partition: None,
+            tray,
+            number,
+            fate: Fate::NotSentAgain,
+            id: if is_effect { effects::id_of(to) } else { letter.id },
+            sender: sender.to_owned(),
+            receiver: receiver.to_owned(),
+            letter: Letter { trace: "", cause: "", rejection, body, ..*letter }.encode(),
         })
     }
 
-    /// Adds later findings to a list. They replace earlier findings about the same letters.
-    pub fn update(list: &mut Vec<Self>, later: Vec<Self>) {
-        let found: BTreeSet<u64> = later.iter().map(|it| it.fingerprint).collect();
-        list.retain(|it| !found.contains(&it.fingerprint));
-        list.extend(later);
+    /// Returns whether it is only the row that an outbox keeps until its receipt. `marks` are those of its target partition.
+    pub fn is_accepted(&self, marks: &BTreeMap<u32, Number>) -> bool {
+        self.partition.and_then(|source| marks.get(&source)).is_some_and(|mark| self.number <= *mark)
+    }
+
+    fn route(&self) -> (&str, &str) {
+        (&self.sender, &self.receiver)
+    }
+
+    /// Two findings with one key are the same letter.
+    fn key(&self) -> (Option<u128>, Option<(u32, Number)>) {
+        (self.id, self.partition.filter(|_| self.id.is_none()).map(|partition| (partition, self.number)))
     }
 }
 
-impl EntityRestore {
-    /// Describes a letter that waits in the cluster. `is_taken`: a handler has it. `None`: it is of no concern to the restore.
-    pub fn judge(&self, tray: Tray, letter: &Letter<'_>, is_taken: bool) -> Option<Pending> {
-        if self.replaced_at.is_some_and(|at| letter.since >= at) {
-            return None;
+impl InBackup {
+    /// Summarises the entity's letters in a backup.
+    pub fn of(entity: &str, letters: &[Found], is_complete: bool) -> Self {
+        let without_id = letters.iter().filter(|it| it.id.is_none() && it.sender == entity);
+        Self {
+            entity: entity.to_owned(),
+            ids: letters.iter().filter_map(|it| it.id).collect(),
+            receivers_without_id: without_id.map(|it| it.receiver.clone()).collect(),
+            has_posted: letters.iter().any(|it| it.sender.is_empty()),
+            is_complete,
         }
-        let mut pending = Pending::of(&self.id, tray, letter, Fate::Kept)?;
+    }
 
-        // A returned letter belongs to its receiver, who must learn of the rejection.
-        if letter.from == self.id && !letter.is_returned() && !self.in_backup.contains(&pending.fingerprint) {
-            // The receiver of a letter in an outbox may have accepted it already.
-            let is_in_flight = is_taken || matches!(tray, Tray::Outbox(_));
-            pending.fate = if is_in_flight { Fate::InFlight } else { Fate::RolledBack };
+    /// Decides about a letter that waits in the cluster. `is_taken`: a handler has it.
+    pub fn judge(&self, found: &Found, is_taken: bool) -> Fate {
+        if found.sender != self.entity || self.has(found) {
+            return Fate::Kept;
         }
-        Some(pending)
+        if found.id.is_none() || !self.is_complete || self.receivers_without_id.contains(&found.receiver) {
+            return Fate::Unknown;
+        }
+        // The receiver of a letter in an outbox may accept it at any moment.
+        if is_taken || matches!(found.tray, Tray::Outbox(_)) { Fate::InFlight } else { Fate::RolledBack }
+    }
+
+    /// Returns those of the backup's `letters` that are not among the `waiting` ones. `has_all`: no others wait.
+    pub fn missing_from(&self, letters: &[Found], waiting: &[Found], has_all: bool) -> Vec<Found> {
+        let ids: BTreeSet<u128> = waiting.iter().filter_map(|it| it.id).collect();
+        let unmatched: BTreeSet<_> =
+            waiting.iter().filter(|it| !self.has(it)).map(|it| (it.route(), it.id.is_some())).collect();
+
+        let mut missing = Vec::new();
+        for letter in letters.iter().filter(|it| !it.id.is_some_and(|id| ids.contains(&id))) {
+            // Two letters between the same entities may be one, unless both have an identity.
+            let may_wait = unmatched.contains(&(letter.route(), false))
+                || (letter.id.is_none() && unmatched.contains(&(letter.route(), true)));
+            let fate = if may_wait || !has_all { Fate::Unknown } else { Fate::NotSentAgain };
+            missing.push(Found { fate, ..letter.clone() });
+        }
+        missing
+    }
+
+    fn has(&self, found: &Found) -> bool {
+        found.id.is_some_and(|id| self.ids.contains(&id))
     }
 }
+
+/// Returns each waiting letter once, from the listings of partitions in the order of the steps.
+pub fn merge(listings: &[(u32, Listing)]) -> Vec<Found> {
+    let marks: BTreeMap<u32, _> = listings.iter().map(|(index, it)| (*index, &it.accepted)).collect();
+    let is_accepted = |found: &Found| match found.tray {
+        Tray::Outbox(target) => marks.get(&target).is_some_and(|marks| found.is_accepted(marks)),
+        Tray::Inbox | Tray::Delayed(_) | Tray::Dead => false,
+    };
+
+    let mut seen_later = BTreeSet::new();
+    let mut waiting = Vec::new();
+    for (_, listing) in listings.iter().rev() {
+        let new = listing.found.iter().filter(|it| !seen_later.contains(&it.key()) && !is_accepted(it));
+        let new: Vec<Found> = new.cloned().collect();
+        seen_later.extend(new.iter().map(Found::key));
+        waiting.extend(new);
+    }
+    waiting
+}
+
+#[cfg(test)]
+mod tests;

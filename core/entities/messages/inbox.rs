@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::RESULT_SUFFIX;
 use super::{Fill, Letter, Number};
 use crate::backoff::Backoff;
 use crate::{Moment, UnixMillis};
@@ -291,12 +290,10 @@ impl Failing {
 
 impl Sender {
     fn of((number, bytes): &(Number, Bytes)) -> Self {
-        let Some(Letter { from, name, .. }) = Letter::decode(bytes) else { return Self::Effect(*number) };
-        // `order.charge.result` is a result, and `order.result` is a method.
-        if from.is_empty() && name.strip_suffix(RESULT_SUFFIX).is_some_and(|effect| effect.contains('.')) {
-            return Self::Effect(*number);
+        match Letter::decode(bytes) {
+            Some(letter) if !letter.is_result() => Self::Entity(letter.from.to_owned()),
+            Some(_) | None => Self::Effect(*number),
         }
-        Self::Entity(from.to_owned())
     }
 }
 

@@ -49,7 +49,8 @@ pub struct Letter<'a> {
     pub cause: &'a str,
     /// The message, with field names.
     pub body: &'a [u8],
-    /// The [origin](crate::entities::handlers::origin) of its handler. Only programs with effects give letters one.
+    /// Its identity in every tray, on its way back, and in backups. It is also the [origin](crate::entities::handlers::origin) of
+    /// its handler. `None`: it is an effect, whose receiver has the id, or an older version has sent or stored it.
     pub id: Option<u128>,
 }
 
@@ -134,6 +135,13 @@ impl<'a> Letter<'a> {
     /// True if the letter is on its way back to its sender.
     pub const fn is_returned(&self) -> bool {
         !self.rejection.is_empty()
+    }
+
+    /// True if the letter brings the result of an effect to the entity that started it.
+    pub fn is_result(&self) -> bool {
+        // `order.charge.result` is a result, and `order.result` is a method.
+        let effect = self.name.strip_suffix(super::RESULT_SUFFIX);
+        self.from.is_empty() && effect.is_some_and(|effect| effect.contains('.'))
     }
 
     /// Reads [`Self::rejection`].

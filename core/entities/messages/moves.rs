@@ -5,7 +5,7 @@
 //! | outbox | number, target partition | letter |
 //! | inbox, dead | number | letter |
 //! | delayed | due time, number | letter |
-//! | marks, or ids of delayed letters | `id:`, the letter's key | [`Letter::id`] |
+//! | marks, or ids of delayed and dead letters | `id:`, the letter's key | [`Letter::id`] |
 //! | marks | source partition | number, and its [`Tally`] if the letters were counted |
 //! | marks | `>`, target partition | [`Marks::confirmed`] |
 //! | marks | `restore` | [`Marks::restored`] |
@@ -15,6 +15,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, Bytes};
+use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
 use super::{Gap, Letter, Number, Tally};
@@ -26,8 +27,8 @@ use crate::table::{CollectionId, Payload, Row};
 /// The collection of a partition's [`Marks`].
 pub const MARKS: CollectionId = CollectionId(*b"tumen.mail.marks");
 
-/// The collection of the ids of delayed letters.
-pub const DELAYED_IDS: CollectionId = CollectionId(*b"tumen.mail.ids..");
+/// The collection of the ids of delayed and dead letters.
+pub const IDS_IN_FILES: CollectionId = CollectionId(*b"tumen.mail.ids..");
 /// Beginning of the key of each id.
 pub const ID_PREFIX: &[u8] = b"id:";
 
@@ -40,7 +41,7 @@ const CONFIRMED: u8 = b'>';
 const ROW_OVERHEAD: usize = 112;
 
 /// The place of a letter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Tray {
     /// It is on its way to the partition with this index.
     Outbox(u32),
@@ -87,12 +88,11 @@ impl Tray {
         key
     }
 
-    /// The collection of the rows with its letters' ids, which are in memory if the letters are. A dead letter keeps no id.
-    pub const fn id_collection(self) -> Option<CollectionId> {
+    /// The collection of the rows with its letters' ids, which are in memory if the letters are.
+    pub const fn id_collection(self) -> CollectionId {
         match self {
-            Self::Outbox(_) | Self::Inbox => Some(MARKS),
-            Self::Delayed(_) => Some(DELAYED_IDS),
-            Self::Dead => None,
+            Self::Outbox(_) | Self::Inbox => MARKS,
+            Self::Delayed(_) | Self::Dead => IDS_IN_FILES,
         }
     }
 
@@ -256,8 +256,7 @@ impl Moves {
     }
 
     /// Returns the changes of the entry whose letters are numbered from `first` on. There are at most seven.
-    /// `has_ids` is false if none of the letters has an id.
-    pub fn changes(&self, first: Number, has_ids: bool) -> impl Iterator<Item = Payload> {
+    pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
         let change = move |collection: CollectionId| {
             let mut change = None;
             for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.collection() == collection) {
@@ -274,8 +273,9 @@ impl Moves {
             }
             change
         };
-        let ids = [MARKS, DELAYED_IDS].into_iter().filter(move |_| has_ids);
-        let ids = ids.filter_map(move |collection| self.change_of_ids(collection, first));
+        let ids = [MARKS, IDS_IN_FILES]
+            .into_iter()
+            .filter_map(move |collection| self.change_of_ids(collection, first));
         Tray::COLLECTIONS
             .into_iter()
             .filter_map(change)
@@ -286,13 +286,12 @@ impl Moves {
 
     fn change_of_ids(&self, collection: CollectionId, first: Number) -> Option<ItemChanges> {
         let mut change = None;
-        for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.id_collection() == Some(collection))
-        {
+        for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.id_collection() == collection) {
             change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&tray.id_key(*number));
         }
         for (nth, (tray, letter)) in self.added.iter().enumerate() {
             if let Some(id) = Letter::id_in(letter)
-                && tray.id_collection() == Some(collection)
+                && tray.id_collection() == collection
             {
                 change
                     .get_or_insert_with(|| ItemChanges::new(collection))

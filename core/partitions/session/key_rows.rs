@@ -5,7 +5,8 @@
 //!  `m` · "time"               time (u64)
 //! ```
 //!
-//! One more byte follows the reply of a call that deleted its entity. A node that doesn't know it ignores it.
+//! One more byte follows the reply of a call that deleted its entity, and [tagged fields](crate::fields) follow the empty reply
+//! to a sent message. A node that doesn't know them ignores them.
 //!
 //! The time is that of [`KeyClock`], so neither a wall clock nor a failover makes a key expire early.
 
@@ -18,6 +19,7 @@ use super::erasure::REPLY_ERASED;
 use super::keys::{FirstUse, KeyNote, derived_key};
 use super::stored_reply::StoredReply;
 use super::{RecordedResult, RequestVerdict};
+use crate::fields::{self, Field, Unknown};
 use crate::partitions::entry::encoding::{put_position, put_reply, read_position, read_reply};
 use crate::partitions::failure::{Cause, Failure};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition};
@@ -26,6 +28,8 @@ use crate::table::Row;
 use crate::time::Moment;
 
 const KEY: u8 = b'y';
+/// Identity of the message that the key's request has stored. The tag 1 would be taken for the byte of a deletion.
+const MESSAGE: Field = Field::optional(2);
 /// Length of the time in a row.
 const TIME_LEN: usize = 8;
 /// Length of the time and the fingerprint in a row.
@@ -68,6 +72,10 @@ impl KeyRow {
         if let Some(reply) = reply {
             put_position(&mut value, at);
             put_reply(&mut value, reply);
+            if let Some(id) = note.and_then(|note| note.message) {
+                MESSAGE.put(&id.to_le_bytes(), &mut value);
+                Unknown::NONE.end_list(&mut value);
+            }
         }
         Row::put(&row_key(keyed.key), &[&value])
     }
@@ -176,6 +184,16 @@ impl CopiedKey {
         owner_in(self.record.get(NOTE_AT - TIME_LEN..)?)
     }
 
+    /// Identity of the message that its request has stored, if it records one.
+    pub fn message(&self) -> Option<u128> {
+        let mut rest = Bytes::copy_from_slice(self.record.get(NOTE_AT - TIME_LEN..)?.strip_prefix(&[1])?);
+        KeyNote::decode(&mut rest)?;
+        read_position(&mut rest).ok()?;
+        drop(read_reply(&mut rest).ok()?);
+        let ([id], _) = fields::read(&mut &rest[..], [MESSAGE]).ok()?;
+        Some(u128::from_le_bytes(id?.try_into().ok()?))
+    }
+
     /// Returns its row for the entry at the position `at`, when the clock shows `now`. `None`: it is damaged.
     ///
     /// Two owners may have used one key in two partitions that are now one. The second then gets the row that it would have got
@@ -211,6 +229,11 @@ impl CopiedKey {
 /// The owner of the key in a row, if it has a note.
 pub fn owner_of_row(row: &Row) -> Option<u64> {
     owner_in(row.value().get(NOTE_AT..)?)
+}
+
+/// [`CopiedKey::message`] of the key in a row.
+pub fn message_of_row(row: &Row) -> Option<u128> {
+    CopiedKey::of(row, 0)?.message()
 }
 
 fn owner_in(note: &[u8]) -> Option<u64> {

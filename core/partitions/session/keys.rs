@@ -37,6 +37,8 @@ pub struct KeyNote {
     digest: Digest,
     /// An owner with which this one must not share the key. Only the primary sets it: it is neither sent nor stored.
     rival: Option<u64>,
+    /// Identity of the message that the request stores. Only the primary sets it, for the key's row.
+    pub(super) message: Option<u128>,
 }
 
 /// Returns the kind under which the messages that are sent to a kind of entity own their keys. It differs from that of calls,
@@ -59,7 +61,7 @@ impl KeyNote {
     /// Creates the note for a call to this kind of entity or worker. `key` is the key of the call, and empty if the call
     /// goes to a partition.
     pub fn new(kind: &str, key: &[u8], digest: Digest) -> Self {
-        Self { owner: owner_of(kind, key), digest, rival: None }
+        Self { owner: owner_of(kind, key), digest, rival: None, message: None }
     }
 
     /// Makes a call to this entity conflict with a sent message that has its key, and a sent message with such a call.
@@ -67,6 +69,11 @@ impl KeyNote {
         let called = owner_of(kind, key.as_bytes());
         self.rival =
             Some(if self.owner == called { owner_of(&sent_kind(kind), key.as_bytes()) } else { called });
+    }
+
+    /// Records the message that the request stores, so that a restore can keep the key while that message waits.
+    pub const fn protect_message(&mut self, id: u128) {
+        self.message = Some(id);
     }
 
     fn encode(&self) -> BytesMut {
@@ -81,7 +88,12 @@ impl KeyNote {
     }
 
     pub(crate) fn decode(bytes: &mut Bytes) -> Option<Self> {
-        Some(Self { owner: bytes.try_get_u64_le().ok()?, digest: Digest::decode(bytes)?, rival: None })
+        Some(Self {
+            owner: bytes.try_get_u64_le().ok()?,
+            digest: Digest::decode(bytes)?,
+            rival: None,
+            message: None,
+        })
     }
 
     /// The entry to log directly before the first entry of `key`, which gets the position `key_at`.

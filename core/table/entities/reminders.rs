@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use bytes::Buf;
+use serde::{Deserialize, Serialize};
 
 use crate::backoff::Backoff;
 use crate::time::UnixMillis;
@@ -29,7 +30,7 @@ const DOUBLING_RETRIES: u8 = 9;
 const SKEW_PER_PERIOD: u64 = 100;
 
 /// One reminder.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reminder {
     /// Name, unique for its entity.
     pub name: String,
@@ -108,7 +109,7 @@ pub enum ReminderError {
 }
 
 /// Reminders in the order in which they fire.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reminders(Vec<Reminder>);
 
 impl Reminders {
@@ -214,7 +215,8 @@ impl Reminders {
         (!self.0.is_empty()).then(|| self.0.remove(0))
     }
 
-    fn insert(&mut self, reminder: Reminder) {
+    /// Adds a reminder. The caller has taken the one that it replaces.
+    pub fn insert(&mut self, reminder: Reminder) {
         self.0.insert(self.0.partition_point(|other| other.due <= reminder.due), reminder);
     }
 

@@ -60,7 +60,7 @@ impl KeyRecord {
         Some((self.into_key()?, indexes))
     }
 
-    fn into_key(self) -> Option<CopiedKey> {
+    pub(super) fn into_key(self) -> Option<CopiedKey> {
         let digest = u128::from_str_radix(&self.key, 16).ok()?;
         Some(CopiedKey { digest, age_ms: self.age_ms, record: self.value.0 })
     }

@@ -4,23 +4,26 @@ use axum::Json;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tumen_actors::task;
 use tumen_core::cluster::backup::restore::Stage;
 use tumen_core::entities::backup::ExportPart;
-use tumen_core::entities::backup::one_entity::{EntityRestore, Fate, Pending};
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::backup::one_entity::{Fate, Found, InBackup};
+use tumen_core::entities::effects::is_effect;
+use tumen_core::entities::messages::{Letter, Tray};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::session::keys::owners_of_entity;
 
 use super::keys::KeyRecord;
 use super::records::PartRecord;
 use super::{RECORDS_LEN_MAX, restore};
-use crate::entity::schedule_name;
+use crate::error::Error;
 use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::json_body::{self, Parser};
 use crate::http::requests::query;
+use crate::node::backup::one_entity::{Outcome, OverdueSchedule, Request, Restorer};
+use crate::node::messages::client::parameters_of;
 
 /// Records of a backup. Those of other entities are ignored.
 #[derive(Deserialize)]
@@ -29,16 +32,48 @@ struct Upload {
     records: Vec<PartRecord>,
     /// `None`: the entity keeps its idempotency keys.
     keys: Option<Vec<KeyRecord>>,
+    /// True if the backup may be missing messages that were waiting.
+    #[serde(default)]
+    incomplete: bool,
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 pub(crate) struct Report {
     /// Names of the schedules whose time has passed since the backup.
     overdue: Vec<String>,
+    /// The same, each with its fate.
+    schedules: Vec<OverdueSchedule>,
     /// The entity's messages and effects in the cluster and in the backup.
     pending: Vec<Pending>,
-    /// The partitions that were not searched for them.
+    /// Those whose fate is not certain. They have their own list, because released commands reject a fate that they don't know.
+    unknown: Vec<Pending>,
+    /// The partitions whose messages and effects are not all listed.
     unanswered: Vec<String>,
+    /// True if idempotency keys were left alone, because they don't record their messages.
+    has_unknown_keys: bool,
+}
+
+/// A message from or to the entity, or one of its effects.
+#[derive(Serialize)]
+struct Pending {
+    /// Its sort, for people, such as `delayed message`.
+    what: &'static str,
+    /// Name of its method.
+    name: String,
+    /// Empty if no entity sent it.
+    from: String,
+    /// Empty for an effect.
+    to: String,
+    fate: Fate,
+    /// Its identity, in hexadecimal digits.
+    id: Option<String>,
+    /// A part of its identity, or 0.
+    fingerprint: u64,
+    found_in: &'static str,
+    /// True if `from` has rejected it.
+    is_returned: bool,
+    /// Its parameters, unless they are long.
+    message: serde_json::Value,
 }
 
 pub(crate) async fn restore_entity(
@@ -46,41 +81,36 @@ pub(crate) async fn restore_entity(
     uri: Uri,
     body: Body,
 ) -> Result<Json<Report>, ErrorResponse> {
-    let (body, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "the entity").await?;
+    let (body, permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "the entity").await?;
     let upload: Upload = Parser::new()
         .parse(&body)
         .map_err(|why| ErrorResponse::bad_request(format!("the body is invalid ({why}); nothing changed")))?;
-    let is_check = query::flag(&uri, "check")?;
+    let is_complete = !upload.incomplete;
+    let request = read_upload(upload, &uri)?;
+
     restore::check_piece(&app, &uri, Stage::Data)?;
-    if !is_check && restore::requested(&app, &uri)?.is_none() {
+    if !request.is_check && restore::requested(&app, &uri)?.is_none() {
         app.node.partition_client().check_not_restoring()?;
     }
-    if !app.node.backups().all_have_safe_restores() {
-        let message = "restoring one entity needs 0.1.13 on all nodes, and the present data format; nothing changed; upgrade first";
+    if !app.node.backups().can_restore_entity() {
+        let message = "restoring one entity needs 0.1.14 on all nodes, and the present data format; nothing changed; upgrade first";
         return Err(ErrorResponse::new(StatusCode::CONFLICT, "older_nodes", message));
     }
 
-    let mut report = Report::default();
-    let mut request = read_upload(&app, upload, query::flag(&uri, "run_overdue")?, &mut report)?;
-    if is_check {
-        request.parts.clear();
-    } else {
-        request.drops = query::flag(&uri, "drop_messages")?;
-    }
-
-    let (waiting, unanswered) = app.node.backups().restore_entity(request).await?;
-    Pending::update(&mut report.pending, waiting);
-    report.unanswered = unanswered.iter().map(ToString::to_string).collect();
-    Ok(Json(report))
+    let backup = InBackup::of(request.record.id(), &request.letters, is_complete);
+    let restorer = Restorer { partitions: app.node.partition_client().clone(), backup };
+    // The entity would stay held if the client's disconnect stopped the restore between two steps.
+    let running = task::spawn(async move {
+        let _permit = permit;
+        restorer.run(&request).await
+    });
+    Ok(Json(Report::of(running.await.map_err(Error::failed)??)))
 }
 
-/// Returns the request for the entity's partition. Adds the overdue schedules and the backup's messages to the report.
 fn read_upload(
-    app: &AppState,
-    Upload { entity: id, records, keys }: Upload,
-    runs_overdue: bool,
-    report: &mut Report,
-) -> Result<EntityRestore, ErrorResponse> {
+    Upload { entity: id, records, keys, .. }: Upload,
+    uri: &Uri,
+) -> Result<Request, ErrorResponse> {
     let invalid = |why: &str| ErrorResponse::bad_request(format!("{why}; nothing changed"));
     let (kind, key) = split_id(&id).ok_or_else(|| invalid("entity must be KIND/KEY, such as account/ann"))?;
     let owners = owners_of_entity(kind, key);
@@ -88,14 +118,12 @@ fn read_upload(
 
     let mut record = None;
     let mut items = Vec::new();
+    let mut letters = Vec::new();
     for PartRecord { change, .. } in records {
         match ExportPart::decode(&change.0).ok_or_else(|| invalid("a record is damaged"))? {
             ExportPart::Letter { change, .. } => {
-                for (tray, _, bytes) in ExportPart::letters_in(change) {
-                    let letter = Letter::decode(&bytes);
-                    report
-                        .pending
-                        .extend(letter.and_then(|it| Pending::of(&id, tray, &it, Fate::NotSentAgain)));
+                for (tray, number, bytes) in ExportPart::letters_in(change) {
+                    letters.extend(Letter::decode(&bytes).and_then(|it| Found::of(&id, tray, number, &it)));
                 }
             }
             part if part.id() != id => {}
@@ -103,16 +131,53 @@ fn read_upload(
             ExportPart::Items { .. } => items.push(change.0.clone()),
         }
     }
-    let mut record = record.ok_or_else(|| invalid(&format!("the records have no entity {id:?}")))?;
 
-    let mut reminders = record.reminders();
-    let overdue = reminders.skip_overdue(app.node.runtime().lease_guard().clock().unix());
-    report.overdue = overdue.iter().map(|stored| schedule_name(stored).to_owned()).collect();
-    if !runs_overdue {
-        record = record.with_reminders(&reminders);
+    Ok(Request {
+        record: record.ok_or_else(|| invalid(&format!("the records have no entity {id:?}")))?,
+        items,
+        keys,
+        letters,
+        is_check: query::flag(uri, "check")?,
+        drops: query::flag(uri, "drop_messages")?,
+        runs_overdue: query::flag(uri, "run_overdue")?,
+    })
+}
+
+impl Report {
+    fn of(Outcome { letters, schedules, unanswered, has_unknown_keys }: Outcome) -> Self {
+        let all = letters.iter().filter_map(Pending::of);
+        let (unknown, pending) = all.partition(|it| matches!(it.fate, Fate::Unknown | Fate::MaybeDropped));
+        Self {
+            overdue: schedules.iter().map(|it| it.name.clone()).collect(),
+            schedules,
+            pending,
+            unknown,
+            unanswered: unanswered.iter().map(ToString::to_string).collect(),
+            has_unknown_keys,
+        }
     }
+}
 
-    let parts = [vec![Bytes::from_owner(record)], items].concat();
-    let in_backup = report.pending.iter().map(|it| it.fingerprint).collect();
-    Ok(EntityRestore { id, parts, keys, in_backup, ..EntityRestore::default() })
+impl Pending {
+    fn of(found: &Found) -> Option<Self> {
+        let letter = Letter::decode(&found.letter)?;
+        let what = match found.tray {
+            Tray::Dead => "dead letter",
+            _ if is_effect(letter.to) => "effect",
+            Tray::Delayed(_) => "delayed message",
+            Tray::Inbox | Tray::Outbox(_) => "message",
+        };
+        Some(Self {
+            what,
+            name: letter.name.to_owned(),
+            from: letter.from.to_owned(),
+            to: if is_effect(letter.to) { "" } else { letter.to }.to_owned(),
+            fate: found.fate,
+            id: found.id.map(|id| format!("{id:032x}")),
+            fingerprint: found.id.unwrap_or_default() as u64,
+            found_in: if found.partition.is_some() { "cluster" } else { "backup" },
+            is_returned: letter.is_returned(),
+            message: parameters_of(&letter),
+        })
+    }
 }

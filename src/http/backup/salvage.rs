@@ -208,3 +208,8 @@ impl Salvage<'_> {
 pub fn part_in(line: &[u8]) -> Option<Vec<u8>> {
     serde_json::from_slice::<super::records::PartRecord>(line).ok().map(|record| record.change.0.into())
 }
+
+/// Returns the identity of the message that a line of a backup's file of idempotency keys protects.
+pub fn message_of_key(line: &[u8]) -> Option<u128> {
+    serde_json::from_slice::<super::keys::KeyRecord>(line).ok()?.into_key()?.message()
+}

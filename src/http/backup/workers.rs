@@ -10,7 +10,7 @@ use tumen_core::Kind;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::backup::ExportPart;
-use tumen_core::entities::backup::one_entity::EntityRestore;
+use tumen_core::entities::backup::one_entity::{InBackup, Step};
 use tumen_core::partitions::entry::{Change, KindId};
 use tumen_core::table::Payload;
 
@@ -21,6 +21,7 @@ use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
 use crate::message::backup::{Part, Parts, ReadParts, decode_backup, encode_backup, read_id};
 use crate::node::Node;
+use crate::node::backup::one_entity::Restorer;
 
 /// Approximate number of bytes of a salvaged state that are written at a time.
 const PAGE_LEN: u32 = 1 << 20;
@@ -76,27 +77,33 @@ impl Target<'_> {
 
         let written = selected.len() as u64;
         let backups = self.node.backups();
+        let is_running = self.node.partition_client().check_not_restoring().is_ok();
+        if self.forgets_keys
+            && is_running
+            && self.kind.as_str() == WORKER_KIND
+            && backups.can_restore_entity()
+        {
+            return self.replace_running_entities(&selected).await.map(|()| written);
+        }
+
+        backups.write_parts(&self.kind, selected.clone()).await?;
+        // The write has waited for handlers that began before the pause, so their keys are stored by now.
         if self.forgets_keys {
-            let is_running = self.node.partition_client().check_not_restoring().is_ok();
-            if is_running && self.kind.as_str() == WORKER_KIND && backups.all_have_safe_restores() {
-                return self.replace_running_entities(&selected).await.map(|()| written);
-            }
             backups.forget_keys(&self.kind, &selected).await?;
         }
-        backups.write_parts(&self.kind, selected).await.map(|()| written)
+        Ok(written)
     }
 
     /// Replaces each entity and deletes its keys in one step, because its handlers may run meanwhile.
     async fn replace_running_entities(&self, parts: &[Part]) -> Result<()> {
         for own in parts.chunk_by(|one, next| one.key == next.key) {
-            let request = EntityRestore {
-                id: String::from_utf8_lossy(&own[0].key).into_owned(),
-                parts: own.iter().map(|part| part.change.clone()).collect(),
-                keys: matches!(ExportPart::decode(&own[0].change), Some(ExportPart::Record(_)))
-                    .then(Vec::new),
-                ..EntityRestore::default()
-            };
-            self.node.backups().replace_entity(&request).await?;
+            let backup = InBackup::of(&String::from_utf8_lossy(&own[0].key), &[], false);
+            let restorer = Restorer { partitions: self.node.partition_client().clone(), backup };
+
+            let keys =
+                matches!(ExportPart::decode(&own[0].change), Some(ExportPart::Record(_))).then(Vec::new);
+            let parts = own.iter().map(|part| part.change.clone()).collect();
+            restorer.write(Step::Replace { hold: None, parts, keys }).await?;
         }
         Ok(())
     }

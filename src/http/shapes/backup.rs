@@ -184,6 +184,10 @@ pub struct RestoreSupport {
     pub has_cuts: bool,
     /// `true` if all nodes can restore one entity while the application runs.
     pub can_restore_entity: bool,
+    /// `true` if that restore recognises messages by their ids.
+    pub has_message_ids: bool,
+    /// `true` if all nodes derive the ids of effects as this version does.
+    pub has_present_effect_ids: bool,
 }
 
 /// Body of `POST /backup/kinds/{kind}/{partition}/clear`, and its response.

@@ -11,7 +11,6 @@ use tumen_core::cluster::backup::restore::{Clear, UNREGISTERED};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::backup::ExportPart;
-use tumen_core::entities::backup::one_entity::{EntityRestore, Pending, RESTORE_ONE, Waiting};
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::session::keys::{owner_of, owners_of_entity};
 use tumen_core::sorting::CollectOrdered;
@@ -171,47 +170,9 @@ impl Backups {
             .await
     }
 
-    /// Returns whether all members have [`Feature::SafeRestores`], and the data format that it needs.
-    pub(crate) fn all_have_safe_restores(&self) -> bool {
-        self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::SafeRestores))
-    }
-
-    /// Sends the request to the entity's partition.
-    pub(crate) async fn replace_entity(&self, request: &EntityRestore) -> Result<Waiting> {
-        let kind = Kind::new(entities::WORKER_KIND).map_err(Error::rejected)?;
-        let (_, key) = entities::split_id(&request.id).unwrap_or_default();
-        let partition = self.partitions.partition_of(key.as_bytes())?;
-        let body = encode(request, Encoding::Positional).map_err(Error::rejected)?;
-        let reply = self.partitions.write_durably(&kind, partition, RESTORE_ONE, body).await?;
-        codec::decode_body(&reply).map_err(Error::failed)
-    }
-
-    /// Restores one entity. Returns its messages and effects in all partitions, and the partitions that did not respond.
-    pub(crate) async fn restore_entity(
-        &self,
-        request: EntityRestore,
-    ) -> Result<(Vec<Pending>, Vec<PartitionId>)> {
-        let Waiting { at, mut pending } = self.replace_entity(&request).await?;
-
-        // The entity has changed by now, so a partition that is down must not fail the request.
-        let request = EntityRestore { parts: Vec::new(), keys: None, replaced_at: Some(at), ..request };
-        let body = encode(&request, Encoding::Positional).map_err(Error::failed)?;
-        let search = |partition| {
-            let options = self.partitions.call_options();
-            self.partitions.runtime().router().call_partition(partition, RESTORE_ONE, body.clone(), options)
-        };
-        let partitions = self.partitions.of_users();
-        let searches: Vec<_> = partitions.iter().copied().map(search).collect();
-        let replies: Vec<_> = stream::iter(searches).buffered(CONCURRENCY).collect().await;
-
-        let mut unanswered = Vec::new();
-        for (partition, reply) in partitions.into_iter().zip(replies) {
-            match reply.ok().and_then(|reply| codec::decode_body::<Waiting>(&reply).ok()) {
-                Some(found) => Pending::update(&mut pending, found.pending),
-                None => unanswered.push(partition),
-            }
-        }
-        Ok((pending, unanswered))
+    /// Returns whether all members have [`Feature::LetterIdentities`], and the data format that it needs.
+    pub(crate) fn can_restore_entity(&self) -> bool {
+        self.partitions.snapshot().is_some_and(|it| it.has_tables() && it.all_have(Feature::LetterIdentities))
     }
 
     /// Carries out orders about the idempotency keys of partitions.

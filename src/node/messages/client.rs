@@ -325,11 +325,14 @@ fn undelivered(partition: u32, Listed { number, letter }: &Listed) -> Option<Und
         since_unix_ms: letter.since.0,
         error: TypedError::readable(&letter.read_cause()),
         returned: text(&TypedError::readable(&letter.read_rejection())),
-        message: untyped::to_json(condition::strip(letter.body))
-            .ok()
-            .filter(|json| depth(json) <= DEPTH_MAX)
-            .unwrap_or_default(),
+        message: parameters_of(&letter),
     })
+}
+
+/// The fields of a letter's message. `null` if they can't be represented as JSON.
+pub(crate) fn parameters_of(letter: &Letter<'_>) -> serde_json::Value {
+    let json = untyped::to_json(condition::strip(letter.body));
+    json.ok().filter(|json| depth(json) <= DEPTH_MAX).unwrap_or_default()
 }
 
 fn depth(json: &serde_json::Value) -> usize {

@@ -260,7 +260,7 @@ impl PartitionClient {
 }
 
 /// Converts the error of a request that followed a write which may have taken effect.
-fn after_write(last: Error) -> Error {
+pub(crate) fn after_write(last: Error) -> Error {
     match last {
         Error::Call(last) => after_doubt(last.into()).into(),
         other => after_doubt(CallError::Rejected(other.to_string().into())).into(),

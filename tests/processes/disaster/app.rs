@@ -4,6 +4,7 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::BufRead;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -17,6 +18,11 @@ pub(super) const QUEUE: &str = "TEST_QUEUE";
 /// If this is set, the program writes accounts of a later version.
 pub(super) const IS_LATER: &str = "TEST_IS_LATER";
 const USERS: u64 = 10;
+
+/// While this is true, credits fail and slow deposits keep running.
+static IS_CLOSED: AtomicBool = AtomicBool::new(false);
+/// True once a slow deposit has begun.
+static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
 
 struct Consumer;
 
@@ -56,6 +62,27 @@ impl Account {
     fn deposit(&mut self, amount: u64) -> u64 {
         self.balance += amount;
         self.balance
+    }
+
+    async fn deposit_slowly(&mut self) -> u64 {
+        HAS_BEGUN.store(true, Ordering::SeqCst);
+        while IS_CLOSED.load(Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        self.deposit(1)
+    }
+
+    fn transfer(&mut self, cx: &mut EntityContext<Self>, to: String, amount: u64) -> Result<()> {
+        self.balance -= amount;
+        cx.send_to::<Self>(to).credit(amount)
+    }
+
+    fn credit(&mut self, amount: u64) -> Result<()> {
+        if IS_CLOSED.load(Ordering::SeqCst) {
+            return Err(Error::failed("the bank is closed"));
+        }
+        self.balance += amount;
+        Ok(())
     }
 
     /// Adds lines of 1 kB.
@@ -151,6 +178,21 @@ async fn answer(node: &Node, line: &str) -> Result<String> {
     Ok(match words[..] {
         ["ready"] => node.not_ready().map_or_else(|| "ready".to_owned(), |why| why.to_string()),
         ["deposit", key, once_for] => account(key).once_for(once_for)?.deposit(1).await?.to_string(),
+        ["pay-in", key, amount] => account(key).deposit(amount.parse().unwrap()).await?.to_string(),
+        ["transfer", key, to, amount] => {
+            format!("{:?}", account(key).transfer(to.to_owned(), amount.parse().unwrap()).await?)
+        }
+        ["bank", state] => IS_CLOSED.swap(state == "closed", Ordering::SeqCst).to_string(),
+        ["slow", key, once_for] => account(key).once_for(once_for)?.deposit_slowly().await?.to_string(),
+        ["begin-slow", key, once_for] => {
+            let account = account(key);
+            let once_for = once_for.to_owned();
+            tokio::spawn(async move { account.once_for(once_for)?.deposit_slowly().await });
+            while !HAS_BEGUN.load(Ordering::SeqCst) {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            "begun".to_owned()
+        }
         ["note", key, count] => format!("{:?}", account(key).note(count.parse().unwrap()).await?),
         ["promise", key, to] => format!("{:?}", account(key).promise(to.to_owned()).await?),
         ["order", key] => format!("{:?}", account(key).order_payment().await?),

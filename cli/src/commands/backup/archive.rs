@@ -79,12 +79,21 @@ pub(crate) struct Manifest {
     /// `true` if it has only rows that the cluster has lost, so that the cluster's messages stay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) keeps_messages: bool,
+    /// `true` if the cluster had nodes that derive the ids of effects differently, although the command was newer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_nodes_before_0_1_13: bool,
 }
 
 impl Manifest {
     /// The name by which a second attempt recognises its restore.
     pub(crate) fn name(&self) -> String {
         format!("{}@{}", self.id, self.begun_at_ms)
+    }
+
+    /// Returns whether the work in the backup can run again under other ids than it had in the backup's cluster.
+    pub(crate) fn has_older_effect_ids(&self) -> bool {
+        let version: Vec<u64> = self.tumen.split(['.', '-']).map_while(|part| part.parse().ok()).collect();
+        self.has_nodes_before_0_1_13 || version[..] < [0, 1, 13][..]
     }
 
     /// Time since the backup began.
@@ -129,15 +138,18 @@ fn checksum_of(mut fields: serde_json::Value) -> String {
 }
 
 /// Returns whether the fields of a manifest's file are as they were written.
-fn is_intact(mut fields: serde_json::Value, manifest: &Manifest) -> bool {
+fn is_intact(mut fields: serde_json::Value) -> bool {
     let Some(named) = fields.as_object_mut() else { return false };
     if let Some(checksum) = named.remove("checksum") {
         return checksum == checksum_of(fields);
     }
 
-    // Earlier versions wrote no checksum. An unknown field is one with a damaged name, which may have been the checksum.
-    let known = serde_json::to_value(manifest).unwrap_or_default();
-    named.keys().all(|name| known.get(name).is_some())
+    // Earlier versions wrote no checksum, and users add fields. But no field may be a checksum with a damaged name.
+    !named.iter().any(|(name, value)| {
+        let mut others = named.clone();
+        others.remove(name);
+        *value == checksum_of(others.into())
+    })
 }
 
 /// One file of records.
@@ -385,7 +397,7 @@ impl Archive {
                 return Err(refused(format!("{name:?} is not the name of a file in this directory")));
             }
         }
-        if !is_intact(serde_json::from_str(&text).map_err(unreadable)?, &manifest) {
+        if !is_intact(serde_json::from_str(&text).map_err(unreadable)?) {
             let why = "this file is damaged; nothing was changed. Use another copy of the backup. If you have edited the file, \
                 remove its field \"checksum\"";
             return Err(refused(why.into()));
@@ -583,6 +595,26 @@ mod tests {
             fs::write(&path, &damaged).unwrap();
             assert!(Archive::open(dir.path()).is_err(), "{}", String::from_utf8_lossy(&damaged));
         }
+    }
+
+    #[test]
+    fn a_manifest_without_a_checksum_may_have_further_fields() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut fields = serde_json::to_value(Manifest::default()).unwrap();
+        fields["uploaded_by"] = "the nightly job".into();
+        fs::write(dir.path().join(MANIFEST), fields.to_string()).unwrap();
+        assert_eq!(Archive::open(dir.path()).unwrap().manifest, Manifest::default());
+    }
+
+    #[test]
+    fn effects_have_older_ids_if_the_command_or_a_node_was_older() {
+        let written_by = |version: &str| Manifest { tumen: version.into(), ..Manifest::default() };
+        for (version, is_older) in
+            [("0.1.2", true), ("0.1.12", true), ("0.1.13", false), ("0.2.0-rc1", false)]
+        {
+            assert_eq!(written_by(version).has_older_effect_ids(), is_older, "{version}");
+        }
+        assert!(Manifest { has_nodes_before_0_1_13: true, ..written_by("0.1.14") }.has_older_effect_ids());
     }
 
     #[test]

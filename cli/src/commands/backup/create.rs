@@ -14,7 +14,9 @@ use std::time::{Instant, SystemTime};
 
 use clap::Args;
 use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
-use tumen::http::shapes::{BackupContents, BackupSettings, CompleteBackup, LastBackup, UnregisteredKinds};
+use tumen::http::shapes::{
+    BackupContents, BackupSettings, CompleteBackup, LastBackup, RestoreSupport, UnregisteredKinds,
+};
 
 use self::reading::{Reader, Target};
 pub(crate) use self::reading::{in_parallel, read_records};
@@ -81,8 +83,12 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
     }
 
     let settings = client.get::<BackupSettings>("/backup")?.value.settings;
+    let support = client.get::<RestoreSupport>("/backup")?.value;
+    // A node of 0.1.13 reports only the second fact, which implies the first.
+    let has_nodes_before_0_1_13 = !support.has_present_effect_ids && !support.can_restore_entity;
     let manifest = create(&args.dir, args.common.json, |archive| {
-        Ok(Manifest { unregistered, settings, ..write_with_retries(client, args, contents, archive)? })
+        let written = write_with_retries(client, args, contents, archive)?;
+        Ok(Manifest { unregistered, settings, has_nodes_before_0_1_13, ..written })
     })?;
 
     if !manifest.is_one_moment {

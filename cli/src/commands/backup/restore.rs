@@ -48,6 +48,10 @@ const RESTART_WITHIN: Duration = Duration::from_secs(3600);
 /// Pause between two retries.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+const OLDER_EFFECT_IDS: &str = "this backup is from before 0.1.13, which derives the ids of effects differently. An effect that \
+    has run since the backup can run again under a NEW id, so that a payment provider, for example, charges twice. Pause the \
+    effects with `tumen effects hold` or --hold-effects, and check them before you release them";
+
 /// Options of `tumen restore`.
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -56,10 +60,10 @@ pub(crate) struct RestoreArgs {
     dir: Option<PathBuf>,
     /// Abandon an unfinished restore. The application resumes with the records that were written so far, and the health
     /// check reports what is missing.
-    #[arg(long, conflicts_with_all = ["dir", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
+    #[arg(long, group = "over_data", conflicts_with_all = ["dir", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
     abandon: bool,
     /// Accept the data that is missing after an abandoned restore, so that the health check no longer reports it.
-    #[arg(long, conflicts_with_all = ["dir", "abandon", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
+    #[arg(long, group = "over_data", conflicts_with_all = ["dir", "abandon", "overwrite", "dry_run", "without", "replace", "partition", "incomplete", "hold_effects", "entity"])]
     accept: bool,
     /// Restore only this entity, with its collections, schedules and idempotency keys, while the application keeps
     /// running. The command lists the entity's overdue schedules, and its messages and effects both in the backup and
@@ -76,7 +80,7 @@ pub(crate) struct RestoreArgs {
     /// Roll back to the backup: DELETE the cluster's data, messages, idempotency keys, configuration, metadata and
     /// children, and write those of the backup instead. Nothing is deleted until the cluster has read every record.
     /// Kinds that were excluded with --without, either here or when the backup was taken, are kept.
-    #[arg(long, conflicts_with_all = ["overwrite", "incomplete"])]
+    #[arg(long, group = "over_data", conflicts_with_all = ["overwrite", "incomplete"])]
     replace: bool,
     /// Restore only these partitions of this cluster, for example after `tumen partition accept-loss`. For a name
     /// directory (a shard of the registry) such as `names-3`, this restores its metadata and children. May be repeated,
@@ -94,7 +98,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     weaker_mode: bool,
     /// With --overwrite: replace the cluster's pending messages and dead letters with those of the backup. With
-    /// --entity: drop the pending messages and effects that the entity has produced since the backup.
+    /// --entity: drop the pending messages, dead letters and effects that the entity has provably produced since the
+    /// backup. --replace always replaces the messages, so this flag changes nothing there.
     #[arg(long, requires = "over_data")]
     drop_messages: bool,
     /// Pause all effects, projections, schedules, timers and tasks until you run `tumen effects release`. Use this flag
@@ -151,6 +156,9 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
     archive.check_all()?;
     if args.entity.is_some() || !args.partition.is_empty() {
         check_not_awaited(client)?;
+    }
+    if archive.manifest.has_older_effect_ids() && files.iter().any(has_entities) {
+        eprintln!("warning: {OLDER_EFFECT_IDS}");
     }
     if let Some(id) = &args.entity {
         return entity::run(client, &archive, id, args);

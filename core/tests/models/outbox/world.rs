@@ -106,7 +106,7 @@ impl Log {
     }
 
     fn append(&mut self, change: Option<u8>, moves: &Moves) {
-        self.entries.push((change, moves.changes(self.next_number(), false).collect()));
+        self.entries.push((change, moves.changes(self.next_number()).collect()));
     }
 
     fn changes(&self) -> Vec<u8> {
@@ -182,7 +182,7 @@ impl World {
         let number = if self.is(Mutant::CountsAnewInEachEpoch) { counted } else { log.next_number() };
         let letter = Bytes::from(vec![change]);
         let rows = Moves { added: vec![(Tray::Outbox(LANE), letter.clone())], ..Moves::default() }
-            .changes(number, false)
+            .changes(number)
             .collect();
         if self.is(Mutant::SendsInAnotherEntry) {
             log.entries.extend([(None, rows), (Some(change), Vec::new())]);

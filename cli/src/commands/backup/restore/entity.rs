@@ -1,13 +1,18 @@
 //! `tumen restore --entity`: brings back one entity, and changes no other.
 
+mod report;
+
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
+use tumen::http::salvage::message_of_key;
 use tumen::http::shapes::{BeginRestore, RestoreStage, RestoreSupport, UnfinishedRestore};
 use tumen_core::entities::backup::ExportPart;
-use tumen_core::entities::backup::one_entity::{Fate, Pending};
 use tumen_core::entities::messages::Letter;
 use tumen_core::entities::{WORKER_KIND, split_id};
 use tumen_core::partitions::session::keys::owners_of_entity;
 
+use self::report::Report;
 use super::waiting_work::read_part;
 use super::{
     RESTART_WITHIN, RestoreArgs, abandoning, check_unfinished, has_entities, post_piece, unfinished,
@@ -16,7 +21,6 @@ use crate::commands::backup::archive::Archive;
 use crate::commands::backup::create::KEYS;
 use crate::commands::client::{CliError, Client};
 use crate::commands::interrupt::on_interrupt;
-use crate::commands::output::{print_line, table};
 
 /// Length of the lines that a node is certain to write as one log entry, in bytes.
 const AT_ONCE_LEN: usize = 4 << 20;
@@ -34,11 +38,16 @@ const MAY_STILL_RUN: &str = "the restore may still run when its turn comes in th
 /// The lines that a backup has of one entity.
 #[derive(Default)]
 struct Found {
+    id: String,
     /// Its record, and then its items.
     state: Vec<String>,
     /// The messages from and to it, and its effects.
     letters: Vec<String>,
+    /// The identities of those messages.
+    letter_ids: BTreeSet<u128>,
     keys: Vec<String>,
+    /// True if the backup may be missing messages that were waiting.
+    is_incomplete: bool,
 }
 
 /// The part of a line in the file of keys that names the key's owner.
@@ -47,21 +56,13 @@ struct Owned {
     owner: Option<String>,
 }
 
-/// The response to `POST /backup/entity`.
-#[derive(Default, Deserialize)]
-struct Report {
-    overdue: Vec<String>,
-    pending: Vec<Pending>,
-    unanswered: Vec<String>,
-}
-
 pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreArgs) -> Result<(), CliError> {
     let found = Found::in_backup(archive, id)?;
     let Some(record) = found.state.first() else {
         return Err(CliError::Backup(format!("the backup has no entity {id:?}. Nothing was changed")));
     };
-    if !client.get::<RestoreSupport>("/backup")?.value.can_restore_entity {
-        let why = "--entity needs 0.1.13 on all nodes, and the present data format. Nothing was changed. Finish the upgrade first";
+    if !client.get::<RestoreSupport>("/backup")?.value.has_message_ids {
+        let why = "--entity needs 0.1.14 on all nodes, and the present data format. Nothing was changed. Finish the upgrade first";
         return Err(CliError::Backup(why.into()));
     }
     if !args.unreadable {
@@ -79,9 +80,10 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     let len: usize = found.state.iter().chain(&found.keys).map(String::len).sum();
     let pauses = check_unfinished(client, &begin, args)? || len > AT_ONCE_LEN;
 
+    let overdue = format!("run_overdue={}", args.run_overdue);
     if args.dry_run {
-        let report = found.send(client, id, false, "check=true")?;
-        return print_report(archive, id, &report, args);
+        let report = found.send(client, &[], None, &format!("check=true&{overdue}"))?;
+        return report.print(archive, id, args);
     }
 
     let drops = if args.drop_messages {
@@ -92,18 +94,18 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     let pause = if pauses { " The entity is large, so the whole application pauses meanwhile." } else { "" };
     args.consent.ask(&format!("The restore replaces {id} by its state in the backup.{drops}{pause}"))?;
 
-    let options = format!("drop_messages={}&run_overdue={}", args.drop_messages, args.run_overdue);
+    let options = format!("{overdue}&drop_messages={}", args.drop_messages);
     let report = if pauses {
         on_interrupt(|| format!("interrupted: {PAUSED}"));
-        found.send_in_pause(client, id, &begin, &options).map_err(|why| match unfinished(client) {
+        found.send_in_pause(client, &begin, &overdue, &options).map_err(|why| match unfinished(client) {
             Ok(None) => why,
             Ok(Some(_)) | Err(_) => CliError::Backup(format!("{why}; {PAUSED}")),
         })?
     } else {
         on_interrupt(|| format!("interrupted: {MAY_STILL_RUN}"));
-        found.send(client, id, true, &options)?
+        found.send(client, &found.state[1..], Some(&found.keys), &options)?
     };
-    print_report(archive, id, &report, args)?;
+    report.print(archive, id, args)?;
 
     // Only the operator knows whether this entity was all that the abandoned restore left out.
     if let Ok(Some(missing)) = abandoning::missing(client) {
@@ -115,56 +117,6 @@ pub(super) fn run(client: &Client, archive: &Archive, id: &str, args: &RestoreAr
     Ok(())
 }
 
-fn print_report(archive: &Archive, id: &str, report: &Report, args: &RestoreArgs) -> Result<(), CliError> {
-    let Report { overdue, pending, unanswered } = report;
-    if args.common.json {
-        let (left_out, waiting): (Vec<_>, Vec<_>) =
-            pending.iter().partition(|it| it.fate == Fate::NotSentAgain);
-        return Ok(print_line(serde_json::json!({
-            "entity": id, "dry_run": args.dry_run, "left_out": left_out, "waiting": waiting, "unanswered": unanswered,
-            "overdue_schedules": overdue.len(), "overdue": overdue,
-        }))?);
-    }
-
-    print_line(archive.manifest.description())?;
-    if !pending.is_empty() {
-        let row = |it: &Pending| {
-            [&*it.what, &it.name, &it.from, &it.to, fate_text(it.fate, args)].map(str::to_owned)
-        };
-        print_line(table(["WHAT", "NAME", "FROM", "TO", "OUTCOME"], pending.iter().map(row)))?;
-    }
-    if !unanswered.is_empty() {
-        print_line(format_args!(
-            "not searched for messages, because they did not respond: {}",
-            unanswered.join(", ")
-        ))?;
-    }
-    if !overdue.is_empty() {
-        let fate = if args.run_overdue {
-            "they run again"
-        } else {
-            "they are skipped unless you add --run-overdue, and a periodic one continues at its next time"
-        };
-        print_line(format_args!("overdue schedules: {}; {fate}", overdue.join(", ")))?;
-    }
-    let outcome = if args.dry_run { "can be restored; nothing was changed" } else { "is restored" };
-    Ok(print_line(format_args!("{id} {outcome}"))?)
-}
-
-const fn fate_text(fate: Fate, args: &RestoreArgs) -> &'static str {
-    match fate {
-        Fate::NotSentAgain => "only in the backup, not sent again",
-        Fate::Kept => "waits, and stays",
-        Fate::RolledBack if args.dry_run && args.drop_messages => {
-            "its cause is rolled back; would be dropped"
-        }
-        Fate::RolledBack => "GOES OUT although its cause is rolled back; --drop-messages drops it",
-        Fate::InFlight => "GOES OUT although its cause is rolled back; already in flight",
-        Fate::Dropped => "dropped",
-        Fate::DroppedAfterAttempt => "dropped, but an attempt MAY HAVE RUN",
-    }
-}
-
 impl Found {
     fn in_backup(archive: &Archive, id: &str) -> Result<Self, CliError> {
         let (kind, key) = split_id(id).ok_or_else(|| {
@@ -172,7 +124,8 @@ impl Found {
         })?;
         let owners = owners_of_entity(kind, key).map(|owner| format!("{owner:016x}"));
 
-        let mut found = Self::default();
+        let is_incomplete = !archive.manifest.is_one_moment || !archive.manifest.missing.is_empty();
+        let mut found = Self { id: id.to_owned(), is_incomplete, ..Self::default() };
         for file in &archive.manifest.files {
             if has_entities(file) && !file.is_state {
                 archive.each_line(file, |line| found.add_if_own(id, line))?;
@@ -190,14 +143,14 @@ impl Found {
     }
 
     fn add_if_own(&mut self, id: &str, line: &[u8]) -> Result<(), CliError> {
-        let is_own = |letter: Letter<'_>| letter.from == id || letter.to == id;
         match ExportPart::decode(&read_part(line)?) {
             Some(ExportPart::Letter { change, .. }) => {
-                if ExportPart::letters_in(change)
-                    .iter()
-                    .any(|(.., bytes)| Letter::decode(bytes).is_some_and(is_own))
-                {
+                let stored = ExportPart::letters_in(change);
+                let letters = stored.iter().filter_map(|(.., bytes)| Letter::decode(bytes));
+                let own: Vec<_> = letters.filter(|letter| letter.from == id || letter.to == id).collect();
+                if !own.is_empty() {
                     self.letters.push(String::from_utf8_lossy(line).into());
+                    self.letter_ids.extend(own.iter().filter_map(|letter| letter.id));
                 }
             }
             Some(part) if part.id() == id => self.state.push(String::from_utf8_lossy(line).into()),
@@ -206,12 +159,20 @@ impl Found {
         Ok(())
     }
 
-    /// Sends the record and the letters, and if `is_whole` also the items and the keys.
-    fn send(&self, client: &Client, id: &str, is_whole: bool, query: &str) -> Result<Report, CliError> {
-        let state = if is_whole { &self.state[..] } else { &self.state[..1] };
-        let records = [state, &self.letters].concat().join(",");
-        let keys = if is_whole { format!("[{}]", self.keys.join(",")) } else { "null".to_owned() };
-        let body = format!(r#"{{"entity":{},"records":[{records}],"keys":{keys}}}"#, serde_json::json!(id));
+    /// Sends the record and the letters with these items. The keys replace the present ones.
+    fn send(
+        &self,
+        client: &Client,
+        items: &[String],
+        keys: Option<&[String]>,
+        query: &str,
+    ) -> Result<Report, CliError> {
+        let id = serde_json::json!(self.id);
+        let records = [&self.state[..1], items, &self.letters].concat().join(",");
+        let keys = keys.map_or_else(|| "null".to_owned(), |keys| format!("[{}]", keys.join(",")));
+        let incomplete = self.is_incomplete;
+        let body =
+            format!(r#"{{"entity":{id},"records":[{records}],"keys":{keys},"incomplete":{incomplete}}}"#);
         let client = client.waiting_at_least(RESTART_WITHIN);
         Ok(client.post_bytes(&format!("/backup/entity?{query}"), body.as_bytes())?.value)
     }
@@ -220,8 +181,8 @@ impl Found {
     fn send_in_pause(
         &self,
         client: &Client,
-        id: &str,
         begin: &BeginRestore,
+        overdue: &str,
         options: &str,
     ) -> Result<Report, CliError> {
         let begun = client.post::<UnfinishedRestore>("/restore", begin)?.value;
@@ -232,19 +193,22 @@ impl Found {
             return Ok(Report::default());
         }
 
-        for piece in self.state.chunks(ITEMS_AT_ONCE) {
-            post_piece(
-                client,
-                &format!("/backup/kinds/{WORKER_KIND}?forget_keys=true&{query}"),
-                piece.concat().as_bytes(),
-            )?;
+        // As for a small entity, the record and the keys are replaced together, once the running handler has ended. Only the
+        // primary knows whether the key of a waiting message still protects something, so those keys can't follow later.
+        let protects_letter =
+            |line: &String| message_of_key(line.as_bytes()).is_some_and(|id| self.letter_ids.contains(&id));
+        let (first_keys, other_keys): (Vec<_>, Vec<_>) = self.keys.iter().cloned().partition(protects_letter);
+        self.send(client, &[], Some(&first_keys), &format!("{overdue}&{query}"))?;
+
+        for piece in self.state[1..].chunks(ITEMS_AT_ONCE) {
+            post_piece(client, &format!("/backup/kinds/{WORKER_KIND}?{query}"), piece.concat().as_bytes())?;
         }
-        for piece in self.keys.chunks(KEYS_AT_ONCE) {
+        for piece in other_keys.chunks(KEYS_AT_ONCE) {
             post_piece(client, &format!("/backup/{KEYS}?{query}"), piece.concat().as_bytes())?;
         }
 
-        // This writes the record again, without its overdue schedules. The items stay, because the record has their mark.
-        let report = self.send(client, id, false, &format!("{options}&{query}"))?;
+        // Messages are dropped only once the entity is whole. The items stay, because the record has their mark.
+        let report = self.send(client, &[], None, &format!("{options}&{query}"))?;
         // A restore that ends in its first stage counts as abandoned.
         let last = client.post_bytes::<UnfinishedRestore>(&format!("/restore/children?{query}"), b"")?;
         client.delete(&format!("/restore?restore={}", last.value.id))?;

@@ -1,0 +1,20 @@
+//! Scripts that were written from the manual of any release keep working.
+
+use clap::Parser;
+use clap::error::ErrorKind;
+
+use super::Cli;
+
+#[test]
+fn every_released_command_line_still_parses() {
+    let lines = include_str!("released_lines.txt").lines().filter(|line| line.starts_with("tumen "));
+    let mut rejected = Vec::new();
+    for line in lines {
+        if let Err(why) = Cli::try_parse_from(line.split_whitespace())
+            && why.kind() != ErrorKind::DisplayHelp
+        {
+            rejected.push(format!("{line}\n{why}"));
+        }
+    }
+    assert!(rejected.is_empty(), "{}", rejected.join("\n"));
+}

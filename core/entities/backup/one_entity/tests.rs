@@ -1,0 +1,81 @@
+use super::*;
+use crate::UnixMillis;
+
+const ANN: &str = "account/ann";
+
+fn transfer(to: &str, id: Option<u128>) -> Letter<'_> {
+    Letter {
+        to,
+        from: ANN,
+        message: MessageId(1),
+        name: "account.credit",
+        since: UnixMillis(1),
+        trace: "",
+        rejection: "",
+        cause: "",
+        body: b"100",
+        id,
+    }
+}
+
+fn found(tray: Tray, letter: &Letter<'_>) -> Found {
+    Found::of(ANN, tray, Number(5), letter).unwrap()
+}
+
+fn waiting(to: &str, id: Option<u128>) -> Found {
+    found(Tray::Inbox, &transfer(to, id))
+}
+
+#[test]
+fn a_refund_shares_the_fate_of_its_transfer() {
+    let backup = InBackup::of(ANN, &[waiting("account/bob", Some(1))], true);
+    let refund =
+        |id| found(Tray::Dead, &transfer("account/bob", Some(id)).returned(UnixMillis(9), "no").unwrap());
+
+    assert_eq!(backup.judge(&refund(1), false), Fate::Kept);
+    assert_eq!(backup.judge(&refund(2), false), Fate::RolledBack);
+}
+
+#[test]
+fn nothing_is_rolled_back_without_proof() {
+    let letters = [waiting("account/bob", None)];
+    let backup = InBackup::of(ANN, &letters, true);
+    assert_eq!(backup.judge(&waiting("account/carl", None), false), Fate::Unknown);
+    assert_eq!(backup.judge(&waiting("account/bob", Some(1)), false), Fate::Unknown);
+    assert_eq!(backup.judge(&waiting("account/carl", Some(1)), false), Fate::RolledBack);
+
+    let incomplete = InBackup::of(ANN, &letters, false);
+    assert_eq!(incomplete.judge(&waiting("account/carl", Some(1)), false), Fate::Unknown);
+}
+
+#[test]
+fn nothing_is_left_out_without_proof() {
+    let fate = |in_backup, to, in_cluster, has_all| {
+        let letters = [waiting("account/bob", in_backup)];
+        let backup = InBackup::of(ANN, &letters, true);
+        backup.missing_from(&letters, &[waiting(to, in_cluster)], has_all).first().map(|it| it.fate)
+    };
+
+    assert_eq!(fate(Some(1), "account/bob", Some(1), true), None);
+    assert_eq!(fate(Some(1), "account/bob", Some(2), true), Some(Fate::NotSentAgain));
+    assert_eq!(fate(None, "account/carl", None, true), Some(Fate::NotSentAgain));
+    assert_eq!(fate(Some(1), "account/bob", Some(2), false), Some(Fate::Unknown));
+    assert_eq!(fate(Some(1), "account/bob", None, true), Some(Fate::Unknown));
+    assert_eq!(fate(None, "account/bob", Some(2), true), Some(Fate::Unknown));
+}
+
+#[test]
+fn a_letter_that_moves_is_listed_once() {
+    let listing = |index, tray, id, mark| {
+        let found = Found { partition: Some(index), ..found(tray, &transfer("account/bob", Some(id))) };
+        (index, Listing { found: vec![found], accepted: [(0, Number(mark))].into(), ..Listing::default() })
+    };
+    let trays = |listings: &[_]| merge(listings).iter().map(|it| it.tray).collect::<Vec<_>>();
+
+    let delayed = listing(0, Tray::Delayed(UnixMillis(7)), 1, 0);
+    let sent = listing(0, Tray::Outbox(1), 1, 0);
+    assert_eq!(trays(&[delayed, listing(1, Tray::Inbox, 1, 5), sent.clone()]), [Tray::Inbox]);
+    // The receiver has handled the first letter, or has not got it yet.
+    assert_eq!(trays(&[sent.clone(), listing(1, Tray::Dead, 2, 5)]), [Tray::Dead]);
+    assert_eq!(trays(&[sent, listing(1, Tray::Dead, 2, 4)]), [Tray::Dead, Tray::Outbox(1)]);
+}

@@ -1,0 +1,246 @@
+//! Takes the partitions through the [steps](Step) of the restore of one entity.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use serde::Serialize;
+use tumen_actors::partitions::router::CallOptions;
+use tumen_actors::{clock, codec, task};
+use tumen_core::cluster::backup::restore::Confirm;
+use tumen_core::encoding::Encoding;
+use tumen_core::entities::backup::ExportPart;
+use tumen_core::entities::backup::one_entity::{
+    EntityRestore, Fate, Found, InBackup, Listing, RESTORE_ONE, Step, merge,
+};
+use tumen_core::entities::handlers::origin;
+use tumen_core::entities::messages::Number;
+use tumen_core::entities::{EntityRecord, WORKER_KIND, split_id};
+use tumen_core::partitions::identity::LogPosition;
+use tumen_core::partitions::request::CallError;
+use tumen_core::partitions::session::key_rows::CopiedKey;
+use tumen_core::table::Row;
+use tumen_core::table::entities::Reminders;
+use tumen_core::{ConfigVersion, Kind, PartitionId};
+
+use crate::entity::schedule_name;
+use crate::error::{Error, Result};
+use crate::message::encode;
+use crate::node::workers::partition_client::{PartitionClient, after_write};
+
+/// Number of times that the restore begins, if its entity's primary keeps changing.
+const ATTEMPTS: usize = 3;
+/// Number of calls in a row that a hold must outlast: the search, the replacement and the drop.
+const HELD_FOR_CALLS: u32 = 3;
+/// Number of letters that one log entry drops.
+const DROPPED_AT_ONCE: usize = 1024;
+
+/// An entity as a backup has it, and the operator's options.
+pub(crate) struct Request {
+    pub(crate) record: EntityRecord,
+    pub(crate) items: Vec<Bytes>,
+    /// `None`: the entity keeps its idempotency keys.
+    pub(crate) keys: Option<Vec<CopiedKey>>,
+    pub(crate) letters: Vec<Found>,
+    pub(crate) is_check: bool,
+    pub(crate) drops: bool,
+    pub(crate) runs_overdue: bool,
+}
+
+pub(crate) struct Outcome {
+    /// The entity's letters in the cluster, and those that only the backup has.
+    pub(crate) letters: Vec<Found>,
+    pub(crate) schedules: Vec<OverdueSchedule>,
+    /// The partitions whose letters are not all listed.
+    pub(crate) unanswered: Vec<PartitionId>,
+    pub(crate) has_unknown_keys: bool,
+}
+
+/// A schedule in the backup whose time has passed.
+#[derive(Serialize)]
+pub(crate) struct OverdueSchedule {
+    pub(crate) name: String,
+    fate: ScheduleFate,
+}
+
+#[derive(Clone, Copy, Serialize)]
+#[serde(rename_all = "snake_case")]
+enum ScheduleFate {
+    RunsAgain,
+    /// It is periodic, and continues at its next time.
+    Continues,
+    /// The entity has set another one with its name since, and that one stays.
+    PresentKept,
+    NeverRuns,
+}
+
+/// The restore of one entity.
+pub(crate) struct Restorer {
+    pub(crate) partitions: PartitionClient,
+    pub(crate) backup: InBackup,
+}
+
+impl Restorer {
+    pub(crate) async fn run(&self, request: &Request) -> Result<Outcome> {
+        for attempt in 0..ATTEMPTS {
+            let token = clock::random_u64();
+            let outcome = self.attempt(request, token).await;
+            if !request.is_check {
+                // A hold that this request misses expires.
+                drop(self.ask(self.own_partition()?, Step::Release(token)).await);
+            }
+            match outcome {
+                Ok(Some(outcome)) => return Ok(outcome),
+                Ok(None) => {}
+                // The primary that has lost the hold may have replaced the entity first.
+                Err(why) if attempt > 0 => return Err(after_write(why)),
+                Err(why) => return Err(why),
+            }
+        }
+        Err(CallError::Timeout { maybe_applied: true }.into())
+    }
+
+    /// `None`: the hold has not lasted, so the listings may be missing letters. None was dropped.
+    async fn attempt(&self, request: &Request, token: u64) -> Result<Option<Outcome>> {
+        let own = self.own_partition()?;
+        let within = self.partitions.call_options().within * HELD_FOR_CALLS;
+        let first = if request.is_check { Step::Search } else { Step::Hold { token, within } };
+        let (reply, _) =
+            self.partitions.call_until_served(WORKER_KIND, own, RESTORE_ONE, self.encode(first)?).await?;
+        let Some(first) = decode(&reply)? else { return Ok(None) };
+        let (parts, schedules) = self.plan_parts(request, &first.reminders);
+
+        // A partition that is down must not prevent the restore.
+        let mut others = self.partitions.of_users();
+        others.retain(|partition| *partition != own);
+        let replies = task::join_all(others.iter().map(|partition| self.ask(*partition, Step::Search))).await;
+
+        let replace = Step::Replace { hold: Some(token), parts, keys: request.keys.clone() };
+        let Some(last) = self.write(if request.is_check { Step::Search } else { replace }).await? else {
+            return Ok(None);
+        };
+        let has_unknown_keys = last.has_unknown_keys;
+
+        let mut listings = vec![(own.index, first)];
+        let mut unanswered = Vec::new();
+        let replies = others.into_iter().zip(replies.into_iter().map(|reply| reply.ok().flatten()));
+        for (partition, listing) in replies.chain([(own, Some(last))]) {
+            if listing.as_ref().is_none_or(|listing| listing.is_truncated) {
+                unanswered.push(partition);
+            }
+            listings.extend(listing.map(|listing| (partition.index, listing)));
+        }
+
+        let mut letters = merge(&listings);
+        if request.drops && !request.is_check {
+            self.drop_rolled_back(&mut letters).await;
+        }
+        letters.extend(self.backup.missing_from(&request.letters, &letters, unanswered.is_empty()));
+        Ok(Some(Outcome { letters, schedules, unanswered, has_unknown_keys }))
+    }
+
+    /// Returns the parts that replace the entity, and what becomes of the overdue schedules in them.
+    fn plan_parts(&self, request: &Request, present: &Reminders) -> (Vec<Bytes>, Vec<OverdueSchedule>) {
+        let mut reminders = request.record.reminders();
+        let now = self.partitions.runtime().lease_guard().clock().unix();
+        let mut schedules = Vec::new();
+        let mut origins = Vec::new();
+        for stored in reminders.skip_overdue(now) {
+            let name = schedule_name(&stored);
+            let kept = present.iter().find(|it| schedule_name(&it.name) == name);
+            let fate = match kept {
+                _ if request.runs_overdue => ScheduleFate::RunsAgain,
+                Some(kept) if Some(kept) != reminders.get(&stored) => {
+                    reminders.take(&stored);
+                    reminders.insert(kept.clone());
+                    // With the origin of the skipped run, its effects would get the ids of effects that have run.
+                    origins.push(Row::deletion(stored.as_bytes()));
+                    ScheduleFate::PresentKept
+                }
+                _ if reminders.get(&stored).is_some() => ScheduleFate::Continues,
+                _ => ScheduleFate::NeverRuns,
+            };
+            schedules.push(OverdueSchedule { name: name.to_owned(), fate });
+        }
+
+        let record = &request.record;
+        let record = if request.runs_overdue { record.clone() } else { record.with_reminders(&reminders) };
+        let mut parts = [vec![Bytes::from_owner(record.clone())], request.items.clone()].concat();
+        if let Some(collection) = origin::collection_of(&record)
+            && !origins.is_empty()
+        {
+            parts.push(ExportPart::of_items(&record, collection, origins.iter()));
+        }
+        (parts, schedules)
+    }
+
+    async fn drop_rolled_back(&self, letters: &mut [Found]) {
+        let mut unwanted = BTreeMap::<u32, Vec<&mut Found>>::new();
+        for letter in letters.iter_mut().filter(|it| it.fate == Fate::RolledBack) {
+            unwanted.entry(letter.partition.unwrap_or_default()).or_default().push(letter);
+        }
+        let drops: Vec<_> = unwanted.into_iter().map(|(index, all)| self.drop_in(index, all)).collect();
+        task::join_all(drops).await;
+    }
+
+    async fn drop_in(&self, index: u32, mut letters: Vec<&mut Found>) {
+        for chunk in letters.chunks_mut(DROPPED_AT_ONCE) {
+            let numbers = chunk.iter().map(|it| it.number).collect();
+            let dropped = self.drop_once(PartitionId::user(index), numbers).await;
+            for letter in chunk {
+                letter.fate = match &dropped {
+                    Some(dropped) => dropped.get(&letter.number).copied().unwrap_or(Fate::InFlight),
+                    None => Fate::MaybeDropped,
+                };
+            }
+        }
+    }
+
+    /// Returns the letters that are durably dropped. `None`: the outcome is unknown.
+    async fn drop_once(
+        &self,
+        partition: PartitionId,
+        all: BTreeSet<Number>,
+    ) -> Option<BTreeMap<Number, Fate>> {
+        // This request is not idempotent: a second one could not tell a dropped letter from a delivered one.
+        let options = self.partitions.call_options();
+        let body = self.encode(Step::Drop(all)).ok()?;
+        let position = Mutex::default();
+        let router = self.partitions.runtime().router();
+        let reply =
+            router.call_partition_with_position(partition, RESTORE_ONE, body, options, &position).await;
+        let listing = decode(&reply.ok()?).ok()??;
+
+        let LogPosition { epoch, sequence } = position.into_inner();
+        let confirm = Confirm { version: ConfigVersion::ZERO, epoch, sequence };
+        let is_durable = self.partitions.confirm(partition, confirm).await.ok()? == epoch;
+        is_durable.then(|| listing.found.iter().map(|it| (it.number, it.fate)).collect())
+    }
+
+    /// Takes a step in the entity's partition, and waits until a write quorum has it.
+    pub(crate) async fn write(&self, step: Step) -> Result<Option<Listing>> {
+        let kind = Kind::new(WORKER_KIND).map_err(Error::rejected)?;
+        let body = self.encode(step)?;
+        decode(&self.partitions.write_durably(&kind, self.own_partition()?, RESTORE_ONE, body).await?)
+    }
+
+    /// Takes a step that can be repeated, within the time of one call.
+    async fn ask(&self, partition: PartitionId, step: Step) -> Result<Option<Listing>> {
+        let options = CallOptions { idempotent: true, ..self.partitions.call_options() };
+        let router = self.partitions.runtime().router();
+        decode(&router.call_partition(partition, RESTORE_ONE, self.encode(step)?, options).await?)
+    }
+
+    fn own_partition(&self) -> Result<PartitionId> {
+        self.partitions.partition_of(split_id(&self.backup.entity).unwrap_or_default().1.as_bytes())
+    }
+
+    fn encode(&self, step: Step) -> Result<Bytes> {
+        encode(&EntityRestore { backup: self.backup.clone(), step }, Encoding::Positional)
+            .map_err(Error::rejected)
+    }
+}
+
+fn decode(reply: &[u8]) -> Result<Option<Listing>> {
+    codec::decode_body(reply).map_err(Error::failed)
+}
