@@ -98,16 +98,18 @@ pub enum Feature {
     /// The node takes part in a [cut](crate::backup) of all data, restores idempotency keys, reads the ids of letters, and obeys
     /// a hold of all work.
     Cuts,
-    /// The node restores [one entity](crate::entities::backup::one_entity) in one step, and obeys the
+    /// The node derives the ids of effects from the parameters of messages, and obeys the
     /// [floor of numbers](super::configuration::FLOOR_KEY).
     SafeRestores,
     /// The node knows the records of [jobs](crate::names::children::jobs), and obeys their pauses.
     Jobs,
+    /// The node gives every letter an identity, and takes the steps that restore [one entity](crate::entities::backup::one_entity).
+    LetterIdentities,
 }
 
 impl Feature {
     /// Every feature of this build.
-    pub const ALL: [Self; 46] = [
+    pub const ALL: [Self; 47] = [
         Self::NamedFields,
         Self::Recovery,
         Self::ClusterSettings,
@@ -154,6 +156,7 @@ impl Feature {
         Self::Cuts,
         Self::SafeRestores,
         Self::Jobs,
+        Self::LetterIdentities,
     ];
 }
 

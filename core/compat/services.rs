@@ -241,6 +241,7 @@ impl Feature {
             Self::Cuts => "cuts",
             Self::SafeRestores => "safe-restores",
             Self::Jobs => "jobs",
+            Self::LetterIdentities => "letter-identities",
         }
     }
 }
