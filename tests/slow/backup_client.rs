@@ -24,6 +24,13 @@ pub(crate) struct Backup {
     pub(crate) keys: String,
 }
 
+impl Backup {
+    /// Returns the names of its children, and the keys of its metadata and configuration.
+    pub(crate) fn subject_keys(&self) -> Vec<Value> {
+        self.subjects.iter().flat_map(|lines| lines.lines()).map(key_of).collect()
+    }
+}
+
 /// What a restore does with the cluster's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Existing {
@@ -58,8 +65,8 @@ impl<'a> Operator<'a> {
         panic!("no backup: {failures:#?}");
     }
 
-    async fn try_backup(self) -> Result<Backup, String> {
-        let contents = self.json("GET /backup", "").await;
+    pub(crate) async fn try_backup(self) -> Result<Backup, String> {
+        let contents: Value = serde_json::from_str(&self.try_request("GET /backup", "").await?).unwrap();
         let taken: Value = serde_json::from_str(&self.try_request("POST /backup/cuts", "").await?).unwrap();
         let is_one_moment = taken["is_one_moment"] == true;
         let of_entities = taken["cut"].as_u64().map(|cut| format!("?cut={cut}")).unwrap_or_default();

@@ -28,6 +28,7 @@ mod rest;
 mod rollout;
 mod steps;
 mod streams;
+mod succession;
 mod waits;
 
 use std::cell::RefCell;

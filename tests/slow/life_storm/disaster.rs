@@ -107,17 +107,27 @@ impl Life {
         let partitions = self.pick(&[1, 3, 5]);
         eprintln!("a restore into {partitions} partitions");
         let seed = self.cluster.seed();
-        let setup = self.orders().release.setup(Platform::Disks);
+        let platform = self.platform;
+        let setup = self.orders().release.setup(platform);
         let now = self.cluster.any_node().now();
         self.cluster.kill_all().await;
         drop(self);
 
         // The new cluster was founded before the former one issued its last tokens.
-        let builder = TestCluster::new(3).disks().seed(seed);
-        let cluster = builder.start(move |node| setup(node).partitions(partitions).await_restore(true)).await;
+        let builder = match platform {
+            Platform::Disks => TestCluster::new(3).disks(),
+            Platform::Pods => TestCluster::new(2).fleet().arbiter(),
+        };
+        let cluster = builder
+            .seed(seed)
+            .start(move |node| setup(node).partitions(partitions).await_restore(true))
+            .await;
         for number in cluster.numbers() {
             cluster.set_clock(number, now + SECOND);
         }
+        let is_paused = cluster.any_node().runtime().lease_guard().restore_pause().blocks_calls();
+        assert!(is_paused, "the new cluster doesn't await its restore");
+
         Operator::of(&cluster).restore(backup, Existing::Empty).await;
         cluster
     }

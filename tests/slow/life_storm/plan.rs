@@ -39,6 +39,12 @@ pub(super) enum Step {
     DumpDatabase,
     /// All pods but one die while the arbiter's database is away. It returns with its dump.
     RestoreDatabase,
+    /// Some pods are frozen or isolated while others continue. They return at any time, also after their successors have died.
+    Succession,
+    /// All pods die, and the team takes a backup while the next ones bootstrap.
+    BackUpInBootstrap,
+    /// The team pauses all background work, and replaces all pods.
+    RestartInPause,
 }
 
 /// What a step may cost.
@@ -93,6 +99,8 @@ impl Step {
             Self::Turmoil if is_pods => (Service::Interrupted, Loss::LastChanges),
             Self::Fault | Self::FaultInResize(_) | Self::Turmoil => (Service::Interrupted, Loss::Nothing),
             Self::Recover | Self::RestoreDatabase => (Service::Interrupted, Loss::LastChanges),
+            Self::Succession => (Service::Interrupted, Loss::LastChanges),
+            Self::BackUpInBootstrap | Self::RestartInPause => (Service::Closed, Loss::Memory),
             Self::BackUp | Self::Restore => (Service::Closed, Loss::Nothing),
         };
         Terms { service, loss }
@@ -110,6 +118,11 @@ impl Life {
                 let place = earliest + self.cluster.random(plan.len() - earliest + 1);
                 plan.insert(place, step);
                 earliest = place + 1;
+            }
+        }
+        if self.platform == Platform::Pods {
+            for step in [Step::Succession, self.pick(&[Step::BackUpInBootstrap, Step::RestartInPause])] {
+                plan.insert(self.cluster.random(plan.len() + 1), step);
             }
         }
         if self.cluster.seed() % 4 < 2 {

@@ -84,8 +84,15 @@ impl Outcome {
             Loss::Nothing => false,
             Loss::Draft => jump.id == DRAFT && jump.found == 0,
             Loss::Memory => is_in_memory,
-            Loss::LastChanges => is_in_memory || (before..jump.stored).contains(&jump.found),
+            Loss::LastChanges => {
+                is_in_memory || ((before..jump.stored).contains(&jump.found) && self.was_at_risk(jump))
+            }
         }
+    }
+
+    fn was_at_risk(&self, jump: &Jump) -> bool {
+        let periods = &self.events.periods_at_risk;
+        periods.is_empty() || jump.lost_at.iter().all(|at| periods.iter().any(|period| period.contains(at)))
     }
 
     fn schedules_stay(&self) -> Verdict {

@@ -16,7 +16,7 @@ const PODS_MAX: usize = 6;
 const FAULTS_IN_TURMOIL: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub(super) enum Fault {
     Kill,
     Stop,
     Freeze,
@@ -53,6 +53,9 @@ impl Life {
             Step::Restore => self.restore().await,
             Step::DumpDatabase => self.dump_database().await,
             Step::RestoreDatabase => self.restore_database().await,
+            Step::Succession => self.succession().await,
+            Step::BackUpInBootstrap => self.back_up_in_bootstrap().await,
+            Step::RestartInPause => self.restart_in_pause().await,
         }
     }
 
@@ -168,6 +171,8 @@ impl Life {
             for _ in 0..self.cluster.random(victims.len()) {
                 victims.remove(self.cluster.random(victims.len()));
             }
+            // Any of these faults may keep the serving pods from the arbiter, which lets them serve for one more window.
+            self.allow_loss(WINDOW);
             self.inflict(self.pick(&faults), &victims).await;
             self.maybe_start_node().await;
             self.sleep_up_to(pause_max).await;
@@ -187,7 +192,7 @@ impl Life {
         }
     }
 
-    async fn inflict(&self, fault: Fault, victims: &[usize]) {
+    pub(super) async fn inflict(&self, fault: Fault, victims: &[usize]) {
         let cluster = &self.cluster;
         eprintln!("at {:.3?}: {fault:?} of {victims:?}", self.begun.elapsed());
         match fault {
@@ -214,7 +219,7 @@ impl Life {
     }
 
     /// Ends all faults, and starts nodes until at least `size` run.
-    async fn repair(&self, size: usize) {
+    pub(super) async fn repair(&self, size: usize) {
         self.cluster.heal();
         if self.platform == Platform::Pods {
             self.cluster.arbiter().heal();
