@@ -14,6 +14,7 @@
 //! entities       mail · events · index · export: what entities keep besides their records
 //! partitions     routing · reconcile · replication · session: which worker runs where, and the log that it writes
 //! cluster        membership · lease · snapshot · replica_set · coordinator · control · health · topics
+//! reserved       the keys of tumen's own state, and whether the arbiter's copy and a backup carry them
 //! table          the rows of a replica: entities, collections, values
 //! assignment     balanced · rotation · consistent hash · rendezvous · certificate
 //! storage        the memory that storage may use, and its progress
@@ -62,6 +63,7 @@ pub mod overload;
 pub mod partitioner;
 pub mod partitions;
 pub mod random;
+pub mod reserved;
 pub mod self_checks;
 pub mod sorted_map;
 pub mod sorting;

@@ -101,6 +101,8 @@ struct HealthParts {
     arbiter: Mutex<Vec<Reason>>,
     /// Set while the arbiter pauses this node.
     pause: Mutex<Option<Reason>>,
+    /// Set while this node waits to join a cluster that has no leader.
+    stranded: Mutex<Option<Reason>>,
     /// The members' stalled disks.
     disks: Mutex<Vec<Reason>>,
     /// The members that are short of disk or memory.
@@ -144,6 +146,7 @@ impl Health {
                 clocks: Mutex::default(),
                 arbiter: Mutex::default(),
                 pause: Mutex::default(),
+                stranded: Mutex::default(),
                 disks,
                 shortages: Mutex::default(),
                 actors: Mutex::default(),
@@ -267,6 +270,15 @@ impl Health {
         }
     }
 
+    /// Sets whether this node can't join its cluster because that has no leader, and requests a check if this has changed.
+    pub(crate) fn report_stranded(&self, is_stranded: bool) {
+        let reason = is_stranded.then_some(Reason::NoLease);
+        let previous = std::mem::replace(&mut *self.shared.stranded.lock(), reason);
+        if previous.is_some() != is_stranded {
+            self.request_check();
+        }
+    }
+
     /// Sets the members' stalled disks, and requests a check if they have changed.
     pub fn report_disks(&self, problems: Vec<Reason>) {
         let mut present = self.shared.disks.lock();
@@ -305,6 +317,7 @@ impl Health {
         reported.extend_from_slice(&self.shared.clocks.lock());
         reported.extend_from_slice(&self.shared.arbiter.lock());
         reported.extend(self.shared.pause.lock().clone());
+        reported.extend(self.shared.stranded.lock().clone());
         reported.extend_from_slice(&self.shared.disks.lock());
         reported.extend_from_slice(&self.shared.shortages.lock());
         reported.extend(self.actor_reports().iter().flat_map(|(node, report)| report.reasons(node)));

@@ -5,5 +5,6 @@
 
 pub(crate) mod arbitration;
 pub(crate) mod cluster_copy;
+pub(crate) mod consent;
 pub(crate) mod outage;
 pub(crate) mod record;

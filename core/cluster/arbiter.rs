@@ -7,7 +7,9 @@
 //!
 //! Raft still decides everything within a generation. A node serves while it has both its lease and a [`Permit`].
 
+mod consent;
 mod copy_status;
+mod descent;
 mod permit;
 mod proof;
 mod record;
@@ -15,7 +17,9 @@ mod watch;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::consent::needs_consent;
 pub use self::copy_status::{CopyStatus, CopyTrouble};
+pub use self::descent::{Descent, Histories, Kinship};
 pub use self::permit::Permit;
 pub use self::proof::Sharing;
 pub use self::record::{ADDRESSES_MAX, Loss, Record};

@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use self::inherited::Inherited;
 pub use self::watcher::{WatchEvent, Watcher};
 use crate::ids::ConfigVersion;
+use crate::reserved::ConfigKey;
 
 /// Maximum length of a key in bytes.
 pub const KEY_LEN_MAX: usize = 255;
@@ -47,7 +48,7 @@ pub const WRITE_IDS_MAX: usize = 4096;
 /// The reserved key of the *floor of numbers*. A cluster that restores another cluster's backup writes the time in microseconds
 /// here, and that change gets this number as its version. Versions of values and reported epochs continue above it too. So no
 /// number that a client or another system has kept from the other cluster is taken for a present one.
-pub const FLOOR_KEY: &str = "tumen:number-floor";
+pub const FLOOR_KEY: &str = ConfigKey::NumberFloor.name();
 
 /// Key of a value: 1 to [`KEY_LEN_MAX`] bytes of text without control characters. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]

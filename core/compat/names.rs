@@ -6,11 +6,12 @@ use std::fmt;
 
 use crate::names::children::running_children::{ChildStartError, NodeReport};
 use crate::names::registry::claim::{Blameless, Reason};
+use crate::reserved::MetaKey;
 use crate::supervision::Exit;
 
 /// Prefix of the key that marks an unfinished restore. It begins as that of the era does, which older versions leave out of
 /// lists and backups too.
-pub const RESTORE_MARK_PREFIX: &str = "tumen:era/restoring/";
+pub const RESTORE_MARK_PREFIX: &str = MetaKey::Restoring.name();
 
 impl Blameless {
     /// Returns an application's text so that no node takes it for such an end.

@@ -13,9 +13,10 @@ use super::work::{OwnedWork, Work, fingerprint};
 use crate::UnixMillis;
 use crate::cluster::configuration::{Configuration, Json, Key};
 use crate::partitions::request::MessageId;
+use crate::reserved::ConfigKey;
 use crate::supervision::{Activity, ActorName, Role};
 
-const PREFIX: &str = "tumen:crash/";
+const PREFIX: &str = ConfigKey::Crash.name();
 const ROLES: [Role; 6] =
     [Role::Worker, Role::Child, Role::Singleton, Role::Entity, Role::Hosted, Role::Callback];
 

@@ -3,6 +3,7 @@
 mod application;
 mod copies;
 mod keeping;
+mod succession;
 
 use std::time::UNIX_EPOCH;
 

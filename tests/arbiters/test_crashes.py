@@ -16,17 +16,17 @@ DELAYS = 0.1, 0.2, 0.3, 0.5
 
 
 class Node(Process):
-    def __init__(self, cluster, number, arbiter):
+    def __init__(self, cluster, number, arbiter, more_flags=""):
         self.http = f"127.0.0.1:{7990 + number}"
         flags = f"""node --cluster {cluster} --name pod-{number} --listen 127.0.0.1:{7090 + number} --http {self.http}
-            --partitions 4 --arbiter {arbiter} --arbiter-window 4s --arbiter-may-lose-data"""
+            --partitions 4 --arbiter {arbiter} --arbiter-window 4s --arbiter-may-lose-data {more_flags}"""
         # Between real pods, a refused connection proves nothing.
         variables = {"TUMEN_COOKIE": "the cookie that both pods share", "TUMEN_CRASH_PROOF": "never"}
         super().__init__(f"{cluster}-{number}", [TUMEN, *flags.split()], variables)
 
     def command(self, line):
         words = [TUMEN, *line.split(), "--http", f"http://{self.http}"]
-        ended = subprocess.run(words, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
+        ended = subprocess.run(words, cwd=FOLDER, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
         if ended.returncode != 0:
             raise OSError(ended.stdout + ended.stderr)
         return ended.stdout

@@ -28,7 +28,7 @@ use tumen_core::names::registry::request::{DirectoryReply, EntryState, Request, 
 use tumen_core::names::registry::{era, fences};
 use tumen_core::names::{Directory, FencingToken, Name, Reason, Specification};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::{Refusal, refused};
+use tumen_core::partitions::refusal::{CUT_LOST, Refusal, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -77,7 +77,7 @@ pub(crate) fn worker_kind(
     let make = move || -> Box<dyn StateMachine> {
         let directory = Directory::default();
         let context = context.clone();
-        Box::new(DirectoryWorker { directory, context, table_feed: None })
+        Box::new(DirectoryWorker { id: None, directory, context, table_feed: None })
     };
     WorkerKind {
         name: Kind::new(KIND).expect("a short name"),
@@ -112,6 +112,8 @@ struct DirectoryContext {
 
 /// One directory, on any replica.
 struct DirectoryWorker {
+    /// `None` until a replica has the directory. A fork keeps it.
+    id: Option<PartitionId>,
     directory: Directory,
     context: DirectoryContext,
     /// Set if this is the state of a replica up to the commit index, and not a fork.
@@ -191,6 +193,7 @@ impl StateMachine for DirectoryWorker {
     }
 
     fn attach_to_replica(&mut self, partition: PartitionId) {
+        self.id = Some(partition);
         self.table_feed = Some(TableFeed { step: Some(empty_step()), ..TableFeed::full(partition) });
     }
 
@@ -213,7 +216,7 @@ impl StateMachine for DirectoryWorker {
     fn fork(&self) -> Result<Box<dyn StateMachine>, MachineError> {
         let directory = self.directory.clone();
         let context = self.context.clone();
-        Ok(Box::new(Self { directory, context, table_feed: None }))
+        Ok(Box::new(Self { id: self.id, directory, context, table_feed: None }))
     }
 
     fn snapshot(&self) -> Result<Bytes, MachineError> {
@@ -232,6 +235,10 @@ impl StateMachine for DirectoryWorker {
         if message == read_id(KIND)
             && let Ok(query) = codec::decode::<DirectoryQuery>(&body, body.len())
         {
+            // A backup would take the children that are still in the arbiter's copy for missing.
+            if self.id.is_some_and(|id| self.context.table.state_awaits_copy(id, &self.directory)) {
+                return Err(Refusal::CutLost.error(CUT_LOST));
+            }
             return Ok(codec::encode(&query.answer(&self.directory)));
         }
         Err(Refusal::UnknownMessage(message)
@@ -324,7 +331,7 @@ impl Primary {
         if self.is_open {
             return Ok(());
         }
-        if self.context.table.primary_awaits_copy(self.id, &self.directory) {
+        if self.context.table.state_awaits_copy(self.id, &self.directory) {
             return Err(CallError::NotReady);
         }
 
@@ -341,7 +348,7 @@ impl Primary {
     /// Logs a part of the arbiter's copy. A late one must not change a directory that serves.
     fn restore(&mut self, part: &Part) -> Result<(), CallError> {
         let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
-        let awaits_copy = self.context.table.primary_awaits_copy(self.id, &self.directory);
+        let awaits_copy = self.context.table.state_awaits_copy(self.id, &self.directory);
         if !awaits_copy || part.lineage != Lineage::from(&*snapshot) || !part.is_next(&self.directory) {
             return Ok(());
         }

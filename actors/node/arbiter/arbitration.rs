@@ -11,6 +11,7 @@
 //!
 //! A node that takes over is a *survivor* if it has a snapshot, and then begins the next generation of its cluster. Otherwise it
 //! is a *founder*, and bootstraps a new cluster. Its own data may be older or newer than the copy, so it has to choose.
+//! The record lists each lineage's ancestors, and a node adopts a copy that descends from its own data.
 //!
 //! # Example
 //! Pods A and B serve generation 0 of cluster 7, with a window of 10 s.
@@ -29,7 +30,7 @@
 //! **At most one lineage has a permit, and a directory serves in a new lineage only once it has the newer of the survivor's data and
 //! the copy.** The order of a takeover ensures that, wherever a node crashes: read the copy, claim the record, adopt the copy, begin
 //! the lineage, restore. An unfinished directory never enters the copy, so the next takeover can always start again from there.
-//! The rules are A1 to A21 in `docs/internals/protocol.md`.
+//! The rules are A1 to A23 in `docs/internals/protocol.md`.
 //!
 //! # Files
 //! [`tumen_core::cluster::arbiter::Watch`] makes the decisions about the record. This file reads the record and carries them out.
@@ -43,7 +44,7 @@
 //! | File | Job |
 //! |---|---|
 //! | `takeover` | claims the record, leaves a cluster that has lost it, or releases it |
-//! | `keeping` | writes the copy. Its `restoring` adopts and restores the copy, and `ending` writes the last one |
+//! | `keeping` | writes the copy. Its `restoring` adopts and restores the copy, `preserving` saves the side that loses, and `ending` writes the last copy |
 //! | `borrowing` | gets the permit from the node that has renewed the record |
 //! | `peers`, `sharing` | decide which nodes to dial and admit, and keep out those with another record |
 //! | `losses` | accepts the loss of single partitions |
@@ -96,10 +97,14 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
     let mut read_at: Option<Moment> = None;
     let mut dialled = Vec::new();
     loop {
-        ticks.tick().await;
+        let is_urgent = tokio::select! {
+            biased;
+            () = arbitration.round_wanted.notified() => arbitration.failure().is_none(),
+            () = ticks.tick() => false,
+        };
         check_founding(&parts, &arbitration);
         let local = collect_facts(&parts, &arbitration);
-        if read_at.is_some_and(|at| local.now.since(at) < pause(&parts, &arbitration, &local)) {
+        if !is_urgent && read_at.is_some_and(|at| local.now.since(at) < pause(&parts, &arbitration, &local)) {
             continue;
         }
 
@@ -111,7 +116,7 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
                 parts.lifecycle.spawn_until_stopping(taking_over);
             }
             Ok(Action::Wait(Obstacle::OtherRecord)) => sharing::end_unless_member(&parts),
-            Ok(Action::Leave) => takeover::leave(&parts).await,
+            Ok(Action::Leave) => takeover::leave(&parts, &arbitration).await,
             Ok(Action::Serve | Action::Renew(_) | Action::Wait(_)) | Err(_) => {}
         }
         reports::report(&parts, &arbitration, outcome);
@@ -210,7 +215,7 @@ async fn swap(
     Ok(is_written)
 }
 
-/// Collects the facts about this node that the watch needs, and notes its outsiders.
+/// Collects the facts about this node that the watch needs, and notes its outsiders and its history.
 fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
     let now = parts.clock.now();
     let info = &parts.identity.info;
@@ -218,6 +223,7 @@ fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
     let snapshot = snapshot.as_deref();
     let role = find_role(parts, arbitration, snapshot);
     let permit_end = role.lineage().map_or(now, |lineage| parts.runtime.lease.permit().end(lineage));
+    let own_permit_end = role.lineage().map_or(now, |it| parts.runtime.lease.permit().own_end(it));
 
     let may_admit = matches!(role, Role::Leader(..) | Role::Empty { .. });
     let has_outsiders = snapshot.is_some_and(arbiter::has_outsiders)
@@ -230,6 +236,13 @@ fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
         state.outsiders_at = now;
     }
     state.admits_outsiders &= has_outsiders && may_admit;
+    if let Some(record) = state.watch.known()
+        && role.lineage() == Some(record.holder)
+        && state.own_history.time_of(record.holder) < Some(record.time)
+    {
+        state.own_history = record.history();
+    }
+
     LocalFacts {
         now,
         time: parts.clock.unix().max(snapshot_time),
@@ -243,6 +256,7 @@ fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
         may_lose_data: arbitration.may_lose_data || state.is_ordered_to_found,
         addresses: snapshot.map_or_else(|| vec![info.address.clone()], addresses),
         cookies: arbitration.cookies.digests(),
+        awaits_consent: own_permit_end < state.wanted_permit_end,
         keeps_copy: arbitration.keeps_copy(),
         may_ignore_cookie: state.is_ordered_to_found,
         has_newcomer: state.peer_up_at.is_some_and(|at| now.since(at) < arbitration.window / 5),

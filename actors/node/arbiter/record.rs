@@ -6,9 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_core::Moment;
-use tumen_core::cluster::arbiter::{Config, CopyStatus, Obstacle, Watch};
+use tokio::sync::Notify;
+use tumen_core::cluster::arbiter::{Config, CopyStatus, Descent, Obstacle, Watch};
+use tumen_core::cluster::consensus::control::InSyncUpdate;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
+use tumen_core::ids::PartitionId;
+use tumen_core::{Moment, SortedMap};
 
 pub(crate) use self::store::{Failure, Store};
 use super::cluster_copy::CopyClient;
@@ -28,6 +31,8 @@ pub(crate) struct Arbitration {
     /// Locked from a read until the end of its swap.
     pub(crate) store: tokio::sync::Mutex<Store>,
     pub(crate) state: Mutex<State>,
+    /// Starts the next round immediately.
+    pub(crate) round_wanted: Notify,
     /// `None` for a caller, and if the arbiter keeps no copy of the children.
     pub(crate) copy_client: Option<CopyClient>,
     /// The store of a copy that is turned off, until a task takes it.
@@ -50,6 +55,12 @@ pub(crate) struct State {
     pub(crate) admits_outsiders: bool,
     /// The last time at which a session opened.
     pub(crate) peer_up_at: Option<Moment>,
+    /// The history in the last record that named this node's lineage.
+    pub(crate) own_history: Descent,
+    /// Each partition's last change that needed the arbiter's consent, with the time of its first request.
+    pub(crate) consent_requests: SortedMap<PartitionId, (InSyncUpdate, Moment)>,
+    /// The end of the permit that answers all these requests.
+    pub(crate) wanted_permit_end: Moment,
 }
 
 impl Arbitration {
@@ -76,6 +87,9 @@ impl Arbitration {
             is_ordered_to_found: false,
             admits_outsiders: false,
             peer_up_at: None,
+            own_history: Descent::default(),
+            consent_requests: SortedMap::new(),
+            wanted_permit_end: Moment::ZERO,
         };
         let mut copy_store = if settings.is_caller { None } else { arbiter.store.copy_store() };
         let unwanted_copy = if arbiter.keeps_copy { None } else { copy_store.take() };
@@ -88,6 +102,7 @@ impl Arbitration {
             cookies: arbiter.cookies.clone(),
             store: store.into(),
             state: state.into(),
+            round_wanted: Notify::new(),
         })
     }
 

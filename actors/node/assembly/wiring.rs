@@ -22,6 +22,7 @@ use crate::cluster::snapshots::Snapshots;
 use crate::cluster::{LeaseGuard, ServingLog};
 use crate::names::registry::directory_worker;
 use crate::names::{AppliedCallback, Dependencies, NameTable, Names};
+use crate::node::arbiter::consent::ConsentGate;
 use crate::node::arbiter::record::Arbitration;
 use crate::node::configuration::cluster_config::ClusterConfig;
 use crate::node::configuration::settings::Settings;
@@ -205,7 +206,15 @@ pub(super) fn node_parts(
         Arc::clone(&lifecycle),
         store_memory,
     ));
-    let leader_requests = leader_requests(&transport, &runtime, &view);
+    let consent = arbitration.clone().map(|arbitration| ConsentGate {
+        me: common.id.clone(),
+        clock: common.clock,
+        arbitration,
+        raft: Arc::clone(&raft),
+        view: Arc::clone(&view),
+        lease: runtime.lease.clone(),
+    });
+    let leader_requests = leader_requests(&transport, &runtime, &view, consent);
 
     Arc::new(NodeParts {
         id: common.id.clone(),
@@ -341,8 +350,14 @@ fn cluster_view(settings: &Settings, common: &CommonParts, applied_snapshot: App
     ClusterView::new(common.snapshots.clone(), applied_snapshot, health)
 }
 
-fn leader_requests(transport: &Transport, runtime: &LocalRuntime, view: &Arc<ClusterView>) -> LeaderRequests {
+fn leader_requests(
+    transport: &Transport,
+    runtime: &LocalRuntime,
+    view: &Arc<ClusterView>,
+    consent: Option<ConsentGate>,
+) -> LeaderRequests {
     let local = LocalAnswers {
+        consent: consent.map(Arc::new),
         transport: transport.clone(),
         coordinator: runtime.ports.coordinator.clone(),
         replication: runtime.replication.clone(),

@@ -20,6 +20,7 @@ use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::lease_keeper::Lease;
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
+use crate::node::arbiter::consent::ConsentGate;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::replication::Replication;
 use crate::task;
@@ -50,8 +51,10 @@ pub(crate) struct LeaderRequests {
 }
 
 /// Answers requests on this node. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct LocalAnswers {
+    /// `None` without an arbiter.
+    pub(crate) consent: Option<Arc<ConsentGate>>,
     pub(crate) coordinator: ActorPort<AssignmentCoordinatorMsg>,
     pub(crate) replication: Replication,
     pub(crate) snapshots: Snapshots,
@@ -168,10 +171,19 @@ impl LocalAnswers {
             // A request for another cluster's snapshot could match this one by its numbers.
             return Ok(Err(AskError::NotLeader { leader: None }));
         }
-        let request = match self.answer_as_primary(request).await {
+        let mut request = match self.answer_as_primary(request).await {
             Ok(answer) => return Ok(Ok(answer)),
             Err(request) => request,
         };
+        if let Some(consent) = &self.consent
+            && let ClusterRequest::UpdateInSync(updates) = &mut request
+        {
+            *updates = consent.admit(std::mem::take(updates)).await;
+            if updates.is_empty() {
+                return Ok(Ok(ClusterReply::Records(Vec::new())));
+            }
+        }
+
         let (reply_to, reply) = oneshot::channel();
         if !self.coordinator.cast(AssignmentCoordinatorMsg::Request(request, reply_to)) {
             return Err(LeaderRequestError::NoLeader);

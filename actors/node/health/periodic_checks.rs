@@ -23,6 +23,8 @@ use crate::upkeep;
 
 /// Interval between checks of the lease and the sessions. A node's information about an outage is at most this old.
 const CHECK_CONNECTIVITY_EVERY: Duration = Duration::from_millis(100);
+/// Time after which a new node that finds members, but no leader, reports an outage. An election takes less.
+const STRANDED_AFTER: Duration = Duration::from_secs(5);
 /// Interval between exchanges of the reports about links.
 const REPORT_LINKS_EVERY: Duration = Duration::from_millis(250);
 /// Interval between checks of the invariants.
@@ -36,6 +38,7 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
     let mut lease_watch = LeaseWatch::default();
     let mut majority_watch = LeaseWatch::default();
     let mut reported_at = Moment::ZERO;
+    let mut leaderless_since = None;
     let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
 
     while !parts.lifecycle.is_stopping() {
@@ -54,6 +57,13 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
         let cut_off =
             lease_watch.check(parts.clock.now(), snapshot.as_ref().map(|snapshot| snapshot.cluster), leased);
         outage::check(&parts, &mut majority_watch, snapshot.as_deref(), cut_off);
+
+        // A node without a snapshot is never cut off, although its cluster may serve nothing.
+        let is_leaderless =
+            snapshot.is_none() && parts.identity.is_connected_to_members() && parts.view.leader().is_none();
+        leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or_else(|| parts.clock.now()));
+        let is_stranded = leaderless_since.is_some_and(|at| parts.clock.now().since(at) >= STRANDED_AFTER);
+        parts.view.health.report_stranded(is_stranded);
 
         let sessions = parts.transport.sessions().into_iter().map(|session| session.peer);
         let reached = sessions.chain([parts.id.clone()]).collect();

@@ -91,19 +91,24 @@ pub(crate) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
         }
     }
 
-    let configuration =
-        if founder.awaits_restore { Restore::awaited().to_configuration() } else { Configuration::default() };
-    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix(), &configuration).await;
+    found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix(), None).await;
 }
 
-/// Founds a cluster with this node as its only voter.
+/// Founds a cluster with this node as its only voter. `inherited` is the configuration of a cluster that it continues.
 pub(crate) async fn found(
     parts: &NodeParts,
     founder: &Founder,
     id: ClusterId,
     founded_at: UnixMillis,
-    configuration: &Configuration,
+    inherited: Option<Configuration>,
 ) {
+    // A cluster that continues another one awaits a restore only if that one did.
+    let configuration = match inherited {
+        Some(configuration) => configuration,
+        None if founder.awaits_restore => Restore::awaited().to_configuration(),
+        None => Configuration::default(),
+    };
+
     let founding = control::Founding {
         id,
         name: founder.cluster.clone(),
@@ -116,7 +121,7 @@ pub(crate) async fn found(
 
     let deadline = parts.clock.now() + FOUNDING_WITHIN;
     if let Err(error) =
-        parts.raft.consensus().found_cluster(founding, configuration, &BTreeMap::new(), deadline).await
+        parts.raft.consensus().found_cluster(founding, &configuration, &BTreeMap::new(), deadline).await
     {
         tracing::error!(%error, "cluster not founded");
     }

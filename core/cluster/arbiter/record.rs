@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::copy_status::CopyStatus;
+use super::descent::Descent;
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::UnixMillis;
@@ -18,6 +19,8 @@ pub struct Record {
     pub name: ClusterName,
     /// The generation that may serve.
     pub holder: Lineage,
+    /// The lineages whose data the holder continues. An older version drops them when it writes the record.
+    pub ancestors: Descent,
     /// The most recoveries that any holder has had.
     pub recoveries: u64,
     /// Rises with each write, and is no earlier than the writer's clock and snapshot. It is the floor of fencing tokens.
@@ -122,6 +125,11 @@ impl Record {
         self.has_data || (self.window.is_zero() && had_data)
     }
 
+    /// Returns the holder with its ancestors.
+    pub fn history(&self) -> Descent {
+        self.ancestors.continued_by(self.holder, self.time)
+    }
+
     /// Reads the text of a record. `None`: it is none, or has a later format.
     pub fn parse(text: &str) -> Option<Self> {
         let field =
@@ -145,6 +153,7 @@ impl Record {
         Some(Self {
             name: field("cluster")?.parse().ok()?,
             holder: Lineage { cluster, generation: Generation(number("generation")?) },
+            ancestors: Descent::parse(field("ancestors").unwrap_or_default()),
             recoveries: field("recoveries")?.parse::<u32>().ok()?.into(),
             time: UnixMillis(number("time")?),
             window: Duration::from_millis(field("window_ms")?.parse::<u32>().ok()?.into()),
@@ -173,6 +182,7 @@ impl fmt::Display for Record {
         let Self {
             name,
             holder,
+            ancestors,
             recoveries,
             time,
             window,
@@ -192,6 +202,7 @@ impl fmt::Display for Record {
             write!(f, " loss={} loss_time={time}", loss.name())?;
         }
         f.write_str(&copy_status.text())?;
+        write!(f, " ancestors={ancestors}")?;
         let cookies: Vec<String> = cookies.iter().map(u32::to_string).collect();
         write!(f, " members={} cookies={} nonce={nonce}", addresses.join(","), cookies.join(","))
     }

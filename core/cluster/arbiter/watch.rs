@@ -97,6 +97,8 @@ pub struct LocalFacts {
     pub may_ignore_cookie: bool,
     /// True if a node has just connected, and waits to see a renewal.
     pub has_newcomer: bool,
+    /// True if a change of replicas [waits](super::needs_consent) for the next renewal.
+    pub awaits_consent: bool,
     /// True if its arbiter keeps a copy of the children.
     pub keeps_copy: bool,
 }
@@ -486,6 +488,7 @@ impl Watch {
         Record {
             name: self.config.name.clone(),
             holder,
+            ancestors: held.map(|it| it.ancestors.clone()).unwrap_or_default(),
             recoveries: holder.recoveries().max(known.map_or(0, |it| it.recoveries)),
             time,
             window: whole_millis(self.config.window.max(self.window().saturating_sub(passed))),
@@ -534,6 +537,7 @@ impl Watch {
         }
         local.permit_left < self.config.window * 4 / 5
             || local.has_newcomer
+            || local.awaits_consent
             || stored.cookies != next.cookies
             || stored.term != next.term
             || stored.has_data != next.has_data

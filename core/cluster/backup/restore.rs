@@ -17,9 +17,10 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::configuration::{Configuration, Entry, ExpectedVersion, FLOOR_KEY, Json, Key, Write};
 use crate::encoding::Encoding;
 use crate::ids::{ConfigVersion, Epoch, Generation, MessageId};
+use crate::reserved::ConfigKey;
 
 /// The reserved key.
-const KEY: &str = "tumen:restore";
+const KEY: &str = ConfigKey::Restore.name();
 /// The source in the record of a restore that has yet to begin.
 pub const AWAITED: &str = "await_restore";
 /// Maximum number of characters in the name of a backup, and in its source.
@@ -183,13 +184,13 @@ impl Note {
 
     const fn name(self) -> &'static str {
         match self {
-            Self::LastBackup => "tumen:last-backup",
-            Self::Missing => "tumen:restore-lacks",
-            Self::EffectsHeld => "tumen:effects-held",
-            Self::WorkHeld => "tumen:work-held",
-            Self::ProjectionsReleased => "tumen:projections-released",
+            Self::LastBackup => ConfigKey::LastBackup.name(),
+            Self::Missing => ConfigKey::RestoreLacks.name(),
+            Self::EffectsHeld => ConfigKey::EffectsHeld.name(),
+            Self::WorkHeld => ConfigKey::WorkHeld.name(),
+            Self::ProjectionsReleased => ConfigKey::ProjectionsReleased.name(),
             Self::NumberFloor => FLOOR_KEY,
-            Self::Nothing => "tumen:nothing",
+            Self::Nothing => ConfigKey::Nothing.name(),
         }
     }
 }

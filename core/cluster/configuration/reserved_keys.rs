@@ -8,12 +8,10 @@
 //! ```
 //!
 //! Every release stores and forwards all keys, so such a fact reaches nodes of any release. It must not be essential to the
-//! cluster: if the configuration is full, the fact isn't written.
+//! cluster: if the configuration is full, the fact isn't written. [`ConfigKey`](crate::reserved::ConfigKey) declares each key.
 
 use super::{Configuration, Entry, Invalid, Key};
-
-/// Prefix of each reserved key.
-pub const PREFIX: &str = "tumen:";
+use crate::reserved::PREFIX;
 
 /// Returns whether a key is reserved for tumen.
 pub fn is_reserved(key: &str) -> bool {

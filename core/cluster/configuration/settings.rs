@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::placement::snapshot::{GroupSpec, Mode};
 use crate::ids::GroupId;
 use crate::partitioner::Partitioner;
+use crate::reserved::ConfigKey;
 
 /// Maximum number of replicas of one partition.
 pub const REPLICATION_MAX: u32 = 16;
@@ -143,7 +144,7 @@ pub struct Lowered {
 
 impl Lowered {
     /// Key of the cluster's configuration that holds these guarantees, as JSON.
-    pub const KEY: &'static str = "tumen:lowered";
+    pub const KEY: &'static str = ConfigKey::Lowered.name();
 
     /// Returns the lowered guarantees after `setting` replaces its current value in `in_force`.
     #[must_use]

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{Configuration, Invalid, Json, Key};
+use crate::reserved::ConfigKey;
 
 /// The key for the whole cluster. That of a kind continues with a slash and the kind.
-const KEY: &str = "tumen:shedding";
+const KEY: &str = ConfigKey::Shedding.name();
 
 /// Where load shedding is off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

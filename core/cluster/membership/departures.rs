@@ -14,11 +14,11 @@ use std::time::Duration;
 
 use super::member::{Member, Status};
 use crate::SortedMap;
-use crate::cluster::configuration::reserved_keys;
 use crate::cluster::configuration::{Configuration, Json, Key};
 use crate::cluster::placement::coordinator::Departure;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Boot, NodeBoot, NodeName, PartitionId};
+use crate::reserved::ConfigKey;
 
 /// The committed departures by node, each with the boot id and the kind of departure.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,12 +33,12 @@ impl FromIterator<(NodeName, (Boot, Departure))> for Departures {
 impl Departures {
     /// Reads all departures from the cluster's own configuration. An entry that this release can't read is ignored.
     pub fn of(configuration: &Configuration) -> Self {
-        let prefix = prefix();
+        let prefix = ConfigKey::Departure.name();
         let read = |(key, entry): (&Key, &crate::cluster::configuration::Entry)| {
-            let node = NodeName::new(key.as_str().strip_prefix(&prefix)?).ok()?;
+            let node = NodeName::new(key.as_str().strip_prefix(prefix)?).ok()?;
             Some((node, parse(entry.value.as_str())?))
         };
-        configuration.under(&prefix).filter_map(read).collect()
+        configuration.under(prefix).filter_map(read).collect()
     }
 
     /// Returns the departure of this boot, if it has one.
@@ -102,7 +102,8 @@ impl Departures {
 
 /// The reserved key of a node's departure.
 pub fn key(node: &NodeName) -> Key {
-    Key::new(&format!("{}{node}", prefix())).expect("a name is shorter than a key, and shows")
+    Key::new(&format!("{}{node}", ConfigKey::Departure.name()))
+        .expect("a name is shorter than a key, and shows")
 }
 
 /// The value of that key.
@@ -140,10 +141,6 @@ fn json(text: std::fmt::Arguments<'_>) -> Json {
 
 fn unquoted(json: &str) -> Option<&str> {
     json.strip_prefix('"')?.strip_suffix('"')
-}
-
-fn prefix() -> String {
-    format!("{}departure/", reserved_keys::PREFIX)
 }
 
 fn parse(json: &str) -> Option<(Boot, Departure)> {

@@ -11,12 +11,13 @@ use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, Status};
 use crate::ids::{NodeBoot, NodeName, PartitionId};
 use crate::random::mix;
+use crate::reserved::ConfigKey;
 use crate::wire::stable_hash;
 
 /// Maximum number of pins. Each takes at most 53 bytes.
 pub const PINS_MAX: usize = 1200;
 
-const KEY: &str = "tumen:pins";
+const KEY: &str = ConfigKey::Pins.name();
 
 /// The pins of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -8,10 +8,10 @@
 
 use super::drains::{NodeOrder, NodeOrderError, removal};
 use crate::SortedMap;
-use crate::cluster::configuration::reserved_keys;
 use crate::cluster::configuration::{Configuration, Entry, Json, Key};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_MAX};
 use crate::ids::NodeName;
+use crate::reserved::ConfigKey;
 
 /// The committed weights by node. Each entry holds the weight that the node was started with, and the weight that replaces
 /// it.
@@ -21,14 +21,14 @@ pub struct Weights(SortedMap<NodeName, (u32, u32)>);
 impl Weights {
     /// Reads all weights from the cluster's own configuration. An entry that this release can't read is ignored.
     pub fn of(configuration: &Configuration) -> Self {
-        let prefix = prefix();
+        let prefix = ConfigKey::Weight.name();
         let read = |(key, entry): (&Key, &Entry)| {
-            let node = NodeName::new(key.as_str().strip_prefix(&prefix)?).ok()?;
+            let node = NodeName::new(key.as_str().strip_prefix(prefix)?).ok()?;
             let text = entry.value.as_str().strip_prefix('"')?.strip_suffix('"')?;
             let (started_with, weight) = text.split_once(':')?;
             Some((node, (started_with.parse().ok()?, weight.parse().ok()?)))
         };
-        Self(configuration.under(&prefix).filter_map(read).collect())
+        Self(configuration.under(prefix).filter_map(read).collect())
     }
 
     /// Returns the weight that counts for a node, given the node's own description.
@@ -75,11 +75,7 @@ pub fn set(
 
 /// The reserved key of a node's weight.
 pub fn key(node: &NodeName) -> Key {
-    Key::new(&format!("{}{node}", prefix())).expect("a name is shorter than a key, and shows")
-}
-
-fn prefix() -> String {
-    format!("{}weight/", reserved_keys::PREFIX)
+    Key::new(&format!("{}{node}", ConfigKey::Weight.name())).expect("a name is shorter than a key, and shows")
 }
 
 #[cfg(test)]

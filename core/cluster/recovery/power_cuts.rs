@@ -12,8 +12,9 @@ use std::collections::BTreeSet;
 
 use crate::cluster::configuration::{Configuration, Entry, Json, Key};
 use crate::ids::{GroupId, NodeName, PartitionId};
+use crate::reserved::ConfigKey;
 
-const PREFIX: &str = "tumen:power-cut/";
+const PREFIX: &str = ConfigKey::PowerCut.name();
 /// The groups, in the order of their bitmaps.
 const GROUPS: [GroupId; 2] = [GroupId::Users, GroupId::Names];
 /// Number of partitions for each hexadecimal digit.

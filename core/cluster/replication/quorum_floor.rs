@@ -12,13 +12,14 @@ use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::coordinator::Departure;
 use crate::cluster::placement::snapshot::{Mode, Snapshot};
 use crate::ids::GroupId;
+use crate::reserved::ConfigKey;
 
 /// Name of the setting.
 pub const SETTING: &str = "min-replicas";
 /// The value that restores the default.
 pub const DEFAULT: &str = "default";
 /// The reserved key of the setting.
-const KEY: &str = "tumen:min-replicas";
+const KEY: &str = ConfigKey::MinReplicas.name();
 
 /// The orders of an operator that determine the floor.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,13 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::kept::Contents;
 use crate::cluster::arbiter::{CopyStatus, Loss, Record};
-use crate::cluster::backup::restore::Restore;
-use crate::cluster::configuration::reserved_keys::is_reserved;
 use crate::cluster::configuration::{Configuration, Entry, Inherited, Key};
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ConfigVersion, LogPosition, PartitionId};
 use crate::names::directories;
-use crate::time::UnixMillis;
+use crate::reserved::ConfigKey;
 
 /// The content of the copy. This is stored data: it never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +52,11 @@ impl ClusterCopy {
         self.config_version.is_some() && self.directories.iter().all(|it| it.position > LogPosition::ZERO)
     }
 
+    /// Returns whether no directory comes from the holder.
+    pub fn is_empty(&self) -> bool {
+        self.directories.iter().all(|it| it.position == LogPosition::ZERO)
+    }
+
     /// Returns the position of a directory's contents.
     pub fn position(&self, directory: PartitionId) -> LogPosition {
         self.directories.get(directory.index as usize).map_or(LogPosition::ZERO, |it| it.position)
@@ -81,14 +84,15 @@ impl ClusterCopy {
         is_news
     }
 
-    /// Does the same with the holder's configuration. Of the reserved keys only an unfinished `tumen restore` outlives a cluster.
+    /// Does the same with the holder's configuration. Each [reserved key](ConfigKey) says whether it outlives a cluster.
     pub fn update_configuration(&mut self, configuration: &Configuration) -> bool {
         let version = Some(configuration.version());
         if version <= self.config_version {
             return false;
         }
 
-        let kept = configuration.under("").filter(|(key, _)| is_kept(key));
+        let kept =
+            configuration.under("").filter(|(key, _)| ConfigKey::carriers_of(key.as_str().as_bytes()).copy);
         self.update_config(version, kept.map(|(key, entry)| (key.clone(), entry.clone())).collect())
     }
 
@@ -110,7 +114,8 @@ impl ClusterCopy {
         for (id, theirs) in directories().zip(&other.directories) {
             is_news |= self.update_directory(id, theirs.position, Arc::clone(&theirs.contents));
         }
-        if other.config_version > self.config_version {
+        // An older version leaves out some reserved keys.
+        if (other.config_version, other.config.len()) > (self.config_version, self.config.len()) {
             is_news |= self.update_config(other.config_version, other.config.clone());
         }
         is_news
@@ -139,22 +144,6 @@ impl ClusterCopy {
         is_valid.then_some(&*stored.contents)
     }
 
-    /// Returns whether a copy with this `time` is from before the generation of the `survivor`, as after a restore of the store.
-    ///
-    /// Clusters have no order, so the times decide between two of them: a cluster's claim and snapshots are later than all
-    /// records and snapshots of the one before.
-    pub fn precedes(
-        &self,
-        time: Option<UnixMillis>,
-        survivor: Lineage,
-        snapshot_time: Option<UnixMillis>,
-    ) -> bool {
-        if self.holder.cluster == survivor.cluster {
-            return self.holder.is_succeeded_by(&survivor);
-        }
-        time < snapshot_time
-    }
-
     /// Returns whether the copy has more of a directory than the `survivor`, which is at `position`.
     pub fn is_ahead_of(&self, survivor: Lineage, directory: PartitionId, position: LogPosition) -> bool {
         if self.holder == survivor {
@@ -181,7 +170,8 @@ impl ClusterCopy {
         }
 
         let mut entries = self.config.clone();
-        let reserved = local.under("").filter(|(key, _)| !is_kept(key));
+        let reserved =
+            local.under("").filter(|(key, _)| !ConfigKey::carriers_of(key.as_str().as_bytes()).copy);
         entries.extend(reserved.map(|(key, entry)| (key.clone(), entry.clone())));
         let mut next = Configuration::default();
         next.inherit(&Inherited { version: version.max(local.version().next()), entries }).then_some(next)
@@ -197,8 +187,4 @@ impl ClusterCopy {
             Some(Loss::LastChanges)
         }
     }
-}
-
-fn is_kept(key: &Key) -> bool {
-    !is_reserved(key.as_str()) || *key == Restore::key()
 }

@@ -20,8 +20,8 @@ use crate::names::children::saved::{self, Saved};
 use crate::names::children::tree::{self, Phase};
 use crate::names::children::{ending, records};
 use crate::names::registry::directory::{Change, restarts_without_node};
-use crate::names::registry::{era, fences};
 use crate::names::{ChildStatus, Claim, Directory, FencingToken, Meta, Name, Reason, Specification};
+use crate::reserved::MetaKey;
 
 /// Maximum number of children and keys in one part.
 const PART_ITEMS_MAX: usize = 256;
@@ -136,7 +136,7 @@ impl KeptChild {
 
 /// Returns a value of the metadata as another cluster can use it. `None`: that has its own.
 fn portable(key: &Name, value: Bytes) -> Option<Bytes> {
-    if has_prefix(key, era::KEY_PREFIX) || has_prefix(key, fences::KEY_PREFIX) {
+    if !MetaKey::carriers_of(key.as_bytes()).copy {
         return None;
     }
     if let Some(saved) = Saved::decode(key, &value) {
@@ -149,10 +149,6 @@ fn portable(key: &Name, value: Bytes) -> Option<Bytes> {
         }
         _ => Some(value),
     }
-}
-
-fn has_prefix(key: &Name, prefix: &str) -> bool {
-    key.as_bytes().starts_with(prefix.as_bytes())
 }
 
 impl Part {

@@ -19,9 +19,10 @@ use crate::names::children::tree::Stage;
 use crate::names::children::{records, schedules};
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::{Claim, Directory, FencingToken, Meta, Name, Specification};
+use crate::reserved::MetaKey;
 
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:declared/";
+pub const KEY_PREFIX: &str = MetaKey::Declared.name();
 
 /// A name that a builder has declared.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

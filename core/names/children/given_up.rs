@@ -11,10 +11,11 @@ use crate::encoding;
 use crate::names::children::tree;
 use crate::names::registry::directory::VALUE_LEN_MAX;
 use crate::names::{Name, Specification, directory_of};
+use crate::reserved::MetaKey;
 use crate::wire::stable_hash;
 
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:given-up/";
+pub const KEY_PREFIX: &str = MetaKey::GivenUp.name();
 
 /// Maximum number of records in one directory. Further children are only logged and counted.
 pub const RECORDS_MAX: usize = 256;

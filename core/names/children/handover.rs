@@ -7,11 +7,12 @@ use crate::encoding;
 use crate::ids::NodeBoot;
 use crate::names::children::records;
 use crate::names::{FencingToken, Meta, Name};
+use crate::reserved::MetaKey;
 
 /// Maximum number of bytes that a child can hand over to its next instance.
 pub const HANDOVER_LEN_MAX: usize = 1 << 20;
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:handover/";
+pub const KEY_PREFIX: &str = MetaKey::Handover.name();
 
 /// Says where the bytes are. It exists from the end of an instance until another one has started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

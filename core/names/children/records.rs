@@ -5,24 +5,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::encoding;
-use crate::names::children::{declaration, given_up, handover, tree};
+use crate::names::children::tree;
 use crate::names::name::NAME_LEN_MAX;
 use crate::names::registry::directory::{Change, Refused};
-use crate::names::registry::{era, fences};
 use crate::names::{Directory, FencingToken, Meta, Name, directory_of};
+use crate::reserved::MetaKey;
 use crate::wire::stable_hash;
 
 /// Returns whether a key belongs to a record that has a meaning only in this cluster. Lists and backups omit those.
 pub fn is_internal(key: &[u8]) -> bool {
-    let prefixes = [
-        given_up::KEY_PREFIX,
-        handover::KEY_PREFIX,
-        tree::KEY_PREFIX,
-        fences::KEY_PREFIX,
-        era::KEY_PREFIX,
-        declaration::KEY_PREFIX,
-    ];
-    prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    !MetaKey::carriers_of(key).backup
 }
 
 pub(crate) fn removals(directory: &Directory, child: &Name, prefixes: &[&str]) -> Vec<Change> {

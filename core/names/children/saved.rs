@@ -7,9 +7,10 @@ use crate::encoding;
 use crate::names::children::records;
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::{ActorAddress, Directory, FencingToken, Name};
+use crate::reserved::MetaKey;
 
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:saved/";
+pub const KEY_PREFIX: &str = MetaKey::Saved.name();
 /// The sequence number after which an instance can save no more.
 const OVERRULED: u64 = u64::MAX;
 

@@ -10,8 +10,9 @@ pub use self::progress::{Progress, Times, Turn};
 use crate::names::children::records;
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::{Directory, FencingToken, Name};
+use crate::reserved::MetaKey;
 
-pub(crate) const KEY_PREFIX: &str = "tumen:schedules/";
+pub(crate) const KEY_PREFIX: &str = MetaKey::Schedules.name();
 
 /// Returns the key of a child's record.
 pub fn key_of(child: &Name) -> Name {

@@ -25,9 +25,10 @@ use crate::names::children::ending::Register;
 use crate::names::children::specification::is_same_child;
 use crate::names::children::{records, saved, schedules, tree};
 use crate::names::{Claim, Directory, Name, Specification, directory_of_bytes};
+use crate::reserved::MetaKey;
 
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:shards/";
+pub const KEY_PREFIX: &str = MetaKey::Shards.name();
 /// Maximum number of shards in one set.
 pub const COUNT_MAX: u32 = 1024;
 /// Stands between the name of a set and an index.

@@ -23,10 +23,11 @@ use crate::ids::PartitionId;
 use crate::names::children::ending::Cause;
 use crate::names::registry::claim::Blameless;
 use crate::names::{FencingToken, Name, directory_of, directory_of_bytes};
+use crate::reserved::MetaKey;
 use crate::wire::stable_hash;
 
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:tree/";
+pub const KEY_PREFIX: &str = MetaKey::Tree.name();
 
 /// Maximum number of ancestors that a child can have.
 pub const DEPTH_MAX: u32 = 16;

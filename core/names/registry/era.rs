@@ -13,8 +13,9 @@ use crate::ids::{Epoch, Generation, NodeBoot, PartitionId};
 use crate::names::children::{records, tree};
 use crate::names::registry::directory::{Change, restarts_without_node};
 use crate::names::{Directory, Meta, Name, Reason};
+use crate::reserved::MetaKey;
 
-pub(crate) const KEY_PREFIX: &str = "tumen:era/";
+pub(crate) const KEY_PREFIX: &str = MetaKey::Era.name();
 /// Maximum number of children in one log entry.
 const CHANGES_MAX: usize = 512;
 

@@ -18,8 +18,9 @@ use crate::names::children::{records, tree};
 use crate::names::registry::directory::Change;
 use crate::names::registry::era::Era;
 use crate::names::{Directory, FencingToken, Meta, Name};
+use crate::reserved::MetaKey;
 
-pub(crate) const KEY_PREFIX: &str = "tumen:fences/";
+pub(crate) const KEY_PREFIX: &str = MetaKey::Fences.name();
 /// Beyond this number of offsets, lookups show the oldest claims with the next offset.
 const OFFSETS_MAX: usize = 512;
 

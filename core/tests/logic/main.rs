@@ -19,6 +19,7 @@ mod outcomes;
 mod parked_shards;
 mod partitioner_hash;
 mod planner;
+mod reserved_keys;
 mod sessions;
 mod store_marks;
 mod stored_specs;

@@ -7,7 +7,9 @@ use std::collections::HashSet;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{Action, Config, CopyStatus, LocalFacts, Permit, Record, Role, Watch};
+use tumen_core::cluster::arbiter::{
+    Action, Config, CopyStatus, Descent, LocalFacts, Permit, Record, Role, Watch,
+};
 use tumen_core::cluster::consensus::lease;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{ClusterId, Generation, Term};
@@ -105,6 +107,7 @@ impl World {
         let record = Record {
             name: config.name.clone(),
             holder: FIRST,
+            ancestors: Descent::default(),
             recoveries: 0,
             time: wall_clock(0, 0),
             window: if scenario == Scenario::ShorterWindow { 2 * WINDOW } else { WINDOW },
@@ -280,6 +283,7 @@ impl World {
             cookies: vec![7],
             may_ignore_cookie: false,
             has_newcomer: false,
+            awaits_consent: false,
             keeps_copy: false,
         }
     }

@@ -192,6 +192,10 @@ impl Page {
 
     /// Reads the next records after a key, or the first ones if the key is empty.
     pub(super) async fn read(node: &Node, subject: &Subject, after: Bytes) -> Result<Self> {
+        if matches!(subject, Subject::Meta | Subject::Children) && node.names().table().awaits_copy() {
+            node.cuts().wait_for_directories(&node.cuts().places()).await?;
+        }
+
         let mut page = Self::new(node, subject);
         match subject {
             Subject::Worker(kind, partition) => {

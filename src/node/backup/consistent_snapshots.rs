@@ -67,6 +67,7 @@ impl Cuts {
             // This waits for partitions without a primary, while no write is held up yet.
             let version = self.partitions.runtime().configuration().version();
             self.restores.confirm_in(places, version).await?;
+            self.wait_for_directories(places).await?;
 
             // JavaScript reads a number of 53 bits exactly.
             let cut = random_u64() >> 11;
@@ -81,6 +82,14 @@ impl Cuts {
             // The waiting writes end first. Chance keeps two backups from meeting again.
             sleep(within + within.mul_f64((random_u64() % 1000) as f64 / 1000.0)).await;
         }
+    }
+
+    /// Waits until the directories among these places serve. A primary answers no request before it has the arbiter's copy.
+    pub(crate) async fn wait_for_directories(&self, places: &[PartitionId]) -> Result<()> {
+        let names = self.partitions.runtime().names();
+        let within = self.partitions.call_options().within;
+        let directories: Vec<_> = places.iter().copied().filter(|it| it.group == GroupId::Names).collect();
+        self.ask_all(&directories, |id| async move { Ok(names.catch_up(id, within).await?) }).await.map(drop)
     }
 
     async fn try_take(&self, cut: u64, places: &[PartitionId], within: Duration) -> Result<()> {

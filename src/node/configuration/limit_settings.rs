@@ -7,11 +7,12 @@ use tumen_actors::overload::limits::DeclaredLimit;
 use tumen_core::cluster::configuration::shedding::Shedding;
 use tumen_core::cluster::configuration::{Configuration, Invalid, Json, Key};
 use tumen_core::overload::Size;
+use tumen_core::reserved::ConfigKey;
 
 use crate::reports::limits::{LimitSetting, LimitSettings};
 
 /// The name of a limit follows it.
-const KEY_PREFIX: &str = "tumen:limit/";
+const KEY_PREFIX: &str = ConfigKey::Limit.name();
 
 /// The size that an operator has set.
 #[derive(Clone, Copy, Serialize, Deserialize)]

@@ -50,8 +50,8 @@ impl NameTable {
         self.read(directory, |shard| shard.awaits_copy(shard.last.0 == 0 || shard.has_mark())) == Some(true)
     }
 
-    /// Returns the same for the state of a primary, which is ahead of the table.
-    pub(crate) fn primary_awaits_copy(&self, id: PartitionId, directory: &Directory) -> bool {
+    /// Returns the same for a state that differs from the table: that of a primary, or of a backup.
+    pub(crate) fn state_awaits_copy(&self, id: PartitionId, directory: &Directory) -> bool {
         let is_unfilled = directory.last_number().0 == 0 || directory.has_meta_under(MARK_PREFIX);
         self.read(id, |shard| shard.awaits_copy(is_unfilled)) == Some(true)
     }

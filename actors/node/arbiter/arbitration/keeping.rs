@@ -9,6 +9,7 @@
 //! The node that renews the record also stores the copy. It has a task and a store of its own for that, so it delays no renewal.
 
 mod ending;
+mod preserving;
 mod restoring;
 
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use tumen_core::names::registry::era::Era;
 
 pub(crate) use self::ending::store_last_copy;
 pub(super) use self::ending::store_late_changes;
+pub(super) use self::preserving::{histories, preserve_own_data};
 pub(super) use self::restoring::{adopt_copy, describe_copy_in_claim, must_wait_for_restore, read_copy};
 use super::{collect_facts, swap};
 use crate::cluster::arbiter::CopyStore;
@@ -252,12 +254,8 @@ async fn store_copy(
         }
         // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
         None if serves_in(parts, local_copy.holder) => {
-            // A cluster that has stored no copy yet began without this one, and so has nothing of it.
-            let is_foreign =
-                fetched.copy.as_ref().is_none_or(|it| it.holder.cluster != local_copy.holder.cluster);
-            if fetched.exists() && is_foreign && !arbitration.copy_status().is_valid {
-                fetched = copy_client.store.set_aside(fetched).await?;
-            }
+            fetched =
+                preserving::make_way(parts, arbitration, copy_client, local_copy.holder, fetched).await?;
             (local_copy.clone(), true, Overwrite::Replacement)
         }
         None => return Err(CopyFailure::Incomplete),

@@ -96,8 +96,7 @@ async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) ->
         return Err(NotRecovered::Failed(error.to_string()));
     }
     parts.view.forget_leader();
-    bootstrap::found(parts, founder, claim.holder.cluster, claim.time, &configuration.unwrap_or_default())
-        .await;
+    bootstrap::found(parts, founder, claim.holder.cluster, claim.time, configuration).await;
     Ok(())
 }
 
@@ -125,7 +124,8 @@ async fn claim_record(
             && !parts.runtime.lease_guard.is_leaving()
             && !parts.lifecycle.is_stopping()
     };
-    let fetched = keeping::read_copy(arbitration, survivor).await?;
+    let histories = keeping::histories(parts, arbitration, survivor);
+    let fetched = keeping::read_copy(parts, arbitration, &histories).await?;
     let mut store = arbitration.store.lock().await;
     arbitration.read(&parts.clock, &mut store).await.map_err(failed)?;
 
@@ -136,12 +136,12 @@ async fn claim_record(
         && is_unchanged()
         && let Some(claim) = watch.claim(&local)
         && let Some(claim) =
-            keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), survivor.is_none())
+            keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), &histories)
         && swap(parts, arbitration, &mut store, &claim).await.map_err(failed)?
         && is_unchanged()
     {
         drop(store);
-        let configuration = keeping::adopt_copy(parts, arbitration, survivor, &claim, fetched).await?;
+        let configuration = keeping::adopt_copy(parts, arbitration, &histories, &claim, fetched).await?;
         if is_unchanged() {
             return Ok((claim, configuration));
         }
@@ -163,9 +163,12 @@ pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bo
 }
 
 /// Leaves a cluster that cannot continue. The node then joins the record's holder, as a new node does.
-pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>) {
+pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) {
     let Ok(_guard) = parts.raft.recovery_lock.try_lock() else { return };
     let Some(lineage) = recovering::lineage(parts) else { return };
+    if let Err(why) = keeping::preserve_own_data(parts, arbitration, lineage).await {
+        return tracing::warn!(%why, "children of this node not preserved as a former copy, retrying");
+    }
     if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
         return;
     }

@@ -77,6 +77,11 @@ pub(super) fn id_of(text: &str) -> Option<u64> {
     u64::from_str_radix(text.get(ID)?, 16).ok()
 }
 
+/// Returns a text without its format and its header.
+pub(super) fn content_of(text: &str) -> &str {
+    text.splitn(3, ' ').last().unwrap_or(text)
+}
+
 /// Returns whether the text in the place of a part is the copy of a former cluster.
 pub(super) fn is_former_copy(text: &str) -> bool {
     text.starts_with(WHOLE) || text.starts_with(UNREADABLE)

@@ -18,7 +18,7 @@ use tumen::http::shapes::{BackupContents, BackupSettings, CompleteBackup, LastBa
 
 use self::reading::{Reader, Target};
 pub(crate) use self::reading::{in_parallel, read_records};
-use self::retries::Retries;
+use self::retries::{Retries, contents_when_back};
 use super::archive::{Archive, FileInfo, INCOMPLETE, Manifest, NewArchive};
 use super::missing::{Missing, is_unavailable, missing_text};
 use super::restore::abandoning;
@@ -62,7 +62,7 @@ pub(crate) fn run(client: &Client, args: &BackupArgs) -> Result<(), CliError> {
         return check(client, args);
     }
 
-    let contents = contents(client)?;
+    let contents = contents_when_back(client)?;
     let known: Vec<&str> = contents.kinds.iter().map(|one| &*one.kind).chain(SUBJECTS).collect();
     check_without(&args.without, &known)?;
 

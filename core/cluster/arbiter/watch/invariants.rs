@@ -44,7 +44,7 @@ mod tests {
 
     use super::*;
     use crate::check;
-    use crate::cluster::arbiter::{Config, CopyStatus, Record};
+    use crate::cluster::arbiter::{Config, CopyStatus, Descent, Record};
     use crate::cluster::consensus::lease;
     use crate::cluster::recovery::lost_majority::Lineage;
     use crate::ids::{ClusterId, Generation, Term};
@@ -61,6 +61,7 @@ mod tests {
         Record {
             name: "test".parse().unwrap(),
             holder: Lineage { cluster: ClusterId(1), generation: Generation::ZERO },
+            ancestors: Descent::default(),
             recoveries: 0,
             time: UnixMillis(time),
             window: WINDOW,

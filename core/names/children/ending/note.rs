@@ -7,6 +7,7 @@ use crate::ids::Kind;
 use crate::names::children::records;
 use crate::names::registry::directory::Change;
 use crate::names::{Directory, Name};
+use crate::reserved::MetaKey;
 use crate::{UnixMillis, encoding};
 
 /// The reason why a child ends. It decides whether its saved state and schedules stay.
@@ -80,9 +81,9 @@ impl Register {
     /// Prefix of the notes' keys. Every version leaves those of trees out of its backups, and includes the other.
     pub const fn prefix(self) -> &'static str {
         match self {
-            Self::Suspended => "tumen:suspended/",
-            Self::Ended => "tumen:tree/ended/",
-            Self::Dropped => "tumen:tree/dropped/",
+            Self::Suspended => MetaKey::Suspended.name(),
+            Self::Ended => MetaKey::TreeEnded.name(),
+            Self::Dropped => MetaKey::TreeDropped.name(),
         }
     }
 

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::cluster::arbiter::{CopyStatus, Loss, Record};
+use tumen_core::cluster::arbiter::{CopyStatus, Histories, Kinship, Loss, Record};
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
@@ -22,7 +22,7 @@ use tumen_core::names::arbiter::kept::Contents;
 use tumen_core::names::directories;
 use tumen_core::names::registry::request::Request;
 
-use super::refresh;
+use super::{preserving, refresh};
 use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, FetchedCopy, Form, Overwrite};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
@@ -39,11 +39,14 @@ const PART_WITHIN: Duration = Duration::from_secs(2);
 /// Number of swaps with which a node tries to adopt the copy.
 const ADOPTIONS_MAX: usize = 3;
 
-/// Reads the copy before a claim. `None`: the arbiter keeps none, or this survivor may not use it.
+/// Reads the copy before a claim, and preserves what the takeover would overwrite. `None`: the arbiter keeps no copy, or this
+/// survivor may not use it.
 pub(in crate::node::arbiter::arbitration) async fn read_copy(
+    parts: &NodeParts,
     arbitration: &Arbitration,
-    survivor: Option<Lineage>,
+    histories: &Histories,
 ) -> Result<Option<FetchedCopy>, NotRecovered> {
+    let survivor = histories.survivor;
     let Some(copy_client) = &arbitration.copy_client else { return Ok(None) };
     let is_valid = arbitration.copy_status().is_valid;
     if survivor.is_some() && !is_valid {
@@ -56,7 +59,15 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
         return Err(block_takeover(copy_client, CopyFailure::Unreadable));
     }
 
-    // Earlier releases wrote no time. Their copy is as old as the record beside it, if they kept it up.
+    date_copy(arbitration, &mut fetched);
+    let preserving = preserving::preserve_loser(parts, copy_client, histories, fetched);
+    let mut fetched = preserving.await.map_err(|why| block_takeover(copy_client, why))?;
+    date_copy(arbitration, &mut fetched);
+    Ok(Some(fetched))
+}
+
+/// Earlier releases wrote no time. Their copy is as old as the record beside it, if they kept it up.
+fn date_copy(arbitration: &Arbitration, fetched: &mut FetchedCopy) {
     if let Some(record) = arbitration.state.lock().watch.stored()
         && fetched.copy.as_ref().is_some_and(|it| it.holder == record.holder)
         && record.copy_status.is_valid
@@ -64,15 +75,14 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
     {
         fetched.stored.header.time.get_or_insert(record.time);
     }
-    Ok(Some(fetched))
 }
 
-/// Passes the copy to the generation of this node's claim. Returns the configuration with which that begins, unless the node's
-/// own is as new.
+/// Passes the copy to the generation of this node's claim. Returns the configuration with which that begins, unless the node
+/// adopts no copy, or is a survivor whose own is as new.
 pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
     parts: &NodeParts,
     arbitration: &Arbitration,
-    survivor: Option<Lineage>,
+    histories: &Histories,
     claim: &Record,
     fetched: Option<FetchedCopy>,
 ) -> Result<Option<Configuration>, NotRecovered> {
@@ -83,12 +93,12 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
         return Ok(None);
     }
 
-    let inherited = adopt(parts, copy_client, survivor, claim, fetched)
+    let inherited = adopt(parts, copy_client, histories, claim, fetched)
         .await
         .map_err(|why| block_takeover(copy_client, why))?;
-    let Some(survivor) = survivor else {
+    let Some(survivor) = histories.survivor else {
         tracing::info!(children = inherited.child_count(), "restoring the arbiter's copy of the children");
-        return Ok(inherited.configuration_after(None, &Configuration::default()));
+        return Ok(Some(inherited.configuration_after(None, &Configuration::default()).unwrap_or_default()));
     };
 
     let table = parts.runtime.names.table();
@@ -105,15 +115,16 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
 }
 
 /// Writes into a claim whether this node will adopt the copy, so that a later takeover restores no copy that this one has
-/// rejected. A founder's claim also says what was lost with the previous cluster.
+/// rejected, and what the new lineage descends from. A founder's claim also says what was lost with the previous cluster.
 ///
 /// `None`: the copy has become valid since this node decided not to read it, so the takeover has to start again.
 pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     mut claim: Record,
     previous_record: Option<&Record>,
     fetched: Option<&FetchedCopy>,
-    is_founder: bool,
+    histories: &Histories,
 ) -> Option<Record> {
+    let is_founder = histories.survivor.is_none();
     if claim.copy_status.is_valid && fetched.is_none() {
         return None;
     }
@@ -128,6 +139,8 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
     }
     claim.copy_status.copy_time = fetched.and_then(FetchedCopy::time);
     claim.copy_status.adopted_at = copy.map(|_| claim.time);
+    claim.ancestors =
+        histories.ancestors(copy.map(|it| (it.holder, claim.copy_status.copy_time.unwrap_or_default())));
 
     if is_founder {
         let loss = match (copy, previous_record) {
@@ -155,28 +168,24 @@ fn block_takeover(copy_client: &CopyClient, why: CopyFailure) -> NotRecovered {
 async fn adopt(
     parts: &NodeParts,
     copy_client: &CopyClient,
-    survivor: Option<Lineage>,
+    histories: &Histories,
     claim: &Record,
     mut fetched: FetchedCopy,
 ) -> Result<ClusterCopy, CopyFailure> {
     // A survivor's table may have more of a directory without a replica here than the copy, which will fill it.
     let mut local_copy = None;
-    if let Some(survivor) = survivor {
+    if let Some(survivor) = histories.survivor {
         local_copy = Some(refresh(parts, ClusterCopy::new(survivor)).await.0);
     }
 
-    let snapshot_time = match parts.view.snapshots.newest() {
-        Some(snapshot) => Some(snapshot.computed_at),
-        None => parts.runtime.replication.storage().stored_snapshot().map(|it| it.computed_at),
-    };
-
+    let copy_time = claim.copy_status.copy_time.unwrap_or_default();
     let next = claim.holder;
     let mut failure = CopyFailure::Outrun;
     for _ in 0..ADOPTIONS_MAX {
         let mut inherited = fetched.copy.take().ok_or(CopyFailure::Unreadable)?;
         let mut adopted = inherited.clone();
-        if let Some(survivor) = survivor
-            && inherited.precedes(claim.copy_status.copy_time, survivor, snapshot_time)
+        if let Some(survivor) = histories.survivor
+            && histories.kinship(inherited.holder, copy_time) == Kinship::UnrelatedEarlier
         {
             // It keeps only the directories that the survivor lacks.
             adopted = adopted.adopted_by(survivor);

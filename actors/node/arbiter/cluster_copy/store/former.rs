@@ -3,11 +3,17 @@
 //! It lies in the place of a part, so it needs no further record or right. Its text is that of a whole copy, so an operator
 //! restores it by putting it back into the head.
 
+use std::sync::Arc;
+
+use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 use tumen_core::time::UnixMillis;
+use tumen_core::wire::stable_hash;
 
 use super::{FetchedCopy, Form, LOG_TARGET, Store};
 use crate::node::arbiter::cluster_copy::places::{CopyFailure, HEAD, Overwrite};
-use crate::node::arbiter::cluster_copy::text::{Header, UNREADABLE, is_former_copy};
+use crate::node::arbiter::cluster_copy::text::{
+    Header, UNREADABLE, content_of, id_of, is_former_copy, with_id,
+};
 
 impl Store {
     /// Saves the copy that was `fetched` in another place. Returns what the caller may then replace.
@@ -19,6 +25,37 @@ impl Store {
 
         let fetched = self.join_parts(fetched).await?;
         let text = self.former_text(&fetched).await?;
+        let Some((place, version)) = self.find_place(&fetched, &text).await? else { return Ok(fetched) };
+        // A newer head could name that place. A writer after this check changes the place's version.
+        if self.places.peek(HEAD).await?.map(|it| it.version) != fetched.version {
+            return Err(CopyFailure::Outrun);
+        }
+
+        self.write_former(place, version.as_deref(), &text).await?;
+        Ok(fetched)
+    }
+
+    /// Saves any copy as a former one, even while another cluster writes the head. The head's version changes.
+    pub(crate) async fn preserve(&self, copy: ClusterCopy, time: UnixMillis) -> Result<(), CopyFailure> {
+        let fetched = Arc::new(self.read().await?);
+        let text = self.encode(&fetched, &Arc::new(copy), time, Form::Whole, Vec::new()).await?.head;
+        // Nodes with the same data choose the same id, so they take only one place.
+        let text = with_id(&text, stable_hash(content_of(&text).as_bytes()));
+        let Some((place, version)) = self.find_place(&fetched, &text).await? else { return Ok(()) };
+
+        // This fails the commit of a writer that has just put a part into that place.
+        if fetched.stored.id.is_some() {
+            self.renew_id(fetched.version.as_deref(), &fetched.head).await?;
+        }
+        self.write_former(place, version.as_deref(), &text).await
+    }
+
+    /// Returns a free place for a former copy, with its version. `None`: another node or an earlier attempt has saved the copy.
+    async fn find_place(
+        &self,
+        fetched: &FetchedCopy,
+        text: &str,
+    ) -> Result<Option<(usize, Option<String>)>, CopyFailure> {
         let mut usable = Vec::new();
         for place in self.places.for_parts() {
             let record = self.places.peek(place).await?;
@@ -26,27 +63,28 @@ impl Store {
                 usable.push((place, record.map(|it| it.version)));
                 continue;
             };
-            // Another node or an earlier attempt may have saved it.
-            if text.starts_with(&former.text)
-                && self.places.read(place).await?.is_some_and(|(_, it)| *it == text)
+            if id_of(&former.text) == id_of(text)
+                && self.places.read(place).await?.is_some_and(|(_, it)| content_of(&it) == content_of(text))
             {
-                return Ok(fetched);
+                return Ok(None);
             }
         }
 
         // The serving cluster's copy keeps at least one place.
-        let [_, .., (place, version)] = &usable[..] else { return Err(CopyFailure::NoPlaceForFormer) };
-        if text.len() > self.len_max {
+        if usable.len() < 2 || text.len() > self.len_max {
             return Err(CopyFailure::NoPlaceForFormer);
         }
-        // A newer head could name that place. A writer after this check changes the place's version.
-        if self.places.peek(HEAD).await?.map(|it| it.version) != fetched.version {
-            return Err(CopyFailure::Outrun);
-        }
+        // The parts of an unreadable copy are in `text` itself.
+        let in_use = if fetched.copy.is_some() { &fetched.stored.header.parts[..] } else { &[] };
+        usable.retain(|(place, _)| in_use.iter().all(|part| part.place != *place));
+        usable.pop().map(Some).ok_or(CopyFailure::NoPlaceForFormer)
+    }
 
-        self.places.overwrite(*place, version.as_deref(), &text, Overwrite::SettingAside).await?;
+    async fn write_former(&self, place: usize, version: Option<&str>, text: &str) -> Result<(), CopyFailure> {
+        let swap = self.places.overwrite(place, version, text, Overwrite::SettingAside);
+        swap.await.inspect_err(|why| self.note_refusal(why))?;
         tracing::warn!(target: LOG_TARGET, place, "copy of a former cluster set aside, see `tumen cluster former-copies`");
-        Ok(fetched)
+        Ok(())
     }
 
     /// Returns the place and the time of each former copy. An unreadable one has no time.

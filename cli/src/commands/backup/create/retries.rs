@@ -64,11 +64,18 @@ impl Retries {
     }
 }
 
-fn contents_when_back(client: &Client) -> Result<BackupContents, CliError> {
+/// Returns the cluster's contents, and waits for them while the contacted node is away.
+pub(super) fn contents_when_back(client: &Client) -> Result<BackupContents, CliError> {
     let begun = Instant::now();
+    let mut has_warned = false;
     loop {
         match contents(client) {
-            Err(why) if is_node_away(&why) && begun.elapsed() < AWAY_MAX => sleep(CALM_FOR / 4),
+            Err(why) if is_node_away(&why) && begun.elapsed() < AWAY_MAX => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    eprintln!("warning: the backup waits up to {} s for its node: {why}", AWAY_MAX.as_secs());
+                }
+                sleep(CALM_FOR / 4);
+            }
             ended => return ended,
         }
     }

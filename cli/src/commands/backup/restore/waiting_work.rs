@@ -7,6 +7,7 @@ use tumen::http::salvage::part_in;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects;
 use tumen_core::entities::messages::{Letter, Tray};
+use tumen_core::reserved::MetaKey;
 
 use super::has_entities;
 use crate::commands::backup::archive::{Archive, FileInfo};
@@ -78,7 +79,7 @@ impl WaitingWork {
     }
 
     fn add_meta(&mut self, Meta { key, value }: &Meta, now_ms: u64) {
-        if key.starts_with("tumen:schedules/")
+        if key.starts_with(MetaKey::Schedules.name())
             && let Ok(schedules) = serde_json::from_str::<BTreeMap<String, Progress>>(value)
         {
             self.overdue_schedules += schedules.values().filter(|it| it.next_ms <= now_ms).count() as u64;
