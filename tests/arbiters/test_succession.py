@@ -5,6 +5,7 @@ import gzip
 import itertools
 import json
 import signal
+import threading
 import time
 import unittest
 import urllib.error
@@ -65,7 +66,7 @@ class Succession(unittest.TestCase):
         other.kill()
 
         voter.process.send_signal(signal.SIGCONT)
-        voter.wait_for_takeover()
+        wait_for("the takeover", lambda: "this node takes over" in voter.log.read_text())
         voter.wait_until_ready()
         self.assertEqual(voter.request("/meta/count")["value"], 1000)
         wait_for("the successor's child", lambda: voter.command("children echo late hello"))
@@ -108,27 +109,33 @@ class Succession(unittest.TestCase):
         for child in range(CHILDREN):
             pod.command(f"children start child-{child}")
 
-        for attempt in range(3):
-            time.sleep(3)
-            pod.kill()
-            pod.start()
-            # The first command finds no node. The others begin with the pod's first snapshot.
-            deadline = time.monotonic() + 90
-            while attempt > 0 and time.monotonic() < deadline:
-                with contextlib.suppress(OSError):
-                    pod.request("/backup")
-                    break
-                time.sleep(0.002)
+        time.sleep(3)
+        pod.kill()
+        pod.start()
+        with self.subTest("the command finds no node"):
+            self.assertEqual(self.count_children_in_backup(pod, f"{self.cluster}-first"), CHILDREN)
 
-            backup = f"{self.cluster}-backup-{attempt}"
-            pod.command(f"backup {backup}")
-            pod.command(f"backup {backup} --check")
-            with gzip.open(FOLDER / backup / "children.jsonl.gz") as children:
-                self.assertEqual(len(children.readlines()), CHILDREN)
+        pod.wait_until_ready()
+        time.sleep(3)
+        pod.kill()
+        pod.start()
+        deadline = time.monotonic() + 90
+        while pod.log.read_text().count("founding a cluster") < 3 and time.monotonic() < deadline:
+            time.sleep(0.001)
+
+        # A slow store keeps the children in the copy for a while.
+        self.server.signal_all(signal.SIGSTOP)
+        thaw = threading.Timer(1.5, self.server.signal_all, [signal.SIGCONT])
+        thaw.start()
+        self.addCleanup(thaw.join)
+        wait_for("the first snapshot", lambda: pod.request("/backup"))
+        self.assertEqual(self.count_children_in_backup(pod, f"{self.cluster}-second"), CHILDREN)
 
     def test_new_pods_await_their_restore(self):
         pod = self.start_pod(0, "--await-restore")
-        wait_for("the pause", lambda: "restore_unfinished" in pod.reasons())
+        pod.wait_until_ready()
+        time.sleep(2)
+        self.assertIn("restore_unfinished", pod.reasons())
         self.assertRaises(OSError, pod.command, "children start early --timeout 2s")
 
     def test_the_pause_of_a_drill_outlives_all_pods(self):
@@ -157,6 +164,12 @@ class Succession(unittest.TestCase):
             self.assertEqual(pod.request("/cluster/effects/hold"), paused)
             self.assertNotIn("restore_unfinished", pod.reasons())
         wait_for("the restored child", lambda: pods[0].command("children echo child hello"))
+
+    def count_children_in_backup(self, pod, backup):
+        pod.command(f"backup {backup}")
+        pod.command(f"backup {backup} --check")
+        with gzip.open(FOLDER / backup / "children.jsonl.gz") as children:
+            return len(children.readlines())
 
     def start_pod(self, number, flags="", url=None):
         pod = Pod(self.cluster, number, url or self.server.url, flags)

@@ -20,7 +20,7 @@ pub(crate) async fn recover(
     gives_up: bool,
 ) -> Result<Recovered, NotRecovered> {
     let _guard = parts.raft.recovery_lock.lock().await;
-    let (survey, held, stored) = recovering::survey_remains(parts, LIST_REPLICAS_WITHIN).await?;
+    let (survey, held, mut stored) = recovering::survey_remains(parts, LIST_REPLICAS_WITHIN).await?;
 
     let unconfirmed: BTreeSet<NodeName> = survey.missing.difference(stopped).cloned().collect();
     if !unconfirmed.is_empty() {
@@ -37,7 +37,7 @@ pub(crate) async fn recover(
 
     let mut claim = None;
     if let Some(arbitration) = &parts.arbitration {
-        claim = Some(arbitration::claim_for_operator(parts, arbitration, survey.lineage).await?);
+        claim = Some(arbitration::claim_for_operator(parts, arbitration, survey.lineage, &mut stored).await?);
     }
 
     tracing::warn!(target: LOG_TARGET, stopped = %listed(stopped), gives_up, "operator ordered a recovery from this node");

@@ -8,7 +8,7 @@ use tumen::testing::TestCluster;
 use tumen_core::cluster::arbiter::Record;
 
 use super::keeping::start_again;
-use super::{Job, SECOND, WINDOW, assert_reason, draw, replaced_within, setup, start, trace};
+use super::{Account, Job, SECOND, WINDOW, assert_reason, draw, replaced_within, setup, start, trace};
 use crate::clients::{leader_first, reason};
 use crate::http_client::http;
 
@@ -84,6 +84,28 @@ async fn the_voter_of_two_pods_returns_after_two_successors_have_died() {
 #[tokio::test]
 async fn the_majority_of_three_pods_returns_after_its_successor_has_died() {
     a_stale_voter_adopts_the_copy_of_its_successors(3, 1).await;
+}
+
+#[tokio::test]
+async fn a_recovery_by_an_operator_adopts_the_successors_configuration_too() {
+    let cluster = start(1, |node| setup(node).register::<Account>()).await;
+    sleep(WINDOW).await;
+    isolate(&cluster, &[0]);
+    cluster.deploy(|node| setup(node).register::<Account>().arbiter_may_lose_data(true));
+    let successor = start_successor(&cluster, &[0]).await;
+    assert_eq!(draw(&cluster, "job").await, 1);
+    cluster.node(successor).cluster_config().set("limit", 8).await.unwrap();
+    sleep(WINDOW).await;
+    cluster.kill(successor).await;
+
+    heal(&cluster);
+    sleep(3 * WINDOW).await;
+    let survivor = cluster.node(0);
+    let missing = survivor.admin().survey_recovery().await.unwrap().missing;
+    survivor.admin().recover_cluster(&missing, false).await.unwrap();
+    cluster.settle().await;
+    assert_eq!(draw(&cluster, "job").await, 2);
+    assert_eq!(survivor.cluster_config().get("limit").unwrap(), Some(8));
 }
 
 #[tokio::test]

@@ -100,7 +100,8 @@ impl Step {
             Self::Fault | Self::FaultInResize(_) | Self::Turmoil => (Service::Interrupted, Loss::Nothing),
             Self::Recover | Self::RestoreDatabase => (Service::Interrupted, Loss::LastChanges),
             Self::Succession => (Service::Interrupted, Loss::LastChanges),
-            Self::BackUpInBootstrap | Self::RestartInPause => (Service::Closed, Loss::Memory),
+            Self::BackUpInBootstrap => (Service::Closed, Loss::LastChanges),
+            Self::RestartInPause => (Service::Closed, Loss::Memory),
             Self::BackUp | Self::Restore => (Service::Closed, Loss::Nothing),
         };
         Terms { service, loss }

@@ -94,6 +94,7 @@ impl Life {
         let expected = Operator::of(&self.cluster).back_up().await.subject_keys();
         self.wait_for_copy().await;
         let pods = self.cluster.numbers();
+        self.allow_loss(IN_FLIGHT);
         self.inflict(Fault::Kill, &pods).await;
         let pod = self.cluster.add_node().await;
 

@@ -11,6 +11,7 @@ use tumen_core::cluster::recovery::lost_majority::{LEAP, Lineage};
 use tumen_core::ids::{PartitionId, Version};
 
 use super::{collect_facts, keeping, losses, reports, swap};
+use crate::cluster::consensus::StoredRaftState;
 use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::record::{Arbitration, Failure};
 use crate::node::consensus::raft_events;
@@ -55,11 +56,7 @@ async fn recover(
     if survey.better.is_some() {
         upkeep::sleep(arbitration.window / 10).await;
     }
-    let (claim, configuration) =
-        claim_record(parts, arbitration, Some(survey.lineage), Claimant::Node).await?;
-    if let Some(configuration) = configuration {
-        stored.state.configuration = Arc::new(configuration);
-    }
+    let claim = claim_as_survivor(parts, arbitration, survey.lineage, Claimant::Node, &mut stored).await?;
 
     tracing::warn!(missing = ?survey.missing, "arbiter's record has expired, this node takes over with its data");
     recovering::begin_generation(parts, &survey, &held, stored, Some(&claim)).await?;
@@ -105,8 +102,24 @@ pub(crate) async fn claim_for_operator(
     parts: &NodeParts,
     arbitration: &Arbitration,
     survivor: Lineage,
+    stored: &mut StoredRaftState,
 ) -> Result<Record, NotRecovered> {
-    Ok(claim_record(parts, arbitration, Some(survivor), Claimant::Operator).await?.0)
+    claim_as_survivor(parts, arbitration, survivor, Claimant::Operator, stored).await
+}
+
+/// Also gives `stored` the configuration of the arbiter's copy, if that is newer.
+async fn claim_as_survivor(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    survivor: Lineage,
+    claimant: Claimant,
+    stored: &mut StoredRaftState,
+) -> Result<Record, NotRecovered> {
+    let (claim, configuration) = claim_record(parts, arbitration, Some(survivor), claimant).await?;
+    if let Some(configuration) = configuration {
+        stored.state.configuration = Arc::new(configuration);
+    }
+    Ok(claim)
 }
 
 /// Claims the record and adopts the copy. `survivor` is the lineage whose data this node has, or `None` for a founder.
