@@ -136,7 +136,8 @@ class Succession(unittest.TestCase):
         pod.wait_until_ready()
         time.sleep(2)
         self.assertIn("restore_unfinished", pod.reasons())
-        self.assertRaises(OSError, pod.command, "children start early --timeout 2s")
+        pod.command("children start early")
+        self.assertRaisesRegex(OSError, "restoring", pod.command, "children echo early hello --timeout 2s")
 
     def test_the_pause_of_a_drill_outlives_all_pods(self):
         original = self.join(2)

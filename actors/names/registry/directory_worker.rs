@@ -355,8 +355,7 @@ impl Primary {
 
         self.raise_tokens(&snapshot)?;
         part.changes(&self.directory).iter().try_for_each(|change| self.commit(change))?;
-        // From here on the directory's mark says that it awaits the copy.
-        self.context.table.set_outdated(self.id, false);
+        self.context.table.handle_part_logged(self.id, self.directory.last_number());
         Ok(())
     }
 

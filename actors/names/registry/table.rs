@@ -134,6 +134,8 @@ struct ShardState {
     expects_copy: bool,
     /// True if the copy has more of the directory than this node.
     is_outdated: bool,
+    /// The table has the start of the restore that replaces the outdated contents once `last` has reached this number.
+    restored_from: FencingToken,
     followers: Vec<Follower>,
     /// Node of the last claim. The next claim often belongs to the same node.
     last_peer: Option<Arc<Peer>>,

@@ -62,13 +62,20 @@ async fn a_stale_voter_adopts_the_copy_of_its_successors(pods: usize, successors
         let successor = start_successor(&cluster, stale).await;
         assert_eq!(draw(&cluster, "job").await, 2 + nth);
         cluster.node(successor).start_child::<Job>(format!("late-{nth}"), ()).await.unwrap();
+        cluster.node(successor).put_meta("nth", &nth).await.unwrap();
         cluster.node(successor).cluster_config().set("nth", nth).await.unwrap();
         sleep(WINDOW).await;
         cluster.kill(successor).await;
     }
 
     heal(&cluster);
-    replaced_within(&cluster, trace("job").fence, 4 * WINDOW).await;
+    let deadline = Instant::now() + 4 * WINDOW;
+    while cluster.ready_nodes().is_empty() {
+        assert!(Instant::now() < deadline, "{:?}", cluster.any_node().not_ready());
+        sleep(Duration::from_millis(1)).await;
+    }
+    assert_eq!(cluster.ready_nodes()[0].get_meta("nth").unwrap(), Some(successors - 1));
+
     cluster.settle().await;
     assert_eq!(draw(&cluster, "job").await, 2 + successors);
     assert_eq!(draw(&cluster, "late-0").await, 1);

@@ -11,7 +11,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::names::arbiter::kept::{Contents, MARK_PREFIX};
 use tumen_core::names::registry::era::{self, Era};
-use tumen_core::names::{Directory, directories};
+use tumen_core::names::{Directory, FencingToken, directories};
 use tumen_core::partitions::identity::LogPosition;
 
 use super::{NameTable, ShardState};
@@ -47,7 +47,7 @@ impl NameTable {
 
     /// Returns whether a directory is empty, outdated or half restored, as far as this node knows it.
     pub(crate) fn directory_awaits_copy(&self, directory: PartitionId) -> bool {
-        self.read(directory, |shard| shard.awaits_copy(shard.last.0 == 0 || shard.has_mark())) == Some(true)
+        self.read(directory, |shard| shard.awaits_copy(shard.is_unfilled())) == Some(true)
     }
 
     /// Returns the same for a state that differs from the table: that of a primary, or of a backup.
@@ -61,14 +61,26 @@ impl NameTable {
         if let Some(shard) = self.shard(directory) {
             shard.inner.write().is_outdated = is_outdated;
         }
+        if is_outdated {
+            self.shared.is_restored.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// The primary has logged a part of the copy, up to the number `last`. From there on the directory's mark says that it
+    /// awaits the copy.
+    pub(crate) fn handle_part_logged(&self, directory: PartitionId, last: FencingToken) {
+        let Some(shard) = self.shard(directory) else { return };
+        let mut shard = shard.inner.write();
+        if std::mem::take(&mut shard.is_outdated) {
+            shard.restored_from = last;
+        }
     }
 
     /// Returns a directory for the copy. `None` during its restore, and while the nodes bring back what it has lost.
     pub(crate) fn contents(&self, directory: PartitionId, era: Era) -> Option<(LogPosition, Contents)> {
         let shard = self.shard(directory)?.inner.read();
-        let is_unfilled = shard.is_outdated || shard.last.0 == 0;
         let has_reopened = Era::read(shard.meta.get(&era::key_of(directory))) >= era;
-        if is_unfilled || !has_reopened || shard.has_mark() {
+        if shard.is_outdated || shard.is_unfilled() || !has_reopened {
             return None;
         }
 
@@ -85,6 +97,10 @@ impl NameTable {
 impl ShardState {
     const fn awaits_copy(&self, is_unfilled: bool) -> bool {
         self.is_outdated || (self.expects_copy && is_unfilled)
+    }
+
+    fn is_unfilled(&self) -> bool {
+        self.last.0 == 0 || self.last < self.restored_from || self.has_mark()
     }
 
     fn has_mark(&self) -> bool {
