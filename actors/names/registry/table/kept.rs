@@ -25,7 +25,12 @@ impl NameTable {
         for (directory, shard) in directories().zip(&self.shared.shards) {
             let primary = snapshot.assignment(directory).and_then(|it| snapshot.primary(it));
             let restores = primary.is_some_and(|it| it.info.shows(Mark::KeepsCopy));
-            shard.inner.write().expects_copy = is_kept && (restores || all_open_with_an_entry);
+            let mut shard = shard.inner.write();
+            shard.expects_copy = is_kept && (restores || all_open_with_an_entry);
+            // After an accepted loss the directory's numbers may fall again.
+            if shard.last >= shard.restored_from {
+                shard.restored_from = FencingToken::default();
+            }
         }
     }
 
