@@ -20,9 +20,10 @@ use crate::ids::Kind;
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::registry::request::Request;
 use crate::names::{Claim, Directory, Name};
+use crate::reserved::MetaKey;
 
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:jobs/";
+pub const KEY_PREFIX: &str = MetaKey::Jobs.name();
 /// Name of the schedule of a scheduled job. It is stored with the schedule's progress.
 pub const SCHEDULE: &str = "run";
 

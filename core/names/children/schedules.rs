@@ -14,9 +14,10 @@ pub use self::results::{JobHistory, ScheduleFailures, ScheduleResults};
 use crate::names::children::records;
 use crate::names::registry::directory::{Change, Refused, VALUE_LEN_MAX};
 use crate::names::{Directory, FencingToken, Name};
+use crate::reserved::MetaKey;
 
 /// Prefix of the records' keys.
-pub const KEY_PREFIX: &str = "tumen:schedules/";
+pub const KEY_PREFIX: &str = MetaKey::Schedules.name();
 
 /// The progress of each schedule of one child, by the schedule's name. It is stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
 use tumen_core::names::arbiter::kept::{Contents, MARK_PREFIX};
 use tumen_core::names::registry::era::{self, Era};
-use tumen_core::names::{Directory, directories};
+use tumen_core::names::{Directory, FencingToken, directories};
 use tumen_core::partitions::identity::LogPosition;
 
 use super::{NameTable, ShardState};
@@ -25,7 +25,12 @@ impl NameTable {
         for (directory, shard) in directories().zip(&self.shared.shards) {
             let primary = snapshot.assignment(directory).and_then(|it| snapshot.primary(it));
             let restores = primary.is_some_and(|it| it.info.shows(Mark::KeepsCopy));
-            shard.inner.write().expects_copy = is_kept && (restores || all_open_with_an_entry);
+            let mut shard = shard.inner.write();
+            shard.expects_copy = is_kept && (restores || all_open_with_an_entry);
+            // After an accepted loss the directory's numbers may fall again.
+            if shard.last >= shard.restored_from {
+                shard.restored_from = FencingToken::default();
+            }
         }
     }
 
@@ -47,11 +52,11 @@ impl NameTable {
 
     /// Returns whether a directory is empty, outdated or half restored, as far as this node knows it.
     pub(crate) fn directory_awaits_copy(&self, directory: PartitionId) -> bool {
-        self.read(directory, |shard| shard.awaits_copy(shard.last.0 == 0 || shard.has_mark())) == Some(true)
+        self.read(directory, |shard| shard.awaits_copy(shard.is_unfilled())) == Some(true)
     }
 
-    /// Returns the same for the state of a primary, which is ahead of the table.
-    pub(crate) fn primary_awaits_copy(&self, id: PartitionId, directory: &Directory) -> bool {
+    /// Returns the same for a state that differs from the table: that of a primary, or of a backup.
+    pub(crate) fn state_awaits_copy(&self, id: PartitionId, directory: &Directory) -> bool {
         let is_unfilled = directory.last_number().0 == 0 || directory.has_meta_under(MARK_PREFIX);
         self.read(id, |shard| shard.awaits_copy(is_unfilled)) == Some(true)
     }
@@ -61,14 +66,26 @@ impl NameTable {
         if let Some(shard) = self.shard(directory) {
             shard.inner.write().is_outdated = is_outdated;
         }
+        if is_outdated {
+            self.shared.is_restored.store(false, Ordering::Relaxed);
+        }
+    }
+
+    /// The primary has logged a part of the copy, up to the number `last`. From there on the directory's mark says that it
+    /// awaits the copy.
+    pub(crate) fn handle_part_logged(&self, directory: PartitionId, last: FencingToken) {
+        let Some(shard) = self.shard(directory) else { return };
+        let mut shard = shard.inner.write();
+        if std::mem::take(&mut shard.is_outdated) {
+            shard.restored_from = last;
+        }
     }
 
     /// Returns a directory for the copy. `None` during its restore, and while the nodes bring back what it has lost.
     pub(crate) fn contents(&self, directory: PartitionId, era: Era) -> Option<(LogPosition, Contents)> {
         let shard = self.shard(directory)?.inner.read();
-        let is_unfilled = shard.is_outdated || shard.last.0 == 0;
         let has_reopened = Era::read(shard.meta.get(&era::key_of(directory))) >= era;
-        if is_unfilled || !has_reopened || shard.has_mark() {
+        if shard.is_outdated || shard.is_unfilled() || !has_reopened {
             return None;
         }
 
@@ -85,6 +102,10 @@ impl NameTable {
 impl ShardState {
     const fn awaits_copy(&self, is_unfilled: bool) -> bool {
         self.is_outdated || (self.expects_copy && is_unfilled)
+    }
+
+    fn is_unfilled(&self) -> bool {
+        self.last.0 == 0 || self.last < self.restored_from || self.has_mark()
     }
 
     fn has_mark(&self) -> bool {

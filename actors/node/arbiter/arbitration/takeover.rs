@@ -11,6 +11,7 @@ use tumen_core::cluster::recovery::lost_majority::{LEAP, Lineage};
 use tumen_core::ids::{PartitionId, Version};
 
 use super::{collect_facts, keeping, losses, reports, swap};
+use crate::cluster::consensus::StoredRaftState;
 use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::record::{Arbitration, Failure};
 use crate::node::consensus::raft_events;
@@ -55,11 +56,7 @@ async fn recover(
     if survey.better.is_some() {
         upkeep::sleep(arbitration.window / 10).await;
     }
-    let (claim, configuration) =
-        claim_record(parts, arbitration, Some(survey.lineage), Claimant::Node).await?;
-    if let Some(configuration) = configuration {
-        stored.state.configuration = Arc::new(configuration);
-    }
+    let claim = claim_as_survivor(parts, arbitration, survey.lineage, Claimant::Node, &mut stored).await?;
 
     tracing::warn!(missing = ?survey.missing, "arbiter's record has expired, this node takes over with its data");
     recovering::begin_generation(parts, &survey, &held, stored, Some(&claim)).await?;
@@ -96,8 +93,7 @@ async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) ->
         return Err(NotRecovered::Failed(error.to_string()));
     }
     parts.view.forget_leader();
-    bootstrap::found(parts, founder, claim.holder.cluster, claim.time, &configuration.unwrap_or_default())
-        .await;
+    bootstrap::found(parts, founder, claim.holder.cluster, claim.time, configuration).await;
     Ok(())
 }
 
@@ -106,8 +102,24 @@ pub(crate) async fn claim_for_operator(
     parts: &NodeParts,
     arbitration: &Arbitration,
     survivor: Lineage,
+    stored: &mut StoredRaftState,
 ) -> Result<Record, NotRecovered> {
-    Ok(claim_record(parts, arbitration, Some(survivor), Claimant::Operator).await?.0)
+    claim_as_survivor(parts, arbitration, survivor, Claimant::Operator, stored).await
+}
+
+/// Also gives `stored` the configuration of the arbiter's copy, if that is newer.
+async fn claim_as_survivor(
+    parts: &NodeParts,
+    arbitration: &Arbitration,
+    survivor: Lineage,
+    claimant: Claimant,
+    stored: &mut StoredRaftState,
+) -> Result<Record, NotRecovered> {
+    let (claim, configuration) = claim_record(parts, arbitration, Some(survivor), claimant).await?;
+    if let Some(configuration) = configuration {
+        stored.state.configuration = Arc::new(configuration);
+    }
+    Ok(claim)
 }
 
 /// Claims the record and adopts the copy. `survivor` is the lineage whose data this node has, or `None` for a founder.
@@ -125,7 +137,8 @@ async fn claim_record(
             && !parts.runtime.lease_guard.is_leaving()
             && !parts.lifecycle.is_stopping()
     };
-    let fetched = keeping::read_copy(arbitration, survivor).await?;
+    let histories = keeping::histories(parts, arbitration, survivor);
+    let fetched = keeping::read_copy(parts, arbitration, &histories).await?;
     let mut store = arbitration.store.lock().await;
     arbitration.read(&parts.clock, &mut store).await.map_err(failed)?;
 
@@ -136,12 +149,12 @@ async fn claim_record(
         && is_unchanged()
         && let Some(claim) = watch.claim(&local)
         && let Some(claim) =
-            keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), survivor.is_none())
+            keeping::describe_copy_in_claim(claim, watch.known(), fetched.as_ref(), &histories)
         && swap(parts, arbitration, &mut store, &claim).await.map_err(failed)?
         && is_unchanged()
     {
         drop(store);
-        let configuration = keeping::adopt_copy(parts, arbitration, survivor, &claim, fetched).await?;
+        let configuration = keeping::adopt_copy(parts, arbitration, &histories, &claim, fetched).await?;
         if is_unchanged() {
             return Ok((claim, configuration));
         }
@@ -163,9 +176,12 @@ pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bo
 }
 
 /// Leaves a cluster that cannot continue. The node then joins the record's holder, as a new node does.
-pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>) {
+pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) {
     let Ok(_guard) = parts.raft.recovery_lock.try_lock() else { return };
     let Some(lineage) = recovering::lineage(parts) else { return };
+    if let Err(why) = keeping::preserve_own_data(parts, arbitration, lineage).await {
+        return tracing::warn!(%why, "children of this node not preserved as a former copy, retrying");
+    }
     if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
         return;
     }
