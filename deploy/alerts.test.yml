@@ -564,3 +564,19 @@ tests:
       - expr: *firing
         eval_time: 15m
         exp_samples: []
+
+  - name: schedules fail through a restart of all nodes, and later succeed
+    interval: 1m
+    input_series:
+      - { series: 'tumen_info{instance="a", cluster="shop"}', values: 1x4 stale 1x20 }
+      - { series: 'tumen_health_reasons{instance="a", code="no_plan"}', values: _x6 1 stale }
+      - { series: 'tumen_work_failing_keys{work="schedule", kind="report", instance="a"}', values: 1x4 stale _ 1x3 stale }
+      - { series: 'tumen_work_failing_keys{work="schedule", kind="feed", instance="a"}', values: 3x4 stale _ 3x3 stale }
+    promql_expr_test:
+      - expr: &work 'group by (alertname, kind) (ALERTS{alertstate="firing", alertname=~"TumenWork.*"})'
+        eval_time: 5m
+        exp_samples: &both
+          - { labels: '{alertname="TumenWorkFailing", kind="report"}', value: 1 }
+          - { labels: '{alertname="TumenWorkStopped", kind="feed"}', value: 1 }
+      - { expr: *work, eval_time: 7m, exp_samples: *both }
+      - { expr: *work, eval_time: 11m, exp_samples: [] }

@@ -14,6 +14,15 @@ groups:
         expr: group by (job, namespace, cluster, tumen_cluster) (tumen:nodes)
       - record: tumen:lost_nodes
         expr: group by (job, namespace, cluster, tumen_cluster, node, boot) (tumen_node_lost * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes)
+      # As in the other metrics, `cluster` is only the target's label here.
+      - record: tumen:serving_clusters
+        expr: >-
+          group by (job, namespace, cluster, tumen_cluster) (label_replace(tumen_info, "cluster", "", "exported_cluster", "")
+          * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes
+          unless on (job, namespace, instance) tumen_health_reasons{code=~"no_lease|no_plan|not_member"})
+      # Such a cluster can't report its failing work. The alerts about that work keep firing, so that a restart doesn't resolve them.
+      - record: tumen:silent_clusters
+        expr: max_over_time(tumen:serving_clusters[1d]) unless tumen:serving_clusters
       # The other critical rules work only while a node responds. This rule also fires if the scrape targets have disappeared.
       # It remembers a cluster for a day, so silence it when you shut a cluster down for good.
       - alert: TumenClusterDown
@@ -86,6 +95,8 @@ groups:
         expr: >-
           max by (job, namespace, cluster, tumen_cluster, work, kind, method) (tumen_work_failing_keys * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes) >= 3
           unless sum by (job, namespace, cluster, tumen_cluster, work, kind, method) (increase(tumen_work_successes_total[2m]) * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes) > 0
+          or group by (job, namespace, cluster, tumen_cluster, work, kind, method) (ALERTS{alertname="TumenWorkStopped", alertstate="firing"})
+          and on (job, namespace, cluster, tumen_cluster) max_over_time(tumen:silent_clusters[1m])
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -93,7 +104,9 @@ groups:
           runbook_url: docs/operations/runbooks.md#tumenworkstopped
       - alert: TumenWorkFailing
         expr: >-
-          max by (job, namespace, cluster, tumen_cluster, work, kind, method) (tumen_work_failing_keys * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes)
+          (max by (job, namespace, cluster, tumen_cluster, work, kind, method) (tumen_work_failing_keys * on (job, namespace, instance) group_left (tumen_cluster) tumen:nodes)
+          or group by (job, namespace, cluster, tumen_cluster, work, kind, method) (ALERTS{alertname="TumenWorkFailing", alertstate="firing"})
+          and on (job, namespace, cluster, tumen_cluster) max_over_time(tumen:silent_clusters[1m]))
           unless on (job, namespace, cluster, tumen_cluster, work, kind, method) ALERTS{alertname="TumenWorkStopped", alertstate="firing"}
         for: 1m
         labels: { severity: warning }

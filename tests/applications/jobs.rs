@@ -143,6 +143,8 @@ async fn a_pod_with_another_form_passes_the_rollout_probe() {
         sleep(5 * SECOND).await;
         let running = world.running();
 
+        let starts = world.with(|state| state.found.len());
+
         cluster.deploy(setup(&world, after));
         let client = HttpClient::at(&cluster, cluster.add_node().await);
         // The trials begin with the first probe of a serving node.
@@ -154,6 +156,7 @@ async fn a_pod_with_another_form_passes_the_rollout_probe() {
         let (status, text) = client.send("GET /ready?actors=tried", "").await;
         assert_eq!(status, 200, "{text}");
         assert_eq!(world.running(), running);
+        assert_eq!(world.with(|state| state.found.len()), starts, "nothing was interrupted");
     }
 }
 
@@ -168,6 +171,24 @@ async fn a_run_in_progress_finishes_during_a_stop() {
     sleep(5 * SECOND).await;
     assert_eq!(outcomes(&cluster), [RunOutcome::Succeeded]);
     assert_eq!(world.with(|state| state.attempts.len()), 1);
+}
+
+#[tokio::test]
+async fn an_interrupted_extra_run_is_reported_and_a_held_job_takes_none() {
+    let (cluster, world) = start(1, |node| HOURLY(node).task_stop_within("job", SECOND)).await;
+    let node = cluster.node(0);
+    node.admin().hold_all_work().await.unwrap();
+    assert_eq!(job(&cluster).state, JobState::Held);
+    assert_fails(node.admin().run_job("job").await, "tumen effects release");
+    node.admin().release_effects().await.unwrap();
+
+    world.with(|state| state.run_takes = 600 * SECOND);
+    node.admin().run_job("job").await.unwrap();
+    sleep(SECOND).await;
+    cluster.rolling_restart().await;
+    sleep(5 * SECOND).await;
+    assert_eq!(outcomes(&cluster), [RunOutcome::GivenUp]);
+    assert!(health(&cluster).contains("interrupted"), "{}", health(&cluster));
 }
 
 #[tokio::test]

@@ -105,6 +105,7 @@ pub struct LocalFacts {
 
 /// The next step of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "a node has only one action at a time")]
 pub enum Action {
     /// Nothing is due.
     Serve,

@@ -37,7 +37,7 @@ impl ScheduleRecord {
     pub fn encode(mut self) -> Bytes {
         let reductions: [fn(&mut ScheduleResults); 2] = [
             |results| {
-                results.failures.iter_mut().for_each(|failures| failures.error = "see the log".to_owned())
+                results.failures.iter_mut().for_each(|failures| failures.error = "see the log".to_owned());
             },
             |results| *results = ScheduleResults::default(),
         ];

@@ -53,8 +53,8 @@ impl Admin<'_> {
     /// ```
     ///
     /// # Errors
-    /// Nothing was requested if the job doesn't exist, isn't scheduled, or is paused, stopped or no longer declared, or if
-    /// a member has an older version. After a timeout, the run may have been requested.
+    /// Nothing was requested if the job doesn't exist, isn't scheduled, or is paused, held, stopped or no longer declared,
+    /// or if a member has an older version. After a timeout, the run may have been requested.
     pub async fn run_job(&self, name: impl AsRef<str>) -> Result<u64> {
         let name = Name::new(name.as_ref())?;
         let requested = self.request_run(&name).await;
@@ -231,6 +231,9 @@ fn check_runnable(job: &Job) -> Result<()> {
         }
         JobState::Undeclared => ("is declared by no node", "deploy it first".to_owned()),
         JobState::Stopped => ("was stopped", format!("start it with `tumen actors restart child {name}`")),
+        JobState::Held => {
+            ("is held with all background work", "run `tumen effects release` first".to_owned())
+        }
         _ if job.is_paused => ("is paused", format!("run `tumen jobs resume {name}` first")),
         _ => return Ok(()),
     };

@@ -40,6 +40,8 @@ pub(crate) struct Memory {
     accepts_since: SortedMap<NodeBoot, Instant>,
     /// The last child that did not run again after an optional move.
     down: Option<Name>,
+    /// The jobs that the members declare in different forms.
+    mixed_jobs: BTreeSet<Kind>,
 }
 
 impl Memory {
@@ -117,6 +119,17 @@ impl Mover {
         task::join_all(requests).await.into_iter().flatten().flatten().collect()
     }
 
+    /// Sets whether the members declare a job in different forms. Each of them announces the job's kind, but only some can run
+    /// its children, so an optional move would often just interrupt a child.
+    pub fn set_mixed(&self, job: &Kind, is_mixed: bool) {
+        let mixed_jobs = &mut self.memory.lock().mixed_jobs;
+        if is_mixed {
+            mixed_jobs.insert(job.clone());
+        } else {
+            mixed_jobs.remove(job);
+        }
+    }
+
     /// Removes the moves of each kind that has recently lost a handover. Returns such a kind.
     pub(super) async fn hold_back_lossy(&self, moves: &mut Vec<Move>) -> Option<Kind> {
         if moves.is_empty() {
@@ -129,9 +142,11 @@ impl Mover {
         Some(kind)
     }
 
-    /// Removes the moves of each kind with a child that runs nowhere, and all moves if this mover has caused that. Returns such
-    /// a child.
+    /// Removes the moves of [mixed](Self::set_mixed) jobs and of each kind with a child that runs nowhere, and all moves if this
+    /// mover has caused that. Returns such a child.
     pub(super) async fn hold_back(&self, moves: &mut Vec<Move>) -> Option<Name> {
+        moves.retain(|planned| !self.memory.lock().mixed_jobs.contains(&planned.kind));
+
         let begun = Instant::now();
         let mut down = self.children_down(moves);
         while !down.is_empty() && begun.elapsed() < RESTARTS_WITHIN {

@@ -223,7 +223,7 @@ fn history_text(job: &Job) -> String {
         let node = run.node.clone().unwrap_or_default();
         [first, time(run.start_ms), duration_text(run), node, run.attempts.to_string(), outcome_text(run)]
     });
-    let first = if job.form == JobForm::Sharded { "SHARD" } else { "DUE" };
+    let first = if job.form == JobForm::Scheduled { "DUE" } else { "SHARD" };
     format!("{summary}\n\n{}", table([first, "START", "DURATION", "NODE", "ATTEMPTS", "OUTCOME"], rows))
 }
 

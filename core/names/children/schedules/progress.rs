@@ -161,7 +161,7 @@ impl Progress {
         // Only the next run of the schedule is retried, and not an extra run.
         if let Some(due_ms) = run.due_ms
             && due_ms != self.next_ms
-            && run.outcome.is_failure()
+            && run.outcome != RunOutcome::Succeeded
         {
             self.results.give_up(due_ms, run.attempts, result.end_ms);
         }

@@ -87,7 +87,7 @@ impl ScheduleResults {
         if run.outcome == RunOutcome::Succeeded {
             self.failures = None;
         } else if run.outcome.is_failure() {
-            self.add_failure(result.end_ms, run.detail.clone().unwrap_or_default(), run.node.clone());
+            self.add_failure(result.end_ms, run.detail.clone().unwrap_or_default(), run.node.as_deref());
         }
 
         if let Some(job) = &mut self.job {
@@ -127,13 +127,17 @@ impl ScheduleResults {
         }
     }
 
-    fn add_failure(&mut self, now: u64, error: String, node: Option<String>) {
-        let first = || ScheduleFailures { first_ms: now, node: node.clone(), ..ScheduleFailures::default() };
+    fn add_failure(&mut self, now: u64, error: String, node: Option<&str>) {
+        let first = || ScheduleFailures {
+            first_ms: now,
+            node: node.map(str::to_owned),
+            ..ScheduleFailures::default()
+        };
         let failures = self.failures.get_or_insert_with(first);
         failures.last_ms = now;
         failures.count = failures.count.saturating_add(1);
         failures.error = error;
-        if failures.node != node {
+        if failures.node.as_deref() != node {
             failures.node = None;
         }
     }

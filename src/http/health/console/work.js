@@ -46,7 +46,7 @@ export function showWork({ loads }) {
 }
 
 const JOB_HEADINGS = ["Name", "Form", "State", "Node", "Last success", "Next run", "Last error"];
-const JOB_STYLES = { failing: "critical", stopped: "critical", retrying: "degraded", undeclared: "degraded", paused: "degraded" };
+const JOB_STYLES = { failing: "critical", stopped: "critical", retrying: "degraded", undeclared: "degraded", paused: "degraded", held: "degraded" };
 const JOBS_PAUSE_MS = { with: 900, without: 15000 };
 
 let jobsAt = 0;

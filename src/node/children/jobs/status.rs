@@ -70,6 +70,9 @@ pub enum JobState {
     Stopping,
     /// An operator has paused the job.
     Paused,
+    /// A restore, or a pause of all background work, keeps the function from beginning. An invocation that had begun
+    /// before the pause may continue.
+    Held,
     /// The job has no child, because the child was terminated.
     Stopped,
     /// No member declares the job any more.
@@ -155,12 +158,17 @@ impl<'a> JobSurvey<'a> {
         // The failures of a schedule are stored, and so they are newer than the health check.
         let failing = self.failing.iter().find(|it| it.kind == job.name && job.form != JobForm::Scheduled);
         if job.last_error.is_none() {
-            job.last_error =
-                failing.map(|it| it.error.clone()).or_else(|| Some(troubles.first()?.detail.clone()));
+            let describe = |it: &&TroubledActor| match it.trouble {
+                // The detail of these names only the code that is running.
+                Trouble::Blocking | Trouble::Stuck => format!("it {}: {}", it.trouble, it.detail),
+                _ => it.detail.clone(),
+            };
+            job.last_error = failing.map(|it| it.error.clone()).or_else(|| troubles.first().map(describe));
         }
 
         let is_declared =
             self.node.inquiries().declarations.jobs().iter().any(|it| it.kind.as_str() == job.name);
+        let pause = self.node.runtime().lease_guard().restore_pause();
         let has_fault = [Trouble::KeepsFailing, Trouble::FailsToStart].into_iter().any(has_trouble);
         if has_trouble(Trouble::Undeclared) || (claims.is_empty() && !is_declared && !job.is_paused) {
             job.state = JobState::Undeclared;
@@ -173,6 +181,9 @@ impl<'a> JobSurvey<'a> {
             job.state = JobState::Paused;
         } else if has_trouble(Trouble::Stopped) {
             job.state = JobState::Stopped;
+        } else if pause.blocks_timers() || pause.holds_work() {
+            job.state = JobState::Held;
+            job.next_run_ms = None;
         } else if job.state == JobState::Failing || failing.is_some() || has_fault {
             job.state = JobState::Failing;
         } else if claims.is_empty() || has_status(|status| !matches!(status, ChildStatus::Running { .. })) {
@@ -230,6 +241,7 @@ impl fmt::Display for JobState {
             Self::Starting => "starting",
             Self::Stopping => "stopping",
             Self::Paused => "paused",
+            Self::Held => "held",
             Self::Stopped => "stopped",
             Self::Undeclared => "undeclared",
             Self::Unknown => "unknown",
