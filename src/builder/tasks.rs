@@ -205,7 +205,7 @@ impl<C> Builder<C> {
         match spec.clone().placed(needs, spec.strategy().clone()) {
             Ok(placed) => *spec = placed,
             Err(error) => {
-                self.application.problems.push(format!("the task {name:?} has invalid labels: {error}"))
+                self.application.problems.push(format!("the task {name:?} has invalid labels: {error}"));
             }
         }
         self

@@ -399,7 +399,7 @@ impl Driver {
                 return Some(Next::Run(ScheduledRun::new(&self.child, schedule, due_ms, attempt)));
             }
             Turn::Skipped => {
-                tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped")
+                tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped");
             }
             Turn::GivenUp => {
                 tracing::warn!(name = %self.child, %schedule, "scheduled run given up, none of its attempts succeeded");
