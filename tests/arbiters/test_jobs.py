@@ -1,4 +1,4 @@
-"""Jobs on two pods with the manifest's settings and a Postgres arbiter: deploys between forms, slow stops, and each command."""
+"""Jobs on two pods with the manifest's settings and a Postgres arbiter: forms, slow stops, and each command."""
 
 import json
 import signal
