@@ -1,7 +1,8 @@
 //! A partition's share of the [restore of one entity](tumen_core::entities::backup::one_entity).
 
+mod search;
+
 use std::collections::BTreeSet;
-use std::ops::Bound::Unbounded;
 
 use bytes::Bytes;
 use tumen_core::entities::backup::one_entity::{EntityRestore, Fate, Found, InBackup, Listing, Step};
@@ -19,7 +20,7 @@ use crate::calls::delivery::{Answer, Delivery};
 use crate::codec;
 use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::index_functions;
-use crate::entities::messages::store::{MessageEntry, letters};
+use crate::entities::messages::store::MessageEntry;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::replication::NewKeys;
@@ -38,16 +39,13 @@ impl EntityHost {
         let Ok(EntityRestore { backup, step }) = codec::decode_body(&delivery.body) else {
             return delivery.reply(Err(malformed()));
         };
-        let parts = if let Step::Replace { parts, .. } = step { parts } else { Vec::new() };
         let table = self.partition.records.table().clone();
         let kinds = self.partition.records.kinds().clone();
         self.reads.prefetch_with(delivery, async move {
             let read = table.run(move |table| {
-                letters(table, Tray::DELAYED, Unbounded)
-                    .chain(letters(table, Tray::DEAD, Unbounded))
-                    .for_each(drop);
+                drop(search::letters(table, &backup.entity, &step));
                 drop(table.entity(&backup.entity));
-                replaced_records(table, &parts)
+                replaced_records(table, if let Step::Replace { parts, .. } = &step { parts } else { &[] })
             });
             index_functions::try_all(&kinds, &read.await).await;
         });
@@ -122,7 +120,7 @@ impl EntityHost {
         }
 
         // The search comes first, so that its errors leave the entity unchanged.
-        let mut found = self.find_letters(&backup)?;
+        let mut found = self.find_letters(&backup, &step)?;
         match step {
             Step::Search | Step::Release(_) => {}
             Step::Hold { token, within } => {
@@ -143,8 +141,8 @@ impl EntityHost {
                 }
                 replaced?;
             }
-            Step::Drop(numbers) => {
-                found.retain(|(it, _)| it.fate == Fate::RolledBack && numbers.contains(&it.number));
+            Step::Drop(_) => {
+                found.retain(|(it, _)| it.fate == Fate::RolledBack);
                 for (it, _) in &mut found {
                     it.fate = if self.may_have_run(it) { Fate::DroppedAfterAttempt } else { Fate::Dropped };
                 }
@@ -214,12 +212,11 @@ impl EntityHost {
             .map(|owner| reader.keys_at_end().filter(|row| has_owner(row, owner)).cloned().collect())
     }
 
-    fn find_letters(&self, backup: &InBackup) -> Result<Vec<Stored>, CallError> {
+    fn find_letters(&self, backup: &InBackup, step: &Step) -> Result<Vec<Stored>, CallError> {
         let table = self.partition.records.table();
         let index = self.partition.slot.fence().partition.index;
         let mut all = Vec::new();
-        for stored in Tray::COLLECTIONS.into_iter().flat_map(|tray| letters(table, tray, Unbounded)) {
-            let (tray, number, bytes) = stored?;
+        for (tray, number, bytes) in search::letters(table, &backup.entity, step)? {
             let Some(letter) = Letter::decode(&bytes) else { continue };
             let Some(mut found) = Found::of(&backup.entity, tray, number, &letter) else { continue };
             found.partition = Some(index);

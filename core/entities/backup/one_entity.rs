@@ -62,8 +62,8 @@ pub enum Step {
         /// The idempotency keys of the backup. `None`: the present ones stay.
         keys: Option<Vec<CopiedKey>>,
     },
-    /// Drops the rolled-back letters with these numbers, and lists those that it has dropped.
-    Drop(BTreeSet<Number>),
+    /// Drops the rolled-back letters in these places, and lists those that it has dropped.
+    Drop(Vec<(Tray, Number)>),
     /// Ends the hold with this token. The reply is `None`.
     Release(u64),
 }

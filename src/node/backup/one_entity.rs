@@ -1,6 +1,6 @@
 //! Takes the partitions through the [steps](Step) of the restore of one entity.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -14,7 +14,7 @@ use tumen_core::entities::backup::one_entity::{
     EntityRestore, Fate, Found, InBackup, Listing, RESTORE_ONE, Step, merge,
 };
 use tumen_core::entities::handlers::origin;
-use tumen_core::entities::messages::Number;
+use tumen_core::entities::messages::{Number, Tray};
 use tumen_core::entities::{EntityRecord, WORKER_KIND, split_id};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
@@ -185,8 +185,8 @@ impl Restorer {
 
     async fn drop_in(&self, index: u32, mut letters: Vec<&mut Found>) {
         for chunk in letters.chunks_mut(DROPPED_AT_ONCE) {
-            let numbers = chunk.iter().map(|it| it.number).collect();
-            let dropped = self.drop_once(PartitionId::user(index), numbers).await;
+            let places = chunk.iter().map(|it| (it.tray, it.number)).collect();
+            let dropped = self.drop_once(PartitionId::user(index), places).await;
             for letter in chunk {
                 letter.fate = match &dropped {
                     Some(dropped) => dropped.get(&letter.number).copied().unwrap_or(Fate::InFlight),
@@ -200,7 +200,7 @@ impl Restorer {
     async fn drop_once(
         &self,
         partition: PartitionId,
-        all: BTreeSet<Number>,
+        all: Vec<(Tray, Number)>,
     ) -> Option<BTreeMap<Number, Fate>> {
         // This request is not idempotent: a second one could not tell a dropped letter from a delivered one.
         let options = self.partitions.call_options();

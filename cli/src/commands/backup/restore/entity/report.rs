@@ -61,7 +61,7 @@ impl Report {
 
         print_line(archive.manifest.description())?;
         if !pending.is_empty() || !unknown.is_empty() {
-            let rows = pending.iter().chain(unknown).map(|it| it.row(args));
+            let rows = pending.iter().chain(unknown).map(|it| it.row(id, args));
             print_line(table(["WHAT", "NAME", "FROM", "TO", "MESSAGE", "OUTCOME"], rows))?;
         }
         if !unanswered.is_empty() {
@@ -73,21 +73,32 @@ impl Report {
         for Schedule { name, fate } in schedules {
             print_line(format_args!("the schedule {name} is overdue, and {}", schedule_text(fate)))?;
         }
+        print_line(
+            "messages that were both sent and handled since the backup are not listed, and keep their effects",
+        )?;
         let outcome = if args.dry_run { "can be restored; nothing was changed" } else { "is restored" };
         Ok(print_line(format_args!("{id} {outcome}"))?)
     }
 }
 
 impl Pending {
-    fn row(&self, args: &RestoreArgs) -> [String; 6] {
+    fn row(&self, id: &str, args: &RestoreArgs) -> [String; 6] {
         let outcome = match self.fate {
+            Fate::NotSentAgain if self.to == id => {
+                "only in the backup, not sent again; the entity LOSES its change"
+            }
             Fate::NotSentAgain => "only in the backup, not sent again",
             Fate::Kept => "waits, and stays",
             Fate::RolledBack if args.dry_run && args.drop_messages => {
                 "its cause is rolled back; would be dropped"
             }
+            Fate::RolledBack if self.what == "dead letter" => {
+                "its cause is rolled back, so DON'T RETRY it; --drop-messages drops it"
+            }
             Fate::RolledBack => "GOES OUT although its cause is rolled back; --drop-messages drops it",
-            Fate::InFlight => "GOES OUT although its cause is rolled back; already in flight",
+            Fate::InFlight => {
+                "GOES OUT although its cause is rolled back; already in flight, and returns if it is rejected"
+            }
             Fate::Dropped => "dropped",
             Fate::DroppedAfterAttempt => "dropped, but an attempt MAY HAVE RUN",
             Fate::MaybeDropped => "UNKNOWN whether it was dropped; --dry-run shows whether it still waits",

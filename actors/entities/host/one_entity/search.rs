@@ -1,0 +1,61 @@
+//! Reads the letters that a step of an entity's restore needs.
+//!
+//! A partition can have very many delayed letters in files, where each separate read is slow. So a search makes one pass over the
+//! letters and one over their ids, and a drop reads only its own letters.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+
+use bytes::Bytes;
+use tumen_core::entities::backup::one_entity::Step;
+use tumen_core::entities::messages::{ID_PREFIX, Letter, Number, Tray};
+use tumen_core::table::CollectionId;
+
+use crate::calls::export_parts::with_id;
+use crate::table::{Table, TableError};
+
+/// A letter's place, and the letter with its id.
+type Placed = (Tray, Number, Bytes);
+
+pub(super) fn letters(table: &Table, entity: &str, step: &Step) -> Result<Vec<Placed>, TableError> {
+    let mut all = Vec::new();
+    match step {
+        Step::Release(_) => {}
+        Step::Drop(places) => {
+            for &(tray, number) in places {
+                let Some(row) = table.item(tray.collection(), &tray.key(number))? else { continue };
+                all.push((tray, number, with_id(table, tray, number, Bytes::copy_from_slice(row.value()))));
+            }
+        }
+        Step::Hold { .. } | Step::Search | Step::Replace { .. } => {
+            for collection in Tray::COLLECTIONS {
+                all.extend(search(table, entity, collection)?);
+            }
+        }
+    }
+    Ok(all)
+}
+
+/// Returns the letters from and to an entity in one collection.
+fn search(table: &Table, entity: &str, collection: CollectionId) -> Result<Vec<Placed>, TableError> {
+    let mut by_id_key = BTreeMap::new();
+    let mut id_collection = None;
+    for row in table.items(collection, (Unbounded, Unbounded), false) {
+        let row = row?;
+        let Some((tray, number)) = Tray::of_key(collection, row.key()) else { continue };
+        if Letter::decode(row.value()).is_some_and(|letter| letter.from == entity || letter.to == entity) {
+            by_id_key.insert(tray.id_key(number), (tray, number, Bytes::copy_from_slice(row.value())));
+            id_collection = Some(tray.id_collection());
+        }
+    }
+    let Some(id_collection) = id_collection else { return Ok(Vec::new()) };
+
+    // A letter whose id can't be read is listed as unknown.
+    let ids = table.items(id_collection, (Included(ID_PREFIX), Unbounded), false).map_while(Result::ok);
+    for id in ids {
+        if let Some((_, _, letter)) = by_id_key.get_mut(id.key()) {
+            *letter = Letter::with_id(std::mem::take(letter), id.value());
+        }
+    }
+    Ok(by_id_key.into_values().collect())
+}
