@@ -28,8 +28,6 @@ mod output;
 mod paths;
 mod placement;
 mod recovery;
-#[cfg(test)]
-mod released_lines;
 mod replication;
 mod runtime;
 mod security;

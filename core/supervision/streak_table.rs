@@ -80,11 +80,12 @@ impl<H> StreakTable<H> {
         Some(tracked.streak.get_or_insert(new))
     }
 
-    /// Ends the streak of an actor, if it has one.
-    pub fn record_success(&mut self, now: Moment, method: &str, actor: &str) {
-        if let Some(tracked) = self.methods.get_mut(method).and_then(|actors| actors.get_mut(actor)) {
-            tracked.end(now);
-        }
+    /// Ends the streak of an actor. Returns whether it had one.
+    pub fn record_success(&mut self, now: Moment, method: &str, actor: &str) -> bool {
+        let tracked = self.methods.get_mut(method).and_then(|actors| actors.get_mut(actor));
+        let Some(tracked) = tracked.filter(|it| it.streak.is_some()) else { return false };
+        tracked.end(now);
+        true
     }
 
     /// Takes another node's streak, unless this node knows a later version.

@@ -175,7 +175,7 @@ async fn a_run_in_progress_finishes_during_a_stop() {
 
 #[tokio::test]
 async fn an_interrupted_extra_run_is_reported_and_a_held_job_takes_none() {
-    let (cluster, world) = start(1, |node| HOURLY(node).task_stop_within("job", SECOND)).await;
+    let (cluster, world) = start(3, |node| HOURLY(node).task_stop_within("job", SECOND)).await;
     let node = cluster.node(0);
     node.admin().hold_all_work().await.unwrap();
     assert_eq!(job(&cluster).state, JobState::Held);
@@ -185,7 +185,7 @@ async fn an_interrupted_extra_run_is_reported_and_a_held_job_takes_none() {
     world.with(|state| state.run_takes = 600 * SECOND);
     node.admin().run_job("job").await.unwrap();
     sleep(SECOND).await;
-    cluster.rolling_restart().await;
+    node.admin().move_child("job").await.unwrap();
     sleep(5 * SECOND).await;
     assert_eq!(outcomes(&cluster), [RunOutcome::GivenUp]);
     assert!(health(&cluster).contains("interrupted"), "{}", health(&cluster));

@@ -102,15 +102,21 @@ fn a_kind_whose_calls_keep_failing_is_named() {
         2,
         Options::default().long_lease().flags(&["--partitions", "8", "--replication", "2"]),
     );
-    let child = json!({ "name": "job", "kind": "echo", "args": "" });
-    assert_eq!(cluster.http.post(&cluster.node(0).http, "/children", &child).unwrap().status, 201);
+    // With fewer, the fault could lie with their keys.
+    let names = ["first", "second", "third"];
+    for name in names {
+        let child = json!({ "name": name, "kind": "echo", "args": "" });
+        assert_eq!(cluster.http.post(&cluster.node(0).http, "/children", &child).unwrap().status, 201);
+    }
     let keys = cluster.key_of_each(0);
 
     wait_until("the doctor names the kind", PATIENCE, || {
         for number in 0..2 {
             keys.keys().for_each(|key| cluster.put(number, key, "1"));
         }
-        cluster.http.post_text(&cluster.node(0).http, "/children/job/echo", "crash")?;
+        for name in names {
+            cluster.http.post_text(&cluster.node(0).http, &format!("/children/{name}/echo"), "crash")?;
+        }
         let printed = findings(&cluster, 1, "");
         check(printed.contains("The fault lies with the singleton kind echo."), || printed)
     });

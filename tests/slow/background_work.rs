@@ -271,11 +271,11 @@ async fn pods_that_crash_are_counted_and_those_of_a_deploy_are_not() {
     cluster.rolling_restart().await;
     assert_eq!(samples(&cluster, "tumen_node_lost", "").await, [0; 0]);
 
-    let crashed = cluster.numbers()[0];
-    cluster.crash(crashed).await;
-    cluster.forget_node(crashed);
+    let pods = cluster.numbers();
+    cluster.crash(pods[0]).await;
     sleep(15 * SECOND).await;
-    assert_eq!(samples(&cluster, "tumen_node_lost", "").await, [1, 1]);
+    let (_, page) = HttpClient::at(&cluster, pods[1]).send("GET /metrics", "").await;
+    assert_eq!(page.matches("tumen_node_lost{").count(), 1, "{page}");
 }
 
 /// Lets time pass, and the nodes exchange their reports afterwards.

@@ -33,6 +33,8 @@ pub(super) struct KindStreaks {
     /// Lets a success skip the lock. It changes only under that lock.
     awaits_success: AtomicBool,
     table: Mutex<StreakTable<StopSignal>>,
+    /// For tasks, the restarts of their owners.
+    restarts: Option<Arc<Self>>,
 }
 
 /// A change for the other nodes. They decode this type, so its fields never change.
@@ -54,6 +56,7 @@ impl Streaks {
     }
 
     pub(super) fn of(&self, work: Work, kind: &str) -> Arc<KindStreaks> {
+        let restarts = (work == Work::Task).then(|| self.of(Work::Restart, kind));
         let new = || {
             Arc::new(KindStreaks {
                 work,
@@ -62,6 +65,7 @@ impl Streaks {
                 node: Arc::clone(&self.node),
                 awaits_success: AtomicBool::new(false),
                 table: Mutex::default(),
+                restarts,
             })
         };
         Arc::clone(self.tables.lock().entry((work, kind.to_owned())).or_insert_with(new))
@@ -127,9 +131,19 @@ impl KindStreaks {
             WorkOutcome::Failed(error) => self.record_failure(run, error),
             // Rejected work has run to its end, so it doesn't fail any more.
             WorkOutcome::Succeeded | WorkOutcome::Rejected(_) if self.awaits_success.load(Relaxed) => {
-                self.table.lock().record_success(self.clock.now(), run.method, run.unit());
+                self.record_success(run);
             }
             WorkOutcome::Succeeded | WorkOutcome::Rejected(_) => {}
+        }
+    }
+
+    #[cold]
+    fn record_success(&self, run: WorkRun<'_>) {
+        let now = self.clock.now();
+        let has_recovered = self.table.lock().record_success(now, run.method, run.unit());
+        // Each failure of the task has restarted its owner, so the owner has recovered too.
+        if has_recovered && let Some(restarts) = &self.restarts {
+            restarts.table.lock().record_success(now, "", run.unit());
         }
     }
 

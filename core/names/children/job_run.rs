@@ -135,7 +135,9 @@ impl AttemptResult {
     /// Returns the result of work that was still running when its instance exited for this reason.
     pub(crate) fn of_exit(reason: &Reason, end_ms: u64) -> Self {
         let (outcome, detail) = match (reason, reason.blameless()) {
-            (Reason::NodeDown, _) => (RunOutcome::NodeLost, "its node crashed or was isolated"),
+            (Reason::NodeDown, _) => {
+                (RunOutcome::NodeLost, "its node crashed, was isolated, or stopped first")
+            }
             (_, Some(Blameless::LeaseLost)) => (RunOutcome::NodeLost, "its node lost its lease"),
             (_, Some(Blameless::Restarted)) => (RunOutcome::Interrupted, "an operator restarted it"),
             (Reason::Crashed(error) | Reason::StartFailed(error) | Reason::GivenUp(error), None) => {

@@ -17,6 +17,7 @@ use tumen_core::partitions::session::keys::owners_of_entity;
 use super::keys::KeyRecord;
 use super::records::PartRecord;
 use super::{RECORDS_LEN_MAX, restore};
+use crate::entity::schedule_name;
 use crate::error::Error;
 use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
@@ -140,6 +141,7 @@ fn read_upload(
         is_check: query::flag(uri, "check")?,
         drops: query::flag(uri, "drop_messages")?,
         runs_overdue: query::flag(uri, "run_overdue")?,
+        schedule_name,
     })
 }
 

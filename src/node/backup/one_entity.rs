@@ -23,7 +23,6 @@ use tumen_core::table::Row;
 use tumen_core::table::entities::Reminders;
 use tumen_core::{ConfigVersion, Kind, PartitionId};
 
-use crate::entity::schedule_name;
 use crate::error::{Error, Result};
 use crate::message::encode;
 use crate::node::workers::partition_client::{PartitionClient, after_write};
@@ -45,6 +44,8 @@ pub(crate) struct Request {
     pub(crate) is_check: bool,
     pub(crate) drops: bool,
     pub(crate) runs_overdue: bool,
+    /// Returns the application's name of a stored reminder.
+    pub(crate) schedule_name: fn(&str) -> &str,
 }
 
 pub(crate) struct Outcome {
@@ -141,6 +142,7 @@ impl Restorer {
 
     /// Returns the parts that replace the entity, and what becomes of the overdue schedules in them.
     fn plan_parts(&self, request: &Request, present: &Reminders) -> (Vec<Bytes>, Vec<OverdueSchedule>) {
+        let schedule_name = request.schedule_name;
         let mut reminders = request.record.reminders();
         let now = self.partitions.runtime().lease_guard().clock().unix();
         let mut schedules = Vec::new();

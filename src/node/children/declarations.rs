@@ -149,6 +149,12 @@ impl Declarations {
         self.own.hash_of(name).is_some()
     }
 
+    /// Returns the members that declare this name, if all have answered.
+    pub(crate) async fn declarers_of(&self, name: &Name) -> Option<Vec<NodeBoot>> {
+        let members = self.of_members().await?;
+        Some(members.iter().filter(|it| it.hash_of(name).is_some()).map(|it| it.by.clone()).collect())
+    }
+
     /// Returns whether it is certain that no member declares this name in another way than this node.
     pub(crate) async fn all_agree_on(&self, name: &Name) -> bool {
         let Some(members) = self.of_members().await else { return false };

@@ -41,14 +41,20 @@ pub(crate) async fn keep(node: Node, job: DeclaredJob) {
 
 async fn review(node: &Node, job: &DeclaredJob, reported: &mut Option<Reported>) -> Result<(), NameFailure> {
     let is_sharded = job.form == JobForm::Sharded;
-    let other_key = if is_sharded { job.name.clone() } else { shards::key_of(&job.name) };
     let declarations = &node.inquiries().declarations;
-    node.names().mover().set_mixed(&job.kind, declarations.some_declares(&other_key).await);
+
+    let has_set = has_other_form(node, &job.name, false);
+    let present_key = if has_set { shards::key_of(&job.name) } else { job.name.clone() };
+    if let Some(hosts) = declarations.declarers_of(&present_key).await {
+        node.names().mover().set_job_hosts(&job.kind, hosts);
+    }
 
     if !has_other_form(node, &job.name, is_sharded) {
         *reported = None;
         return record_form(node, job).await;
     }
+
+    let other_key = if is_sharded { job.name.clone() } else { shards::key_of(&job.name) };
     if is_restoring(node) || !declarations.none_declares(&other_key).await {
         *reported = None;
         return Ok(());

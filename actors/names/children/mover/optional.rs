@@ -40,8 +40,8 @@ pub(crate) struct Memory {
     accepts_since: SortedMap<NodeBoot, Instant>,
     /// The last child that did not run again after an optional move.
     down: Option<Name>,
-    /// The jobs that the members declare in different forms.
-    mixed_jobs: BTreeSet<Kind>,
+    /// For each job that this node declares, the members that are known to declare its present form.
+    job_hosts: SortedMap<Kind, Vec<NodeBoot>>,
 }
 
 impl Memory {
@@ -51,6 +51,11 @@ impl Memory {
             let since = former.get(&member.node).copied().unwrap_or_else(Instant::now);
             self.accepts_since.insert(member.node.clone(), since);
         }
+    }
+
+    fn may_arrive(&self, planned: &Move) -> bool {
+        let hosts = self.job_hosts.get(&planned.kind);
+        hosts.zip(planned.order.to.as_ref()).is_none_or(|(hosts, to)| hosts.contains(to))
     }
 
     pub(super) fn handle_outcome(&mut self, outcome: &Outcome) {
@@ -119,15 +124,10 @@ impl Mover {
         task::join_all(requests).await.into_iter().flatten().flatten().collect()
     }
 
-    /// Sets whether the members declare a job in different forms. Each of them announces the job's kind, but only some can run
-    /// its children, so an optional move would often just interrupt a child.
-    pub fn set_mixed(&self, job: &Kind, is_mixed: bool) {
-        let mixed_jobs = &mut self.memory.lock().mixed_jobs;
-        if is_mixed {
-            mixed_jobs.insert(job.clone());
-        } else {
-            mixed_jobs.remove(job);
-        }
+    /// Sets the members that can run a job's children. During a deploy, others announce the job's kind with another form, and a
+    /// move to them would only interrupt a child.
+    pub fn set_job_hosts(&self, job: &Kind, hosts: Vec<NodeBoot>) {
+        self.memory.lock().job_hosts.insert(job.clone(), hosts);
     }
 
     /// Removes the moves of each kind that has recently lost a handover. Returns such a kind.
@@ -142,10 +142,10 @@ impl Mover {
         Some(kind)
     }
 
-    /// Removes the moves of [mixed](Self::set_mixed) jobs and of each kind with a child that runs nowhere, and all moves if this
-    /// mover has caused that. Returns such a child.
+    /// Removes the moves to nodes that [can't run a job](Self::set_job_hosts), those of each kind with a child that runs nowhere,
+    /// and all moves if this mover has caused that. Returns such a child.
     pub(super) async fn hold_back(&self, moves: &mut Vec<Move>) -> Option<Name> {
-        moves.retain(|planned| !self.memory.lock().mixed_jobs.contains(&planned.kind));
+        moves.retain(|planned| self.memory.lock().may_arrive(planned));
 
         let begun = Instant::now();
         let mut down = self.children_down(moves);

@@ -53,7 +53,7 @@ const ADVICE: [(Trouble, &str); 12] = [
     (
         Trouble::Stopped,
         "Start it with `tumen actors restart child NAME`, or deploy a version that does not declare it. \
-         To stop a job for a while, use `tumen jobs pause`.",
+         To stop a job for a while, use `tumen jobs pause NAME`.",
     ),
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];

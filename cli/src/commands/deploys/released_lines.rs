@@ -3,7 +3,7 @@
 use clap::Parser;
 use clap::error::ErrorKind;
 
-use super::Cli;
+use crate::commands::Cli;
 
 #[test]
 fn every_released_command_line_still_parses() {
