@@ -174,7 +174,9 @@ fn calls_are_timed_by_outcome_and_traced_in_the_logs() {
 
     let page = send("GET", "/metrics", "").text();
     let files = concat!(include_str!("../../deploy/alerts.yml"), include_str!("../../deploy/grafana.json"));
-    let words = files.split(|c: char| !c.is_ascii_lowercase() && c != '_');
+    // The rules add a label of this name.
+    let words =
+        files.split(|c: char| !c.is_ascii_lowercase() && c != '_').filter(|it| *it != "tumen_cluster");
     for name in words.filter(|word| word.starts_with("tumen_") || word.starts_with("process_")) {
         // Only nodes with entities or with TLS have these.
         let is_optional = name.starts_with("tumen_entities") || name.starts_with("tumen_certificate");
