@@ -213,6 +213,7 @@ async function openMadeUp(t, stream) {
   const [server, address] = await listen(({ url }, response) => {
     if (url.startsWith("/singletons")) return response.end('{"children": []}');
     if (url.startsWith("/cluster/tree")) return response.end(JSON.stringify(MADE_UP_TREE));
+    if (url.startsWith("/cluster/jobs")) return response.end('{"jobs": []}');
     if (url.startsWith("/cluster/margin")) return response.end('{"message": "any one zone may stop"}');
     if (url.startsWith("/backup/last")) return response.end('{"age_ms": 7200000}');
     if (url.startsWith("/cluster/projections")) return response.end(JSON.stringify({ projections: [MADE_UP_PROJECTION] }));
