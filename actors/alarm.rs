@@ -41,7 +41,12 @@ impl Wake for Sender {
 impl Alarm {
     pub(crate) fn new<M: ractor::Message>(actor: ActorRef<M>, message: fn() -> M) -> Self {
         // An actor that has ended needs no message.
-        let send = Box::new(move || drop(actor.cast(message())));
+        Self::with(move || drop(actor.cast(message())))
+    }
+
+    /// Creates an alarm that calls `send` to wake its actor.
+    pub(crate) fn with(send: impl Fn() + Send + Sync + 'static) -> Self {
+        let send = Box::new(send);
         let sender = Arc::new(Sender { is_sent: AtomicBool::new(false), send });
         Self { waker: Arc::clone(&sender).into(), sender, sleep: None, upkeep: None }
     }

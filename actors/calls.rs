@@ -2,6 +2,7 @@
 
 pub mod call_durations;
 pub(crate) mod call_ids;
+pub(crate) mod cast_bursts;
 pub(crate) mod cast_order;
 pub(crate) mod cast_run;
 pub mod cluster_kinds;
@@ -9,7 +10,7 @@ pub mod delivery;
 pub(crate) mod drop_reason;
 mod errors;
 pub(crate) mod export_parts;
-pub mod inbox;
+pub(crate) mod inbox;
 pub mod invariant_monitor;
 pub mod kept_reply;
 pub(crate) mod local_reply;

@@ -399,6 +399,11 @@ impl Names {
         }
     }
 
+    /// Aborts the children that run here, so that none of their hooks runs.
+    pub(crate) fn kill_children(&self) {
+        self.parts.supervisor.kill_children();
+    }
+
     /// Ends the children that run here, because this node stops, and waits for their hooks.
     pub(crate) async fn stop_children(&self) {
         let (done, ended) = tokio::sync::oneshot::channel();

@@ -31,6 +31,8 @@ use tumen_core::partitions::session::keys::KeyNote;
 use super::call_ids::{self, WITH_ID};
 use super::cast_order::{BatchPlace, IN_BATCH};
 use super::cast_run::{CAST_RUN, CastRun, RunCast};
+use super::inbox::ReplySender;
+use super::local_reply::LocalReply;
 use super::mailbox::MailboxPlace;
 use super::request_counters::PartitionCounters;
 use crate::caller::CallId;
@@ -65,6 +67,18 @@ pub enum AttemptOutcome {
     SessionExpired,
     /// A failover has lost the client session of the call, and the effects of all its requests.
     SessionLost,
+}
+
+/// The outcome of an attempt, as a caller on the actor's own node receives it.
+#[derive(Debug)]
+pub(crate) struct LocalOutcome {
+    pub(crate) outcome: AttemptOutcome,
+}
+
+impl From<AttemptOutcome> for LocalOutcome {
+    fn from(outcome: AttemptOutcome) -> Self {
+        Self { outcome }
+    }
 }
 
 impl AttemptOutcome {
@@ -177,6 +191,7 @@ pub struct Delivery {
 }
 
 enum ReplyTarget {
+    Inbox(ReplySender),
     Local(oneshot::Sender<AttemptOutcome>),
     Callback(ReplyCallback),
     Remote(Responder),
@@ -185,6 +200,7 @@ enum ReplyTarget {
 impl fmt::Debug for ReplyTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Inbox(_) => "Inbox",
             Self::Local(_) => "Local",
             Self::Callback(_) => "Run",
             Self::Remote(_) => "Remote",
@@ -208,7 +224,7 @@ impl Delivery {
         body: Bytes,
         deadline: Instant,
         identity: Option<RequestIdentity>,
-        to: ReplyTarget,
+        to: Option<ReplyTarget>,
     ) -> Self {
         Self {
             message,
@@ -232,7 +248,7 @@ impl Delivery {
             ends_with_caller: false,
             is_cast: false,
             is_from_task: false,
-            reply_target: Some(to),
+            reply_target: to,
             is_begun: false,
             counters: None,
         }
@@ -246,7 +262,34 @@ impl Delivery {
         identity: Option<RequestIdentity>,
         to: oneshot::Sender<AttemptOutcome>,
     ) -> Self {
-        Self::new(message, body, deadline, identity, ReplyTarget::Local(to))
+        Self::new(message, body, deadline, identity, Some(ReplyTarget::Local(to)))
+    }
+
+    /// Creates a call from this node that has no way for its reply yet. [`Self::replying_to`], [`Self::open_channel`] or
+    /// [`Self::reject`] must follow.
+    #[inline]
+    pub(crate) const fn unsent(message: MessageId, body: Bytes, deadline: Instant) -> Self {
+        Self::new(message, body, deadline, None, None)
+    }
+
+    /// Sends the reply of an [unsent](Self::unsent) call to a slot in its actor's inbox.
+    #[inline(always)]
+    pub(crate) fn replying_to(mut self, sender: ReplySender) -> Self {
+        self.reply_target = Some(ReplyTarget::Inbox(sender));
+        self
+    }
+
+    /// Sends the reply of an [unsent](Self::unsent) call through a channel, for a receiver that has no inbox.
+    pub(crate) fn open_channel(&mut self) -> LocalReply {
+        let (to, reply) = oneshot::channel();
+        self.reply_target = Some(ReplyTarget::Local(to));
+        LocalReply::of_channel(reply)
+    }
+
+    /// Fails an [unsent](Self::unsent) call.
+    #[cold]
+    pub(crate) fn reject(self, error: CallError) -> LocalReply {
+        LocalReply::of_rejection(AttemptOutcome::Reply(Err(error)).into())
     }
 
     /// Creates a message from this node whose answer goes to a function instead of a waiting caller.
@@ -256,7 +299,7 @@ impl Delivery {
         deadline: Instant,
         callback: ReplyCallback,
     ) -> Self {
-        Self::new(message, body, deadline, None, ReplyTarget::Callback(callback))
+        Self::new(message, body, deadline, None, Some(ReplyTarget::Callback(callback)))
     }
 
     /// Creates a message for which no caller waits, so it never expires.
@@ -282,7 +325,7 @@ impl Delivery {
         identity: Option<RequestIdentity>,
         to: Responder,
     ) -> Self {
-        Self::new(message, body, deadline, identity, ReplyTarget::Remote(to))
+        Self::new(message, body, deadline, identity, Some(ReplyTarget::Remote(to)))
     }
 
     /// Removes the message body for the handler. From now on dropping the delivery means that the outcome is unknown.
@@ -410,6 +453,7 @@ impl Delivery {
     /// Returns whether the caller is known to wait no longer.
     pub(crate) fn is_abandoned(&self) -> bool {
         Instant::now() >= self.deadline
+            || matches!(&self.reply_target, Some(ReplyTarget::Inbox(to)) if to.is_abandoned())
             || matches!(&self.reply_target, Some(ReplyTarget::Local(to)) if to.is_closed())
             || matches!(&self.reply_target, Some(ReplyTarget::Remote(to)) if to.is_closed())
     }
@@ -417,6 +461,7 @@ impl Delivery {
     /// Completes when a caller on this node drops its call.
     pub(crate) fn poll_caller_gone(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.reply_target {
+            Some(ReplyTarget::Inbox(to)) => to.poll_abandoned(cx.waker()),
             Some(ReplyTarget::Local(to)) => to.poll_closed(cx),
             _ => Poll::Pending,
         }
@@ -492,6 +537,7 @@ impl Delivery {
             outcome = AttemptOutcome::Reply(Ok(run.report(outcome.into_reply())));
         }
         match self.reply_target.take() {
+            Some(ReplyTarget::Inbox(to)) => to.send(outcome.into()),
             // A caller that stopped waiting has closed the channel.
             Some(ReplyTarget::Local(to)) => drop(to.send(outcome)),
             Some(ReplyTarget::Callback(callback)) => callback(outcome),

@@ -1,209 +1,268 @@
-//! Gathers the messages for one actor in batches. A message in ractor's mailbox costs more than a short handler, so that
-//! mailbox holds only one [`Ticket`] for each batch.
+//! The inbox of a child or a worker. One lock guards its queue and the replies to callers on this node, so a local call
+//! needs no channel of its own.
 //!
 //! ```text
-//!  put ─┬─ the last batch has room ─▶ joins it
-//!       └─ otherwise ─▶ a new batch, and a ticket to the actor ─┬─ take ────▶ the oldest batch
-//!                                                               └─ dropped ─▶ so is that batch
+//!  put ─┬─ the last entry is a batch with free capacity ─▶ joins that batch ─┐
+//!       └─ otherwise ─▶ a new batch ─────────────────────────────────────────┼─▶ Receiver::next ─▶ the actor
+//!  send ─▶ a command, such as an alarm or a stop ────────────────────────────┘
 //! ```
+//!
+//! The inbox has no limit of its own. Each sender reserves capacity before it puts a message here.
 
-use std::cell::Cell;
+mod replies;
+#[cfg(test)]
+mod tests;
+
 use std::collections::VecDeque;
 use std::fmt;
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use ractor::{ActorRef, MessagingErr};
-use tokio::runtime::Handle;
-use tokio::time::Instant;
-use tumen_core::Moment;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::task::coop;
 
-use crate::task;
+use self::replies::ReplySlots;
+pub(crate) use self::replies::{Replies, ReplyReceiver, ReplySender};
 
-/// No message joins a batch of this length. The actor's timers and orders run between batches.
+/// No message joins a batch of this length. The actor's timers and commands run between batches.
 const BATCH_LEN_MAX: usize = 64;
+/// Number of entries for which an idle actor keeps memory.
+const IDLE_CAPACITY: usize = 4;
 
-/// Number of waiting casts from which their sender measures its burst. It reads the clock again at each doubling.
-const BURST_FROM: u64 = 16;
-/// A shorter burst is handled on its sender's thread afterwards. That is quicker than passing each cast to another core.
-const RELEASE_AFTER: Duration = Duration::from_micros(200);
+/// An entry of an inbox: a batch of messages, or a command for the actor.
+pub(crate) trait InboxEntry: Send + 'static {
+    /// The type of the messages in a batch.
+    type Message;
 
-thread_local! {
-    static BURST_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
+    fn from_batch(batch: Vec<Self::Message>) -> Self;
+
+    /// Returns the messages, or `None` for a command.
+    fn as_batch(&mut self) -> Option<&mut Vec<Self::Message>>;
 }
 
-/// Limits of the casts that count as one message against a task's budget.
-const STEP_LEN_MAX: u32 = 8;
-const STEP_WITHIN: Duration = Duration::from_micros(5);
+/// Sends entries to one actor. All clones share the queue.
+pub(crate) struct Inbox<E>(Arc<Mutex<InboxState<VecDeque<E>>>>);
 
-type Batches<T> = Mutex<VecDeque<Vec<T>>>;
+/// The actor's side of an inbox. Dropping it closes the inbox, and drops all queued entries in their order.
+pub(crate) struct Receiver<E: InboxEntry>(Inbox<E>);
 
-/// Sends items `T` to an actor with messages `M`. Clones share the batches.
-pub(crate) struct Inbox<T, M> {
-    batches: Arc<Batches<T>>,
-    actor: ActorRef<M>,
-    wrap: fn(Ticket<T>) -> M,
+/// The data under the lock. The queue comes last, so that [`Replies`] can erase its type.
+struct InboxState<Q: ?Sized> {
+    replies: ReplySlots,
+    /// Set while the actor waits for an entry.
+    receiver: Option<Waker>,
+    is_stop_requested: bool,
+    is_closed: bool,
+    queue: Q,
 }
 
-/// The right to take one batch.
-pub struct Ticket<T>(Option<Arc<Batches<T>>>);
-
-/// A view of the batches that still wait.
-pub(crate) struct Waiting<T>(Arc<Batches<T>>);
-
-/// The ticket that an ended actor has refused. Dropping it drops a batch, whose messages answer their senders: hold no lock then.
+/// An entry that arrived after its actor had exited.
+///
+/// Dropping a message responds to its sender, which may take other locks. So the caller chooses where it is dropped.
 #[must_use = "drop it where no lock is held"]
-pub(crate) struct Refused<M> {
-    _error: Option<MessagingErr<M>>,
+pub(crate) struct Undelivered<E> {
+    entry: Option<Box<E>>,
 }
 
-/// Counts quick casts together against the budget of their actor's task. Each end of that budget costs system calls.
-#[derive(Default)]
-pub(crate) struct CastSteps {
-    len: u32,
-    ends_at: Moment,
+type Locked<'a, E> = MutexGuard<'a, InboxState<VecDeque<E>>>;
+
+/// Creates an empty inbox.
+pub(crate) fn channel<E: InboxEntry>() -> (Inbox<E>, Receiver<E>) {
+    let state = InboxState {
+        replies: ReplySlots::default(),
+        receiver: None,
+        is_stop_requested: false,
+        is_closed: false,
+        queue: VecDeque::new(),
+    };
+    let inbox = Inbox(Arc::new(Mutex::new(state)));
+    (inbox.clone(), Receiver(inbox))
 }
 
-impl CastSteps {
-    /// Counts a cast that has ended now. Returns whether it completes a step.
-    #[inline]
-    pub(crate) fn count(&mut self, now: Moment) -> bool {
-        self.len += 1;
-        if self.len < STEP_LEN_MAX && now < self.ends_at {
-            return false;
+impl<E: InboxEntry> Inbox<E> {
+    /// Adds a command behind all earlier entries. Returns false, and drops the command, if the actor has exited.
+    pub(crate) fn send(&self, command: E) -> bool {
+        push_entry(self.0.lock(), command).entry.is_none()
+    }
+
+    /// Adds messages behind all earlier ones.
+    pub(crate) fn put(&self, mut messages: Vec<E::Message>) -> Undelivered<E> {
+        let mut state = self.0.lock();
+        if let Some(last) = last_batch(&mut state)
+            && last.len() + messages.len() <= BATCH_LEN_MAX
+        {
+            last.append(&mut messages);
+            return Undelivered { entry: None };
         }
-        *self = Self { len: 0, ends_at: now + STEP_WITHIN };
-        true
-    }
-}
-
-/// This many casts wait for an actor. [Releases](release_receiver) it if their sender has kept its thread for long.
-#[inline]
-pub(crate) fn release_in_long_burst(runtime: &Handle, waiting: u64) {
-    if waiting < BURST_FROM || !waiting.is_power_of_two() {
-        return;
-    }
-    if waiting == BURST_FROM {
-        BURST_SINCE.set(Some(Instant::now()));
-    } else if BURST_SINCE.get().is_none_or(|since| since.elapsed() >= RELEASE_AFTER) {
-        release_receiver(runtime);
-    }
-}
-
-/// Lets another thread run the actor that this task has woken. tokio keeps the task that was woken last for the present thread,
-/// where it would wait until a sender's loop ends. A new task takes that place.
-pub(crate) fn release_receiver(runtime: &Handle) {
-    task::spawn_on(runtime, async {});
-}
-
-impl<T, M: ractor::Message> Inbox<T, M> {
-    pub(crate) fn new(actor: ActorRef<M>, wrap: fn(Ticket<T>) -> M) -> Self {
-        Self { batches: Arc::default(), actor, wrap }
+        push_entry(state, E::from_batch(messages))
     }
 
-    /// Adds items behind all earlier ones.
-    pub(crate) fn put(&self, mut items: Vec<T>) -> Refused<M> {
-        let mut batches = self.batches.lock();
-        match batches.back_mut() {
-            Some(last) if last.len() + items.len() <= BATCH_LEN_MAX => {
-                last.append(&mut items);
-                Refused { _error: None }
-            }
-            _ => self.begin_batch(&mut batches, items),
-        }
-    }
-
-    /// Adds one item behind all earlier ones.
+    /// Adds one message behind all earlier ones.
     #[inline(always)]
-    pub(crate) fn put_one(&self, item: T) -> Refused<M> {
-        self.push(&mut self.batches.lock(), item)
+    pub(crate) fn put_one(&self, message: E::Message) -> Undelivered<E> {
+        push_message(self.0.lock(), || message)
     }
 
-    /// Adds the item that `make` returns. `make` receives the last item that waits, and may add to that one instead.
-    #[inline]
-    pub(crate) fn put_with(&self, make: impl FnOnce(Option<&mut T>) -> Option<T>) -> Refused<M> {
-        let mut batches = self.batches.lock();
-        match make(batches.back_mut().and_then(|last| last.last_mut())) {
-            Some(item) => self.push(&mut batches, item),
-            None => Refused { _error: None },
-        }
-    }
-
-    /// Items are large, so this makes room first and then copies the item once.
+    /// Adds the message that `create` returns. `create` receives the last queued message, and may extend that one instead.
     #[inline(always)]
-    fn push(&self, batches: &mut VecDeque<Vec<T>>, item: T) -> Refused<M> {
-        let refused = self.make_room(batches);
-        batches.back_mut().expect("the last batch has room").push(item);
-        refused
-    }
-
-    fn make_room(&self, batches: &mut VecDeque<Vec<T>>) -> Refused<M> {
-        match batches.back_mut() {
-            Some(last) if last.len() < BATCH_LEN_MAX => {
-                if last.len() == last.capacity() {
-                    // A batch should not be copied at each doubling.
-                    last.reserve(BATCH_LEN_MAX / 4);
-                }
-                Refused { _error: None }
-            }
-            _ => self.begin_batch(batches, Vec::with_capacity(1)),
+    pub(crate) fn put_with(
+        &self,
+        create: impl FnOnce(Option<&mut E::Message>) -> Option<E::Message>,
+    ) -> Undelivered<E> {
+        let mut state = self.0.lock();
+        match create(last_batch(&mut state).and_then(|last| last.last_mut())) {
+            Some(message) => push_message(state, || message),
+            None => Undelivered { entry: None },
         }
     }
 
-    fn begin_batch(&self, batches: &mut VecDeque<Vec<T>>, items: Vec<T>) -> Refused<M> {
-        batches.push_back(items);
-        // Under the lock: whoever joins this batch and then stops the actor must find the ticket in the mailbox.
-        let ticket = Ticket(Some(Arc::clone(&self.batches)));
-        Refused { _error: self.actor.cast((self.wrap)(ticket)).err() }
+    /// Adds a call from this node. `create` puts the sender of the reply into the message.
+    #[inline(always)]
+    pub(crate) fn call(&self, create: impl FnOnce(ReplySender) -> E::Message) -> ReplyReceiver {
+        let mut state = self.0.lock();
+        let slot = state.replies.open();
+        drop(push_message(state, || create(ReplySender::new(self.replies(), slot))));
+        ReplyReceiver::new(self.replies(), slot)
+    }
+
+    /// Makes [`Receiver::next`] return `None`, even if entries are still queued.
+    pub(crate) fn request_stop(&self) {
+        let mut state = self.0.lock();
+        state.is_stop_requested = true;
+        wake_receiver(state);
+    }
+
+    /// Adds up the time that the queued messages need.
+    pub(crate) fn sum(&self, cost: impl Fn(&E::Message) -> Duration) -> Duration {
+        let mut state = self.0.lock();
+        state.queue.iter_mut().filter_map(E::as_batch).flat_map(|batch| batch.iter()).map(cost).sum()
+    }
+
+    #[inline]
+    fn replies(&self) -> Replies {
+        Replies::new(Arc::clone(&self.0))
     }
 }
 
-impl<T> Ticket<T> {
-    /// Returns the oldest batch.
-    pub(crate) fn take(mut self) -> Vec<T> {
-        self.take_once()
+impl<E: InboxEntry> Receiver<E> {
+    /// Waits for the oldest entry. Returns `None` once a stop has been [requested](Inbox::request_stop).
+    #[inline]
+    pub(crate) fn next(&self) -> impl Future<Output = Option<E>> {
+        poll_fn(|cx| self.poll_next(cx))
     }
 
-    /// Returns the oldest batch, and a view of the later ones.
-    pub(crate) fn take_with_later(mut self) -> (Vec<T>, Waiting<T>) {
-        let batches = self.0.take().unwrap_or_default();
-        let oldest = batches.lock().pop_front().unwrap_or_default();
-        (oldest, Waiting(batches))
+    /// Returns the sending side.
+    #[inline]
+    pub(crate) const fn inbox(&self) -> &Inbox<E> {
+        &self.0
     }
 
-    fn take_once(&mut self) -> Vec<T> {
-        self.0.take().and_then(|batches| batches.lock().pop_front()).unwrap_or_default()
+    #[inline]
+    fn poll_next(&self, cx: &mut Context<'_>) -> Poll<Option<E>> {
+        // Each entry uses a unit of the task's budget, as a message of a tokio channel does. Otherwise an actor whose
+        // inbox is never empty would keep its thread forever.
+        let budget = ready!(coop::poll_proceed(cx));
+
+        let mut state = self.0.0.lock();
+        if state.is_stop_requested {
+            return Poll::Ready(None);
+        }
+        if let Some(entry) = state.queue.pop_front() {
+            budget.made_progress();
+            return Poll::Ready(Some(entry));
+        }
+
+        if state.queue.capacity() > IDLE_CAPACITY {
+            state.queue = VecDeque::new();
+        }
+        state.receiver = Some(cx.waker().clone());
+        Poll::Pending
     }
 }
 
-impl<T> Waiting<T> {
-    /// Adds up the time that the items need.
-    pub(crate) fn sum(&self, cost: impl Fn(&T) -> Duration) -> Duration {
-        self.0.lock().iter().flatten().map(cost).sum()
-    }
-}
-
-impl<T> Drop for Ticket<T> {
+impl<E: InboxEntry> Drop for Receiver<E> {
     fn drop(&mut self) {
-        self.take_once();
+        let mut state = self.0.0.lock();
+        state.is_closed = true;
+        state.receiver = None;
+        let unhandled = std::mem::take(&mut state.queue);
+
+        // A dropped call writes its error into its reply slot, which needs this lock.
+        drop(state);
+        drop(unhandled);
     }
 }
 
-impl<T, M> Clone for Inbox<T, M> {
+#[inline]
+fn last_batch<'a, E: InboxEntry>(state: &'a mut Locked<'_, E>) -> Option<&'a mut Vec<E::Message>> {
+    state.queue.back_mut()?.as_batch()
+}
+
+/// Messages are large, so this reserves the memory first and then creates the message in its final place.
+#[inline(always)]
+fn push_message<E: InboxEntry>(
+    mut state: Locked<'_, E>,
+    create: impl FnOnce() -> E::Message,
+) -> Undelivered<E> {
+    let mut new_batch = Vec::new();
+    let batch = match last_batch(&mut state) {
+        Some(last) if last.len() < BATCH_LEN_MAX => {
+            if last.len() == last.capacity() {
+                // Larger steps avoid a copy of the batch at each doubling.
+                last.reserve(BATCH_LEN_MAX / 4);
+            }
+            last
+        }
+        _ => {
+            new_batch = Vec::with_capacity(1);
+            &mut new_batch
+        }
+    };
+    batch.extend(std::iter::once_with(create));
+
+    // An actor doesn't wait while a batch is queued, so only a new batch has to wake it.
+    if new_batch.is_empty() {
+        return Undelivered { entry: None };
+    }
+    push_entry(state, E::from_batch(new_batch))
+}
+
+#[inline]
+fn push_entry<E>(mut state: Locked<'_, E>, entry: E) -> Undelivered<E> {
+    if state.is_closed {
+        return Undelivered { entry: Some(Box::new(entry)) };
+    }
+    state.queue.push_back(entry);
+    wake_receiver(state);
+    Undelivered { entry: None }
+}
+
+#[inline]
+fn wake_receiver<E>(mut state: Locked<'_, E>) {
+    let receiver = state.receiver.take();
+    // The actor may start on another thread immediately, and needs the lock there.
+    drop(state);
+    if let Some(receiver) = receiver {
+        receiver.wake();
+    }
+}
+
+impl<E> Clone for Inbox<E> {
     fn clone(&self) -> Self {
-        Self { batches: Arc::clone(&self.batches), actor: self.actor.clone(), wrap: self.wrap }
+        Self(Arc::clone(&self.0))
     }
 }
 
-impl<T, M> fmt::Debug for Inbox<T, M> {
+impl<E> fmt::Debug for Inbox<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Inbox")
     }
 }
 
-impl<T> fmt::Debug for Ticket<T> {
+impl<E: InboxEntry> fmt::Debug for Receiver<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Ticket")
+        f.write_str("Receiver")
     }
 }

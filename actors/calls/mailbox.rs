@@ -6,9 +6,10 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
-use tumen_core::partitions::request::MessageId;
+use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::ActorName;
 
+use super::delivery::Delivery;
 use crate::overload::backlog::Backlog;
 use crate::overload::queue_budget::{Entry, QueueLoad, queued_size};
 use crate::supervision::{Overseer, Watched};
@@ -113,6 +114,26 @@ impl Mailbox {
         if let Some(owner) = self.owner() {
             overseer.record_overload(&owner);
         }
+    }
+}
+
+impl MailboxPlace {
+    /// Gives this place to its message, or rejects a call to which the actor can't reply in time.
+    #[inline(always)]
+    pub(crate) fn admit(self, delivery: &mut Delivery, overseer: &Overseer) -> Result<(), CallError> {
+        delivery.unwrap_header()?;
+
+        let mailbox = &self.mailbox;
+        if let Some(backlog) = mailbox.backlog()
+            && let Err(rejection) = delivery.enter(backlog, delivery.message, || mailbox.sheds(overseer))
+        {
+            mailbox.record_overload(overseer);
+            mailbox.count_refusal(delivery.message, overseer);
+            return Err(rejection);
+        }
+
+        delivery.place = Some(self);
+        Ok(())
     }
 }
 

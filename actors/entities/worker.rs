@@ -10,15 +10,16 @@ use tumen_core::partitions::entry::KindIndex;
 use super::host::{EntityHost, Now, Partition};
 use super::partition::records::Records;
 use super::partition::store::EntityStore;
-use crate::alarm::Alarm;
+
 use crate::calls::WorkerInfo;
 use crate::cluster::LeaseGuard;
 use crate::partitions::Router;
-use crate::partitions::worker_table::PartitionWorkerMsg;
+use crate::partitions::worker_table::{PartitionWorkerMsg, ServeInbox, WorkerReceiver};
 use crate::replication::Replication;
 use crate::replication::WorkerLog;
 
 pub(crate) struct EntityWorker {
+    pub(crate) receiver: WorkerReceiver,
     /// Number of messages in its mailbox and in the queues of its entities.
     pub(crate) waiting: Arc<AtomicUsize>,
     pub(crate) lease_guard: LeaseGuard,
@@ -38,7 +39,7 @@ pub(crate) struct EntityWorkerState {
 
 #[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for EntityWorker {
-    type Msg = PartitionWorkerMsg;
+    type Msg = ServeInbox;
     type State = EntityWorkerState;
     type Arguments = WorkerInfo;
 
@@ -55,9 +56,32 @@ impl Actor for EntityWorker {
 
     async fn handle(
         &self,
-        myself: ActorRef<Self::Msg>,
-        message: Self::Msg,
+        _: ActorRef<Self::Msg>,
+        ServeInbox: Self::Msg,
         state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
+        while let Some(message) = self.receiver.next().await {
+            self.handle_message(message, state).await?;
+        }
+        Ok(())
+    }
+
+    async fn post_stop(
+        &self,
+        _: ActorRef<Self::Msg>,
+        state: &mut Self::State,
+    ) -> Result<(), ActorProcessingErr> {
+        // ractor passes the state to the supervisor. The waiting callers must not depend on that.
+        state.host = None;
+        Ok(())
+    }
+}
+
+impl EntityWorker {
+    async fn handle_message(
+        &self,
+        message: PartitionWorkerMsg,
+        state: &mut EntityWorkerState,
     ) -> Result<(), ActorProcessingErr> {
         match (message, &mut state.host) {
             (PartitionWorkerMsg::AssignSlot(slot), host) => {
@@ -75,10 +99,10 @@ impl Actor for EntityWorker {
                     router: self.router.clone(),
                     active_len_max: self.replication.memory_budget().active(),
                 };
-                let alarm = Alarm::new(myself, || PartitionWorkerMsg::Alarm);
+                let alarm = self.receiver.alarm();
                 *host = Some(EntityHost::new(partition, Arc::clone(&self.waiting), alarm));
             }
-            (PartitionWorkerMsg::Deliver(ticket), Some(host)) => host.handle_batch(ticket.take()),
+            (PartitionWorkerMsg::Deliver(batch), Some(host)) => host.handle_batch(batch),
             (PartitionWorkerMsg::Alarm, Some(host)) => host.handle_alarm(),
             (PartitionWorkerMsg::Finish(done), Some(host)) => host.handle_finish(done),
             // No `on_deactivate` runs during a restore, because it could overwrite restored data.
@@ -100,16 +124,6 @@ impl Actor for EntityWorker {
         if state.log.must_wait() {
             state.log.wait_for_credit().await;
         }
-        Ok(())
-    }
-
-    async fn post_stop(
-        &self,
-        _: ActorRef<Self::Msg>,
-        state: &mut Self::State,
-    ) -> Result<(), ActorProcessingErr> {
-        // ractor passes the state to the supervisor. The waiting callers must not depend on that.
-        state.host = None;
         Ok(())
     }
 }

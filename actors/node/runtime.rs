@@ -497,6 +497,7 @@ impl Runtime {
             lifecycle.close_workers();
             lifecycle.end_tasks();
             lifecycle.kill_actors();
+            self.names().kill_children();
             self.parts.runtime.replication.stop();
             self.parts.raft.stop().await;
             self.parts.members.sessions().close();

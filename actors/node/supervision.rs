@@ -224,8 +224,9 @@ async fn start_manager(
         listener: Arc::new(NodeEnvironment::new(&parts)),
         progress: runtime.progress.clone(),
         replication: replication.clone(),
-        spawn_entity_worker: Box::new(move |info, kind_index, waiting, manager| {
+        spawn_entity_worker: Box::new(move |info, kind_index, receiver, waiting, manager| {
             let worker = EntityWorker {
+                receiver,
                 waiting,
                 lease_guard: lease_guard.clone(),
                 replication: replication.clone(),

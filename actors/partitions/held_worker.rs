@@ -7,7 +7,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::ids::Kind;
 use tumen_core::partitions::request::CallError;
 
-use super::worker_table::{PartitionWorkerMsg, WorkerSlot};
+use super::worker_table::{PartitionWorkerMsg, ServeInbox, WorkerReceiver, WorkerSlot};
 use crate::calls::merging;
 use crate::calls::request_counters::BatchCounters;
 
@@ -15,6 +15,7 @@ use crate::calls::request_counters::BatchCounters;
 pub(super) struct HeldWorker {
     pub(super) kind: Kind,
     pub(super) why: &'static str,
+    pub(super) receiver: WorkerReceiver,
     /// Number of messages in its mailbox.
     pub(super) waiting: Arc<AtomicUsize>,
     /// True if another replicated worker of the partition starts, and will open client sessions.
@@ -23,7 +24,7 @@ pub(super) struct HeldWorker {
 
 #[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for HeldWorker {
-    type Msg = PartitionWorkerMsg;
+    type Msg = ServeInbox;
     type State = Option<Arc<WorkerSlot>>;
     type Arguments = ();
 
@@ -34,18 +35,26 @@ impl Actor for HeldWorker {
     async fn handle(
         &self,
         _: ActorRef<Self::Msg>,
-        message: Self::Msg,
+        ServeInbox: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
+        while let Some(message) = self.receiver.next().await {
+            self.handle_message(message, state);
+        }
+        Ok(())
+    }
+}
+
+impl HeldWorker {
+    fn handle_message(&self, message: PartitionWorkerMsg, state: &mut Option<Arc<WorkerSlot>>) {
         match message {
             PartitionWorkerMsg::AssignSlot(slot) => {
                 slot.handle_started(None);
                 *state = Some(slot);
             }
-            PartitionWorkerMsg::Deliver(ticket) => {
-                let batch = ticket.take();
+            PartitionWorkerMsg::Deliver(batch) => {
                 self.waiting.fetch_sub(batch.len(), Ordering::Relaxed);
-                let Some(slot) = state else { return Ok(()) };
+                let Some(slot) = state else { return };
 
                 let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
                 for mut delivery in batch {
@@ -61,11 +70,8 @@ impl Actor for HeldWorker {
             | PartitionWorkerMsg::NodeStopping(_)
             | PartitionWorkerMsg::Alarm => {}
         }
-        Ok(())
     }
-}
 
-impl HeldWorker {
     fn refusal(&self) -> CallError {
         let Self { kind, why, .. } = self;
         CallError::Rejected(

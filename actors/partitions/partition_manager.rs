@@ -34,8 +34,8 @@ use super::manager_messages::PartitionManagerMsg;
 use super::partition_worker::PartitionWorker;
 use super::promotions::Promotions;
 use super::stop_hooks;
-use super::worker_table::{Mailbox, PartitionWorkerMsg, WorkerSlot, WorkerTable};
-use crate::calls::inbox::Inbox;
+use super::worker_table::{Mailbox, PartitionWorkerMsg, ServeInbox, WorkerReceiver, WorkerSlot, WorkerTable};
+use crate::calls::inbox;
 use crate::calls::merging;
 use crate::calls::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use crate::clock::random_u64;
@@ -48,14 +48,15 @@ use crate::watch;
 /// The task that starts a worker.
 type WorkerStart = JoinHandle<Result<JoinHandle<()>, SpawnErr>>;
 
-/// Spawns the worker that runs a partition's entities. It receives the length of its mailbox, and its supervisor.
+/// Spawns the worker that runs a partition's entities. It receives its inbox, the length of its mailbox, and its supervisor.
 type SpawnEntityWorker = Box<
     dyn Fn(
             WorkerInfo,
             KindIndex,
+            WorkerReceiver,
             Arc<AtomicUsize>,
             ActorCell,
-        ) -> Result<(ActorRef<PartitionWorkerMsg>, WorkerStart), SpawnErr>
+        ) -> Result<(ActorRef<ServeInbox>, WorkerStart), SpawnErr>
         + Send
         + Sync,
 >;
@@ -236,12 +237,14 @@ impl PartitionManager {
 
             let has_hooks = held(kind).is_none() && !kind.runs_entities();
             let needs_log = held(kind).is_none() && kind.is_replicated();
+            let (inbox, receiver) = inbox::channel();
             let spawned = match held(kind) {
                 None => self.spawn_worker(
                     myself,
                     kind,
                     index,
                     worker_info.clone(),
+                    receiver,
                     Arc::clone(&waiting),
                     &watched,
                 ),
@@ -249,6 +252,7 @@ impl PartitionManager {
                     let worker = HeldWorker {
                         kind: kind.name.clone(),
                         why,
+                        receiver,
                         waiting: Arc::clone(&waiting),
                         has_sessions,
                     };
@@ -258,6 +262,8 @@ impl PartitionManager {
 
             match spawned {
                 Ok((actor, started)) => {
+                    // If the actor has failed already, the next line reports that.
+                    drop(actor.cast(ServeInbox));
                     task::spawn(report_start_failure(myself.clone(), actor.get_id(), started));
                     workers.insert(
                         actor.get_id(),
@@ -266,7 +272,7 @@ impl PartitionManager {
                     state.by_actor.insert(actor.get_id(), partition);
                     mailboxes.push(Mailbox {
                         kind: kind.name.clone(),
-                        inbox: Inbox::new(actor.clone(), PartitionWorkerMsg::Deliver),
+                        inbox,
                         actor,
                         waiting,
                         watched,
@@ -287,7 +293,7 @@ impl PartitionManager {
             self.worker_table.request_counters().of_partition(partition),
         ));
         for worker in slot.workers() {
-            drop(worker.actor().cast(PartitionWorkerMsg::AssignSlot(Arc::clone(&slot))));
+            worker.send(PartitionWorkerMsg::AssignSlot(Arc::clone(&slot)));
         }
         self.worker_table.open(Arc::clone(&slot));
 
@@ -325,17 +331,22 @@ impl PartitionManager {
     }
 
     /// Spawns a worker without waiting for its start, so a slow one doesn't delay the others. Messages wait in its mailbox.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the caller keeps the other ends of the inbox and the counters"
+    )]
     fn spawn_worker(
         &self,
         myself: &ActorRef<PartitionManagerMsg>,
         kind: &WorkerKind,
         kind_index: KindIndex,
         info: WorkerInfo,
+        receiver: WorkerReceiver,
         waiting: Arc<AtomicUsize>,
         watched: &Watched,
-    ) -> Result<(ActorRef<PartitionWorkerMsg>, WorkerStart), SpawnErr> {
+    ) -> Result<(ActorRef<ServeInbox>, WorkerStart), SpawnErr> {
         if kind.runs_entities() {
-            return (self.spawn_entity_worker)(info, kind_index, waiting, myself.get_cell());
+            return (self.spawn_entity_worker)(info, kind_index, receiver, waiting, myself.get_cell());
         }
 
         let lease_guard = self.lease_guard.clone();
@@ -343,6 +354,7 @@ impl PartitionManager {
         let merge_counters = self.worker_table.merge_counters().clone();
         let worker = PartitionWorker {
             kind: kind.clone(),
+            receiver,
             waiting,
             lease_guard,
             replication,

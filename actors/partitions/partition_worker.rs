@@ -20,7 +20,7 @@ use tumen_core::supervision::Activity;
 
 use self::life::{AbsentWorker, Failures, Life};
 use super::manager_messages::PartitionManagerMsg;
-use super::worker_table::{PartitionWorkerMsg, WorkerSlot};
+use super::worker_table::{PartitionWorkerMsg, ServeInbox, WorkerReceiver, WorkerSlot};
 use crate::alarm::{Alarm, is_timer_due};
 use crate::call_chain;
 use crate::calls::cast_order::CastOrder;
@@ -42,6 +42,7 @@ const SUSPENDED_TIMER_CHECK_EVERY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub struct PartitionWorker {
     pub(super) kind: WorkerKind,
+    pub(super) receiver: WorkerReceiver,
     /// Number of messages in its mailbox.
     pub(super) waiting: Arc<AtomicUsize>,
     pub(super) lease_guard: LeaseGuard,
@@ -85,6 +86,18 @@ pub struct PartitionWorkerState {
 }
 
 impl PartitionWorker {
+    /// Handles the entries of the inbox until the worker has to stop.
+    async fn serve_inbox(&self, state: &mut PartitionWorkerState) -> Result<(), Failure> {
+        while let Some(message) = self.receiver.next().await {
+            self.handle_message(message, state).await?;
+
+            let due = self.next_timer(state);
+            state.alarm.set_for_timer(due, &self.lease_guard);
+        }
+        Ok(())
+    }
+
+    /// The large futures are boxed, so that an idle worker needs little memory.
     async fn handle_message(
         &self,
         message: PartitionWorkerMsg,
@@ -101,11 +114,11 @@ impl PartitionWorker {
                 slot.set_log(state.log.as_ref());
                 state.slot = Some(slot);
             }
-            PartitionWorkerMsg::Deliver(ticket) => match state.life {
+            PartitionWorkerMsg::Deliver(batch) => match state.life {
                 Life::Running { .. } | Life::Restoring => {
-                    handled = boxed_in_place(|| self.serve(state, ticket.take())).await;
+                    handled = boxed_in_place(|| self.serve(state, batch)).await;
                 }
-                Life::Pausing { .. } | Life::Starting { .. } | Life::Ended => self.hold(state, ticket.take()),
+                Life::Pausing { .. } | Life::Starting { .. } | Life::Ended => self.hold(state, batch),
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,
             PartitionWorkerMsg::Finish(done) => {
@@ -186,7 +199,7 @@ fn log_changes(worker: &mut dyn RunningWorker, log: Option<&WorkerLog>) -> Resul
 
 #[cfg_attr(feature = "async-trait", ractor::async_trait)]
 impl Actor for PartitionWorker {
-    type Msg = PartitionWorkerMsg;
+    type Msg = ServeInbox;
     type State = PartitionWorkerState;
     type Arguments = WorkerInfo;
 
@@ -202,8 +215,10 @@ impl Actor for PartitionWorker {
             }
         };
 
-        let actor = myself.clone();
-        self.watched.on_restart(move |_| drop(actor.cast(PartitionWorkerMsg::Alarm)));
+        let inbox = self.receiver.inbox().clone();
+        self.watched.on_restart(move |_| {
+            inbox.send(PartitionWorkerMsg::Alarm);
+        });
 
         let now = Instant::now();
         Ok(PartitionWorkerState {
@@ -223,22 +238,17 @@ impl Actor for PartitionWorker {
             slot: None,
             log,
             cast_order: CastOrder::default(),
-            alarm: Alarm::new(myself, || PartitionWorkerMsg::Alarm),
+            alarm: self.receiver.alarm(),
         })
     }
 
     async fn handle(
         &self,
         _: ActorRef<Self::Msg>,
-        message: Self::Msg,
+        ServeInbox: Self::Msg,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        // ractor copies this future twice for each message, so its large parts are boxed.
-        call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.handle_message(message, state)))
-            .await?;
-        let due = self.next_timer(state);
-        state.alarm.set_for_timer(due, &self.lease_guard);
-        Ok(())
+        Ok(call_chain::scope(state.label.clone(), CallChain::EMPTY, pin!(self.serve_inbox(state))).await?)
     }
 
     async fn post_stop(

@@ -79,8 +79,7 @@ pub(super) async fn stop_actors(slot: &WorkerSlot) -> bool {
     let stops = slot.workers().iter().map(|worker| async move {
         let hooks = if slot.waits_for_log(worker) { Duration::ZERO } else { stop_limit(worker) };
         // The first call also fails for an actor that has already stopped.
-        worker.actor().stop_and_wait(None, Some(hooks + MARGIN)).await.is_ok()
-            || worker.actor().kill_and_wait(Some(MARGIN)).await.is_ok()
+        worker.stop_and_wait(hooks + MARGIN).await || worker.actor.kill_and_wait(Some(MARGIN)).await.is_ok()
     });
     task::join_all(stops).await.into_iter().all(|has_ended| has_ended)
 }
@@ -183,13 +182,13 @@ async fn take_step(worker: &Mailbox, step: fn(oneshot::Sender<()>) -> PartitionW
 fn notify(worker: &Mailbox, step: fn(oneshot::Sender<()>) -> PartitionWorkerMsg) -> oneshot::Receiver<()> {
     let (done, ended) = oneshot::channel();
     // A worker that just stopped has nothing to do.
-    drop(worker.actor().cast(step(done)));
+    worker.send(step(done));
     ended
 }
 
 fn kill(worker: &Mailbox, why: &str) {
     worker.watched().record_kill(why);
-    worker.actor().kill();
+    worker.kill();
 }
 
 /// The workers that read their mailboxes. The others have run none of the application's code.

@@ -26,9 +26,11 @@ use tumen_core::supervision::ActorName;
 
 use super::backup::Cuts;
 use super::promotions::Promotions;
+use crate::alarm::Alarm;
 use crate::calls::delivery::Delivery;
-use crate::calls::inbox::{Inbox, Ticket};
+use crate::calls::inbox::{Inbox, InboxEntry, Receiver};
 use crate::calls::invariant_monitor::InvariantMonitor;
+use crate::calls::local_reply::LocalReply;
 use crate::calls::merging::{self, MergeCounters};
 use crate::calls::request_counters::{PartitionCounters, RequestCounters};
 use crate::cluster::lease_guard::LeaseGuard;
@@ -54,11 +56,11 @@ pub(crate) struct ReleaseRequest {
     pub(crate) at: Instant,
 }
 
-/// Messages of a worker's actor.
+/// The entries of a worker's inbox.
 #[derive(Debug)]
 pub enum PartitionWorkerMsg {
     /// The next batch of messages. Each receives exactly one answer.
-    Deliver(Ticket<Delivery>),
+    Deliver(Vec<Delivery>),
     /// The worker slot under which the worker replies. This is always the first message.
     AssignSlot(Arc<WorkerSlot>),
     /// The partition is about to stop, and the stop signal is raised. The worker drops the channel once its running handlers
@@ -73,7 +75,39 @@ pub enum PartitionWorkerMsg {
     Alarm,
 }
 
-impl ractor::Message for PartitionWorkerMsg {}
+impl InboxEntry for PartitionWorkerMsg {
+    type Message = Delivery;
+
+    #[inline]
+    fn from_batch(batch: Vec<Delivery>) -> Self {
+        Self::Deliver(batch)
+    }
+
+    #[inline]
+    fn as_batch(&mut self) -> Option<&mut Vec<Delivery>> {
+        if let Self::Deliver(batch) = self { Some(batch) } else { None }
+    }
+}
+
+/// The only ractor message of a worker's actor. Its handler serves the worker's inbox until the worker has to stop, because a
+/// ractor message for each batch would cost more than a short handler.
+#[derive(Debug)]
+pub struct ServeInbox;
+
+impl ractor::Message for ServeInbox {}
+
+/// The worker's side of its inbox.
+pub(crate) type WorkerReceiver = Receiver<PartitionWorkerMsg>;
+
+impl WorkerReceiver {
+    /// Creates the alarm of the worker.
+    pub(crate) fn alarm(&self) -> Alarm {
+        let inbox = self.inbox().clone();
+        Alarm::with(move || {
+            inbox.send(PartitionWorkerMsg::Alarm);
+        })
+    }
+}
 
 /// The worker slot: the place of a partition's workers on this node under one epoch, with one worker of each kind.
 #[derive(Debug)]
@@ -102,8 +136,8 @@ pub struct WorkerSlot {
 pub struct Mailbox {
     /// Kind of the worker: the `id` of `<partition, epoch, id>`.
     pub kind: Kind,
-    pub(super) actor: ActorRef<PartitionWorkerMsg>,
-    pub(super) inbox: Inbox<Delivery, PartitionWorkerMsg>,
+    pub(super) actor: ActorRef<ServeInbox>,
+    pub(super) inbox: Inbox<PartitionWorkerMsg>,
     /// Shared with the worker, which subtracts the messages that it takes out.
     pub(super) waiting: Arc<AtomicUsize>,
     /// `None` for a name directory, whose messages need no room.
@@ -125,28 +159,62 @@ impl Mailbox {
         self.waiting.load(Ordering::Relaxed)
     }
 
-    /// The worker's actor.
-    pub const fn actor(&self) -> &ActorRef<PartitionWorkerMsg> {
-        &self.actor
+    /// Sends a command to the worker, behind its queued messages. A worker that has exited drops the command.
+    pub(super) fn send(&self, command: PartitionWorkerMsg) {
+        self.inbox.send(command);
     }
 
-    /// Sends one delivery to the worker, or refuses it.
+    /// Stops the worker after its present batch, and waits for its hooks. Returns false if that took longer than `within`,
+    /// or if the worker had already exited.
+    pub(super) async fn stop_and_wait(&self, within: Duration) -> bool {
+        // ractor reads its stop request only once the worker has returned from `ServeInbox`.
+        self.inbox.request_stop();
+        self.actor.stop_and_wait(None, Some(within)).await.is_ok()
+    }
+
+    /// Aborts the worker without running its hooks.
+    pub(super) fn kill(&self) {
+        self.actor.kill();
+        // A busy worker would otherwise handle further batches before ractor sees the signal.
+        self.inbox.request_stop();
+    }
+
+    /// Sends one delivery to the worker, or rejects it.
     #[inline(always)]
     pub(super) fn deliver_one(&self, mut delivery: Delivery) {
+        if !self.reserve_for(&mut delivery) {
+            return delivery.reply_in_place(Err(CallError::Overloaded));
+        }
+        drop(self.inbox.put_one(delivery));
+    }
+
+    /// Sends an [unsent](Delivery::unsent) call to the worker, or rejects it.
+    #[inline(always)]
+    pub(super) fn call(&self, mut delivery: Delivery) -> LocalReply {
+        if !self.reserve_for(&mut delivery) {
+            return delivery.reject(CallError::Overloaded);
+        }
+        LocalReply::of_inbox(self.inbox.call(|sender| delivery.replying_to(sender)))
+    }
+
+    /// Counts a delivery as queued. Returns false if the worker has no capacity or no time for it.
+    #[inline(always)]
+    fn reserve_for(&self, delivery: &mut Delivery) -> bool {
         let ahead = self.waiting();
-        // A cast of this node counts in its line.
+        // A cast from this node already counts in its sender's queue.
         let needs_room = delivery.needs_room(ahead) && !delivery.is_cast();
-        if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(&mut delivery)) {
+        if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(delivery)) {
             self.watched.record_overload();
             delivery.count_refusal(&self.watched);
-            return delivery.reply_in_place(Err(CallError::Overloaded));
+            return false;
         }
-        if delivery.must_enter(self.watched.backlog()) && !self.admits(&mut delivery) {
+        if delivery.must_enter(self.watched.backlog()) && !self.admits(delivery) {
             delivery.count_refusal(&self.watched);
-            return delivery.reply_in_place(Err(CallError::Overloaded));
+            return false;
         }
+
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        drop(self.inbox.put_one(delivery));
+        true
     }
 
     /// Sends deliveries that arrived together to the worker. Returns those for which it has no room or no time.
@@ -468,8 +536,7 @@ impl WorkerTable {
     /// Makes all workers check whether they may run.
     pub(crate) fn wake_workers(&self) {
         for slot in self.slots() {
-            // A worker that just stopped has nothing to check.
-            slot.workers.iter().for_each(|worker| drop(worker.actor.cast(PartitionWorkerMsg::Alarm)));
+            slot.workers.iter().for_each(|worker| worker.send(PartitionWorkerMsg::Alarm));
         }
     }
 

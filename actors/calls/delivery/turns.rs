@@ -22,7 +22,7 @@ use tumen_core::partitions::request::{CallError, MessageId};
 pub(crate) use self::running::{Handlers, Permission};
 use super::Delivery;
 use crate::caller::Caller;
-use crate::calls::inbox::release_receiver;
+use crate::calls::cast_bursts::release_receiver;
 use crate::overload::backlog::{Backlog, LONG_FROM};
 use crate::overload::gate::{Claim, Gate};
 use crate::overload::limits::{LimitedMethod, Watch};

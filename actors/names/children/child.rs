@@ -19,7 +19,7 @@ use tumen_core::names::{FencingToken, Name, Specification};
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::supervision::{ActorName, Restart, Supervision};
 
-pub(crate) use self::actor::{Arrival, ChildActor, ChildInbox, ChildMsg};
+pub(crate) use self::actor::{Arrival, ChildActor, ChildExit, ChildInbox, ChildMsg};
 pub(crate) use self::control::{ChildControl, NodeDeadline, Outcome};
 use crate::calls::kept_reply::KeptReply;
 use crate::supervision::{Failure, StopSignal};

@@ -10,6 +10,7 @@
 //! The record of running children (`RunningChildren`) belongs to the node, so a restarted supervisor still knows its
 //! commands. The children themselves end with the supervisor, and their directories start them again.
 
+mod child_tasks;
 mod offers;
 mod strays;
 
@@ -18,10 +19,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+
 use tokio::time::Instant;
+
 use tumen_core::SortedMap;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, PartitionId};
@@ -32,15 +34,16 @@ use tumen_core::names::{Name, Reason, Specification, directory_of};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::supervision::Exit;
 
+use self::child_tasks::ChildTasks;
 use super::child::{
-    ChildActor, ChildControl, ChildFactory, ChildKinds, ChildMsg, ChildStartInfo, NodeDeadline, Outcome,
-    actor_name,
+    ChildActor, ChildControl, ChildFactory, ChildInbox, ChildKinds, ChildMsg, ChildStartInfo, NodeDeadline,
+    Outcome, actor_name,
 };
 use super::child_reports::ReportSender;
 use super::directory_agent::{DirectoryAgent, SupervisionContext};
 use super::supervision_link::{DirectoryAgentMsg, DistributedSupervisorMsg, SupervisionLink};
 use crate::actor_port::ActorPort;
-use crate::calls::inbox::Inbox;
+use crate::calls::inbox;
 use crate::names::registry::local_actors::{LocalActor, LocalActors};
 use crate::names::registry::pending_reclaims::PendingReclaims;
 use crate::supervision::StopSignal;
@@ -75,10 +78,12 @@ struct SupervisorParts {
     /// True if each side of a network partition keeps serving.
     each_side_serves: bool,
     node_deadline: NodeDeadline,
+    /// The children of the supervisor's present run.
+    child_tasks: Mutex<ChildTasks>,
 }
 
 struct Instance {
-    child: ActorRef<ChildMsg>,
+    inbox: ChildInbox,
     /// Number of the child's actor on this boot of the node.
     actor: u64,
     control: Arc<ChildControl>,
@@ -90,7 +95,7 @@ impl Instance {
     fn stop(&self, moves: bool) {
         self.control.order_stop(moves);
         // A child that just ended drops the message.
-        drop(self.child.cast(ChildMsg::Stop { moves }));
+        self.inbox.send(ChildMsg::Stop { moves });
     }
 
     fn take_outcome(&self) -> Outcome {
@@ -107,7 +112,9 @@ struct Agent {
 pub struct DistributedSupervisorState {
     snapshot: Option<Arc<Snapshot>>,
     instances: SortedMap<InstanceId, Instance>,
-    by_actor: SortedMap<ActorId, InstanceId>,
+    by_actor: SortedMap<u64, InstanceId>,
+    child_tasks: ChildTasks,
+
     agents: SortedMap<PartitionId, Agent>,
     /// Instances that lacked their claim at the last check.
     suspects: BTreeSet<InstanceId>,
@@ -117,10 +124,10 @@ pub struct DistributedSupervisorState {
     is_node_stopping: bool,
 }
 
-/// ractor links a child only once it has started. One that is still starting would outlive its supervisor.
+/// The children must not outlive a supervisor that crashes or is killed.
 impl Drop for DistributedSupervisorState {
     fn drop(&mut self) {
-        self.instances.values().for_each(|instance| instance.child.kill());
+        self.child_tasks.abort_all();
     }
 }
 
@@ -148,6 +155,7 @@ impl DistributedSupervisor {
             on_applied,
             each_side_serves,
             node_deadline: NodeDeadline::default(),
+            child_tasks: Mutex::default(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -160,6 +168,11 @@ impl DistributedSupervisor {
     /// This node stops. Children that stop from now on end before `until`.
     pub(crate) fn set_node_deadline(&self, until: Instant) {
         self.shared.node_deadline.set(until);
+    }
+
+    /// Aborts all children of this node immediately, so that none of their hooks runs.
+    pub(crate) fn kill_children(&self) {
+        self.shared.child_tasks.lock().abort_all();
     }
 
     /// Number of children that run here, and of the singletons among them.
@@ -201,7 +214,7 @@ impl DistributedSupervisor {
     }
 
     /// Reports a child's start together with those of the children that start at the same time.
-    fn handle_started(&self, myself: &Myself, state: &mut DistributedSupervisorState, actor: ActorId) {
+    fn handle_started(&self, myself: &Myself, state: &mut DistributedSupervisorState, actor: u64) {
         let Some(instance) = state.by_actor.get(&actor).copied() else { return };
         let Some(running) = state.instances.get(&instance) else { return };
         let effects = self.with_children(|children| children.handle_started(instance, running.actor));
@@ -297,7 +310,9 @@ impl DistributedSupervisor {
         let epoch = self.with_children(|children| children.epoch_of(instance.directory));
         let gate = self.shared.link.start_gate.clone();
         let kind = spec.kind.clone();
+        let (inbox, receiver) = inbox::channel();
         let child = ChildActor {
+            inbox: inbox.clone(),
             gate,
             kind,
             tasks: tasks.clone(),
@@ -311,28 +326,18 @@ impl DistributedSupervisor {
         };
         let actor = start_info.actor;
 
-        // The start takes this lock first. So the child is a local actor before it can join a group.
-        let before_start = control.outcome.lock();
-        // `spawn_linked_instant` doesn't wait for the start, so a slow child doesn't delay the others.
-        match ractor::ActorRuntime::spawn_linked_instant(None, child, start_info, myself.get_cell()) {
-            Ok((child, started)) => {
-                let woken = child.clone();
-                control.watched.on_restart(move |_| drop(woken.cast(ChildMsg::Alarm)));
+        let woken = inbox.clone();
+        control.watched.on_restart(move |_| {
+            woken.send(ChildMsg::Alarm);
+        });
 
-                let inbox = Inbox::new(child.clone(), ChildMsg::Deliver);
-                let local = LocalActor::of_child(inbox, self.shared.context.clock.unix());
-                self.shared.actors.add(actor, local.watched_by(&control.watched));
-                drop(before_start);
+        // The child becomes a local actor before its task runs, because its start may join a group.
+        let local = LocalActor::of_child(inbox.clone(), self.shared.context.clock.unix());
+        self.shared.actors.add(actor, local.watched_by(&control.watched));
+        state.child_tasks.spawn(myself, instance, child, receiver, start_info);
 
-                state.by_actor.insert(child.get_id(), instance);
-                state.instances.insert(instance, Instance { child, actor, control, name, tasks });
-                task::spawn(report_not_started(myself.clone(), instance, started));
-            }
-            Err(error) => {
-                let why = ChildStartError::Failed(error.to_string());
-                drop(myself.cast(DistributedSupervisorMsg::StartFailed(instance, why)));
-            }
-        }
+        state.by_actor.insert(actor, instance);
+        state.instances.insert(instance, Instance { inbox, actor, control, name, tasks });
     }
 
     fn remove_instance(
@@ -342,7 +347,7 @@ impl DistributedSupervisor {
         why: Reason,
     ) -> Option<Instance> {
         let running = state.instances.remove(&instance)?;
-        state.by_actor.remove(&running.child.get_id());
+        state.by_actor.remove(&running.actor);
         self.shared.actors.remove(running.actor, why);
         Some(running)
     }
@@ -394,9 +399,7 @@ impl DistributedSupervisor {
             why => Reason::StartFailed(why.to_string()),
         };
 
-        if let Some(running) = self.remove_instance(state, instance, reason) {
-            running.child.kill();
-        }
+        self.remove_instance(state, instance, reason);
 
         let effects = self.with_children(|children| match outcome.is_restarted {
             true => children.handle_restarted(instance, outcome.handed),
@@ -414,30 +417,32 @@ impl DistributedSupervisor {
         }
     }
 
-    fn handle_ended(
+    fn handle_exited(&self, myself: &Myself, state: &mut DistributedSupervisorState, actor: u64, exit: Exit) {
+        let Some(instance) = state.by_actor.get(&actor).copied() else { return };
+        let reason = match &exit {
+            Exit::Normal => Reason::Normal,
+            Exit::Failed(why) => Reason::Crashed(why.clone()),
+        };
+        let running = self.remove_instance(state, instance, reason);
+
+        let Outcome { handed, is_restarted, is_refused, .. } =
+            running.map(|it| it.take_outcome()).unwrap_or_default();
+        let effects = self.with_children(|children| match exit {
+            _ if is_restarted => children.handle_restarted(instance, handed),
+            Exit::Failed(why) if is_refused => children.handle_refused(instance, why, handed),
+            // Even empty data is reported. An older primary would otherwise keep the data of an earlier move.
+            exit => children.handle_ended(instance, exit, Some(handed)),
+        });
+        self.perform(myself, state, effects);
+    }
+
+    fn handle_agent_exited(
         &self,
         myself: &Myself,
         state: &mut DistributedSupervisorState,
         actor: ActorId,
         exit: Exit,
     ) {
-        if let Some(instance) = state.by_actor.get(&actor).copied() {
-            let why = match &exit {
-                Exit::Normal => Reason::Normal,
-                Exit::Failed(why) => Reason::Crashed(why.clone()),
-            };
-            let running = self.remove_instance(state, instance, why);
-            let Outcome { handed, is_restarted, is_refused, .. } =
-                running.map(|it| it.take_outcome()).unwrap_or_default();
-            let effects = self.with_children(|children| match exit {
-                _ if is_restarted => children.handle_restarted(instance, handed),
-                Exit::Failed(why) if is_refused => children.handle_refused(instance, why, handed),
-                // Even empty data is reported. An older primary would otherwise keep that of an earlier move.
-                exit => children.handle_ended(instance, exit, Some(handed)),
-            });
-            return self.perform(myself, state, effects);
-        }
-
         let agent = state.agents.iter().find(|(_, agent)| agent.actor.get_id() == actor);
         if let Some(directory) = agent.map(|(directory, _)| *directory) {
             if let Exit::Failed(why) = exit {
@@ -518,7 +523,7 @@ impl DistributedSupervisor {
         let mut carry_out = |effect: &Effect| {
             let Effect::Renumber { from, to } = effect else { return false };
             if let Some(running) = state.instances.remove(from) {
-                state.by_actor.insert(running.child.get_id(), *to);
+                state.by_actor.insert(running.actor, *to);
                 state.instances.insert(*to, running);
             }
             true
@@ -605,32 +610,18 @@ impl DistributedSupervisor {
 /// order might not be started again, but one whose node has gone is.
 fn stop_unreported(state: &mut DistributedSupervisorState, done: oneshot::Sender<()>) {
     state.is_node_stopping = true;
-    let children: Vec<_> = state.instances.values().map(|running| running.child.clone()).collect();
+
     // A child that is stopping already still reports the data that it hands over.
     for running in state.instances.values().filter(|running| !running.control.is_stopping()) {
-        state.by_actor.remove(&running.child.get_id());
+        state.by_actor.remove(&running.actor);
         running.stop(false);
     }
+
+    let child_tasks = state.child_tasks.clone();
     task::spawn(async move {
-        task::join_all(children.iter().map(|child| child.wait(None))).await;
+        child_tasks.wait_for_exits().await;
         drop(done);
     });
-}
-
-/// Waits until a child has started, and reports to its supervisor if that failed.
-async fn report_not_started<T>(
-    supervisor: Myself,
-    instance: InstanceId,
-    started: JoinHandle<Result<T, SpawnErr>>,
-) {
-    let text = match started.await {
-        Ok(Ok(_)) => return,
-        Ok(Err(error)) => error.to_string(),
-        Err(error) => error.to_string(),
-    };
-    let why = ChildStartError::Failed(text);
-    // The supervisor may have ended by now.
-    drop(supervisor.cast(DistributedSupervisorMsg::StartFailed(instance, why)));
 }
 
 #[cfg_attr(feature = "async-trait", ractor::async_trait)]
@@ -652,11 +643,13 @@ impl Actor for DistributedSupervisor {
             snapshot: None,
             instances: SortedMap::new(),
             by_actor: SortedMap::new(),
+            child_tasks: ChildTasks::default(),
             agents: SortedMap::new(),
             reports: SortedMap::new(),
             is_node_stopping: false,
         };
         self.shared.link.agents.clear();
+        *self.shared.child_tasks.lock() = state.child_tasks.clone();
 
         // The children of a former run of this actor ended with it.
         let failed = Exit::Failed("the supervisor failed".into());
@@ -694,6 +687,10 @@ impl Actor for DistributedSupervisor {
             }
             DistributedSupervisorMsg::CheckConflicts => self.end_outdated_children(&myself, state),
             DistributedSupervisorMsg::Commands(batch) => self.handle_commands(&myself, state, batch),
+            DistributedSupervisorMsg::ChildStarted(actor) => self.handle_started(&myself, state, actor),
+            DistributedSupervisorMsg::ChildExited(actor, exit) => {
+                self.handle_exited(&myself, state, actor, exit)
+            }
             DistributedSupervisorMsg::StartFailed(instance, why) => {
                 self.handle_start_failed(&myself, state, instance, why);
             }
@@ -713,6 +710,12 @@ impl Actor for DistributedSupervisor {
         Ok(())
     }
 
+    async fn post_stop(&self, _: Myself, state: &mut Self::State) -> Result<(), ActorProcessingErr> {
+        // ractor passes the state on to the node's supervisor, which may drop it much later.
+        state.child_tasks.abort_all();
+        Ok(())
+    }
+
     async fn handle_supervisor_evt(
         &self,
         myself: Myself,
@@ -720,18 +723,19 @@ impl Actor for DistributedSupervisor {
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorStarted(actor) => self.handle_started(&myself, state, actor.get_id()),
             SupervisionEvent::ActorFailed(actor, why) => {
-                self.handle_ended(&myself, state, actor.get_id(), Exit::Failed(why.to_string()));
+                self.handle_agent_exited(&myself, state, actor.get_id(), Exit::Failed(why.to_string()));
             }
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
                 let exit = match reason.as_deref() {
                     Some(why @ ("killed" | "actor_task_cancelled")) => Exit::Failed(format!("it was {why}")),
                     Some(_) | None => Exit::Normal,
                 };
-                self.handle_ended(&myself, state, actor.get_id(), exit);
+                self.handle_agent_exited(&myself, state, actor.get_id(), exit);
             }
-            SupervisionEvent::ProcessGroupChanged(_) | SupervisionEvent::PidLifecycleEvent(_) => {}
+            SupervisionEvent::ActorStarted(_)
+            | SupervisionEvent::ProcessGroupChanged(_)
+            | SupervisionEvent::PidLifecycleEvent(_) => {}
         }
         Ok(())
     }

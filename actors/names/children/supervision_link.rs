@@ -26,6 +26,7 @@ use tumen_core::names::children::planner::MoveOrder;
 use tumen_core::names::children::running_children::{ChildStartError, CommandBatch, InstanceId, NodeReport};
 use tumen_core::names::registry::directory::Change;
 use tumen_core::names::{ChildStatus, FencingToken, Name, Reason, directory_of};
+use tumen_core::supervision::Exit;
 
 use super::start_gate::{StartGate, Urgency};
 use crate::actor_port::ActorPort;
@@ -89,7 +90,11 @@ pub enum DistributedSupervisorMsg {
     CheckConflicts,
     /// A directory's primary sent commands.
     Commands(CommandBatch),
-    /// A child did not start. ractor sends a supervisor no event for a child that ends before it has started.
+    /// The child with this actor number has started.
+    ChildStarted(u64),
+    /// The child with this actor number had started, and has now exited.
+    ChildExited(u64, Exit),
+    /// A child did not start.
     StartFailed(InstanceId, ChildStartError),
     /// Check that the directories have each instance that runs here.
     CheckInstances,

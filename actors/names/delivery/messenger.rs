@@ -63,7 +63,7 @@ use crate::cluster::LeaseGuard;
 use crate::names::children::child::actor_name;
 use crate::names::children::supervision_link::SupervisionLink;
 use crate::names::failure::NameFailure;
-use crate::names::registry::local_actors::LocalActors;
+use crate::names::registry::local_actors::{LocalActors, MailboxPermit};
 use crate::names::registry::pending_reclaims::PendingReclaims;
 use crate::names::registry::table::NameTable;
 use crate::opaque::Opaque;
@@ -500,17 +500,15 @@ impl Messenger {
     ) -> Reply {
         check_len(&body)?;
         if holder.node == self.shared.me {
-            let (to, outcome) = oneshot::channel();
             // The block keeps the delivery out of the future.
-            {
-                let mut delivery = Delivery::local(message, body, deadline.instant(), None, to);
+            let mut reply = {
+                let mut delivery = Delivery::unsent(message, body, deadline.instant());
                 delivery.callers = callers.clone();
                 delivery.call_id = id;
                 delivery.arrived_at = Some(deadline.begun_at());
-                self.deliver(holder.actor, Entry::Receive, delivery);
-            }
-            let mut reply = LocalReply::new(outcome);
-            return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.into_reply();
+                self.call_here(holder.actor, delivery)
+            };
+            return poll_fn(|cx| reply.poll(timer, deadline, cx)).await.outcome.into_reply();
         }
 
         let (mut message, mut body) = self.shared.router.with_chain(callers, message, body);
@@ -567,22 +565,35 @@ impl Messenger {
     }
 
     fn deliver(&self, actor: u64, entry: Entry, mut delivery: Delivery) {
-        let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
-        match self.shared.actors.admit(actor, deadline, entry, delivery.body.len(), &self.shared.lease_guard)
-        {
-            Ok(admission) => admission.deliver(delivery, self.shared.lease_guard.overseer()),
-            Err(why) => {
-                // A cast counts where it is sent, because its sender may keep it.
-                if why == CallError::Overloaded && !delivery.is_cast() && delivery.unwrap_header().is_ok() {
-                    self.shared.actors.count_refusal(
-                        actor,
-                        delivery.message,
-                        self.shared.lease_guard.overseer(),
-                    );
-                }
-                delivery.reply_in_place(Err(why));
-            }
+        match self.admit(actor, entry, &mut delivery) {
+            Ok(permit) => permit.deliver(delivery, self.shared.lease_guard.overseer()),
+            Err(error) => delivery.reply_in_place(Err(error)),
         }
+    }
+
+    #[inline]
+    fn call_here(&self, actor: u64, mut delivery: Delivery) -> LocalReply {
+        match self.admit(actor, Entry::Receive, &mut delivery) {
+            Ok(permit) => permit.call(delivery, self.shared.lease_guard.overseer()),
+            Err(error) => delivery.reject(error),
+        }
+    }
+
+    /// Reserves a place in the mailbox of an actor on this node.
+    #[inline]
+    fn admit(&self, actor: u64, entry: Entry, delivery: &mut Delivery) -> Result<MailboxPermit, CallError> {
+        let MessengerParts { actors, lease_guard, .. }: &MessengerParts = &self.shared;
+        let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
+        let admitted = actors.admit(actor, deadline, entry, delivery.body.len(), lease_guard);
+
+        // A rejected cast is counted on its sender's node, because the sender may still keep it.
+        if matches!(admitted, Err(CallError::Overloaded))
+            && !delivery.is_cast()
+            && delivery.unwrap_header().is_ok()
+        {
+            actors.count_refusal(actor, delivery.message, lease_guard.overseer());
+        }
+        admitted
     }
 
     /// Decides whether a message that returned with this reply is sent again. Otherwise the reply is final.

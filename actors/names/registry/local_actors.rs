@@ -23,6 +23,7 @@ use tumen_core::supervision::ActorName;
 
 use super::conflicts::NameLost;
 use crate::calls::delivery::Delivery;
+use crate::calls::local_reply::LocalReply;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
 use crate::names::children::child::{Arrival, ChildInbox};
@@ -51,23 +52,22 @@ type Deliver = Arc<dyn Fn(Delivery) + Send + Sync>;
 /// The way into an actor's mailbox.
 #[derive(Clone)]
 enum Entrance {
-    Child(Arc<ChildInbox>),
+    Child(ChildInbox),
     Hosted(Deliver),
 }
 
 /// One actor of this node.
-#[derive(Clone)]
 pub(crate) struct LocalActor {
     entrance: Entrance,
     mailbox: Arc<Mailbox>,
     /// Names that it holds or is claiming.
-    names: Arc<Mutex<ClaimedNames>>,
-    /// Receives the reason when the actor ends; closed without one if the reason is unknown.
-    ended: Arc<watch::Sender<Option<Reason>>>,
+    names: Mutex<ClaimedNames>,
+    /// Receives the reason when the actor ends; closed without one if the reason is unknown. Created for the first watcher.
+    ended: OnceLock<watch::Sender<Option<Reason>>>,
     /// Time since which it is registered here.
     since: UnixMillis,
     /// Sends the names that it loses to other actors. Created for the first listener.
-    lost_names: Arc<OnceLock<broadcast::Sender<NameLost>>>,
+    lost_names: OnceLock<broadcast::Sender<NameLost>>,
     /// The user's actor, if this is a hosted one.
     cell: Option<ActorCell>,
 }
@@ -78,17 +78,17 @@ impl LocalActor {
     }
 
     pub(crate) fn of_child(inbox: ChildInbox, since: UnixMillis) -> Self {
-        Self::new(Entrance::Child(Arc::new(inbox)), since)
+        Self::new(Entrance::Child(inbox), since)
     }
 
     fn new(entrance: Entrance, since: UnixMillis) -> Self {
         Self {
             entrance,
             mailbox: Arc::default(),
-            names: Arc::default(),
-            ended: Arc::default(),
+            names: Mutex::default(),
+            ended: OnceLock::new(),
             since,
-            lost_names: Arc::default(),
+            lost_names: OnceLock::new(),
             cell: None,
         }
     }
@@ -118,23 +118,31 @@ impl MailboxPermit {
     /// Puts the message into the mailbox, or refuses a call that the actor can't answer in time.
     #[inline(always)]
     pub(crate) fn deliver(self, mut delivery: Delivery, overseer: &Overseer) {
-        if let Err(refusal) = delivery.unwrap_header() {
-            return delivery.reply_in_place(Err(refusal));
-        }
-        if let Some(backlog) = self.place.mailbox.backlog()
-            && let Err(refusal) =
-                delivery.enter(backlog, delivery.message, || self.place.mailbox.sheds(overseer))
-        {
-            self.place.mailbox.record_overload(overseer);
-            self.place.mailbox.count_refusal(delivery.message, overseer);
-            return delivery.reply_in_place(Err(refusal));
+        if let Err(rejection) = self.place.admit(&mut delivery, overseer) {
+            return delivery.reply_in_place(Err(rejection));
         }
 
-        delivery.place = Some(self.place);
         match self.entrance {
-            // A child that just stopped drops the delivery, which then answers.
+            // A child that just stopped drops the delivery, which then responds to its sender.
             Entrance::Child(inbox) => drop(inbox.put_one(Arrival::Delivery(delivery))),
             Entrance::Hosted(deliver) => deliver(delivery),
+        }
+    }
+
+    /// The same for an [unsent](Delivery::unsent) call from this node.
+    #[inline(always)]
+    pub(crate) fn call(self, mut delivery: Delivery, overseer: &Overseer) -> LocalReply {
+        if let Err(rejection) = self.place.admit(&mut delivery, overseer) {
+            return delivery.reject(rejection);
+        }
+
+        match self.entrance {
+            Entrance::Child(inbox) => inbox.call_child(delivery),
+            Entrance::Hosted(deliver) => {
+                let reply = delivery.open_channel();
+                deliver(delivery);
+                reply
+            }
         }
     }
 
@@ -205,7 +213,9 @@ impl LocalActors {
         }
         exit_reasons.push_back((actor, why.clone()));
         drop(exit_reasons);
-        local.ended.send_replace(Some(why));
+        if let Some(ended) = local.ended.get() {
+            ended.send_replace(Some(why));
+        }
         let names = std::mem::take(&mut *local.names());
         sorted(names.into_keys())
     }
@@ -216,7 +226,11 @@ impl LocalActors {
 
     /// Waits until an actor has ended and returns the reason. `None`: the actor is unknown, or ended too long ago.
     pub(crate) async fn wait_for_exit(&self, actor: u64) -> Option<Reason> {
-        let running = self.shared.actors.get(&actor).map(|local| local.ended.subscribe());
+        let running = self
+            .shared
+            .actors
+            .get(&actor)
+            .map(|local| local.ended.get_or_init(watch::Sender::default).subscribe());
         if let Some(mut ended) = running {
             return ended.wait_for(Option::is_some).await.map_or(None, |reason| reason.clone());
         }

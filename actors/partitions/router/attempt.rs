@@ -1,6 +1,7 @@
 //! One attempt of a call: it gets the fence from the routing table, and goes to a local mailbox or over the data lane.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -10,6 +11,7 @@ use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::{CallHeader, WITH_HEADER};
 use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::{GroupId, NodeName, Version};
+use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::RequestIdentity;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId};
@@ -24,6 +26,7 @@ use crate::caller::CallId;
 use crate::caller::changes;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
+use crate::partitions::worker_table::WorkerSlot;
 use crate::transport::{Deadline, LaneError, Service};
 
 impl Router {
@@ -126,8 +129,8 @@ impl Router {
         extras: Option<CallHeader>,
         deadline: Deadline,
     ) -> PendingReply {
-        let (to, reply) = oneshot::channel();
-        let mut delivery = Delivery::local(header.message, body, deadline.instant(), header.identity, to);
+        let mut delivery = Delivery::unsent(header.message, body, deadline.instant());
+        delivery.identity = header.identity;
         delivery.call_id = id;
         delivery.arrived_at = Some(deadline.begun_at());
         if let Some(extras) = extras {
@@ -136,18 +139,36 @@ impl Router {
         delivery.unwrap_casts();
 
         if is_for_slot(&delivery) {
-            let Some(for_worker) = self.serve_for_slot(header.fence, delivery) else {
-                return PendingReply::Local(LocalReply::new(reply));
-            };
-            delivery = for_worker;
+            return PendingReply::Local(self.send_to_slot(header.fence, delivery));
         }
 
-        let kind = self.kind_for(header.fence.partition.group, delivery.message);
-        match kind.and_then(|kind| Ok((self.admit_slot(header.fence, self.now())?, kind))) {
+        PendingReply::Local(match self.worker_for(header.fence, delivery.message) {
+            Ok((slot, kind)) => match slot.workers().get(kind) {
+                Some(worker) => worker.call(delivery),
+                None => delivery.reject(CallError::NotReady),
+            },
+            Err(failure) => delivery.reject(failure),
+        })
+    }
+
+    /// Sends a request that [concerns a whole partition](is_for_slot). Most of these reach no inbox, so they reply through a channel.
+    #[cold]
+    fn send_to_slot(&self, fence: Fence, mut delivery: Delivery) -> LocalReply {
+        let reply = delivery.open_channel();
+        let Some(delivery) = self.serve_for_slot(fence, delivery) else { return reply };
+
+        match self.worker_for(fence, delivery.message) {
             Ok((slot, kind)) => deliver_one(&slot, kind, delivery),
             Err(failure) => delivery.reply(Err(failure)),
         }
-        PendingReply::Local(LocalReply::new(reply))
+        reply
+    }
+
+    /// Returns the open slot of this fence, and the index of the worker that handles the message.
+    #[inline]
+    fn worker_for(&self, fence: Fence, message: MessageId) -> Result<(Arc<WorkerSlot>, usize), CallError> {
+        let kind = self.kind_for(fence.partition.group, message)?;
+        Ok((self.admit_slot(fence, self.now())?, kind))
     }
 
     #[inline(always)]
@@ -203,7 +224,7 @@ impl PendingReply {
         cx: &mut Context<'_>,
     ) -> Poll<AttemptOutcome> {
         let failure = match self {
-            Self::Local(reply) => return reply.poll(timer, deadline, cx),
+            Self::Local(reply) => return reply.poll(timer, deadline, cx).map(|local| local.outcome),
             Self::Remote(reply) => {
                 match ready!(reply.poll_unpin(cx)).unwrap_or(Err(LaneError::Lost { maybe_delivered: true })) {
                     Ok(reply) => return Poll::Ready(delivery::decode(reply)),

@@ -1,4 +1,4 @@
-//! One running child: an actor around the object that a factory made. It handles one message at a time.
+//! One running child: a plain tokio task around the object that a factory made. It handles one message at a time.
 //!
 //! ```text
 //!  start ─▶ ChildHost ◀─ Deliver ─ in time? leased? ─▶ handle ─▶ still leased? ─▶ reply
@@ -10,12 +10,14 @@
 mod batches;
 mod tasks;
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use ractor::{Actor, ActorProcessingErr, ActorRef};
+
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::call_chain::{ActorLabel, CallChain, child_label};
 use tumen_core::ids::{Epoch, Kind};
@@ -24,42 +26,73 @@ use tumen_core::names::children::running_children::ChildStartError;
 use tumen_core::names::registry::claim::Blameless;
 use tumen_core::overload::CastPace;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::{Activity, Exit};
 
 use self::batches::Lease;
 use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
 use crate::alarm::{Alarm, is_timer_due};
 use crate::calls::delivery::Delivery;
-use crate::calls::inbox::{Inbox, Ticket};
+use crate::calls::inbox::{Inbox, InboxEntry, Receiver};
+use crate::calls::local_reply::LocalReply;
 use crate::cluster::LeaseGuard;
 use crate::names::NameTable;
 use crate::names::children::handovers::Handovers;
 use crate::names::children::start_gate::{Place, StartGate};
 use crate::names::delivery::messenger::CastBatch;
-use crate::supervision::{Failure, Interrupted};
+use crate::supervision::{Failure, Interrupted, catch_panic, panic_text};
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
 
 /// Interval at which a child checks whether a start or a timer may run that had to wait.
 const CHECK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 
-/// Messages of a child's actor.
-#[derive(Debug)]
+/// The error with which an instance crashes. Its text is the reason that the supervisor reports.
+type Crash = Box<dyn std::error::Error + Send + Sync>;
+
+/// The entries of a child's inbox.
 pub(crate) enum ChildMsg {
     /// The next batch of messages.
-    Deliver(Ticket<Arrival>),
+    Deliver(Vec<Arrival>),
     /// A timer may be due, or an operator wants a restart.
     Alarm,
     /// The child must end. If it `moves`, it continues on another node.
     Stop { moves: bool },
 }
 
-impl ractor::Message for ChildMsg {}
+impl InboxEntry for ChildMsg {
+    type Message = Arrival;
+
+    #[inline]
+    fn from_batch(batch: Vec<Arrival>) -> Self {
+        Self::Deliver(batch)
+    }
+
+    #[inline]
+    fn as_batch(&mut self) -> Option<&mut Vec<Arrival>> {
+        if let Self::Deliver(batch) = self { Some(batch) } else { None }
+    }
+}
+
+/// How the task of an instance has completed.
+pub(crate) enum ChildExit {
+    /// Its start failed for this reason.
+    NotStarted(String),
+    /// It had started.
+    Exited(Exit),
+}
 
 /// The way into a child's mailbox.
-pub(crate) type ChildInbox = Inbox<Arrival, ChildMsg>;
+pub(crate) type ChildInbox = Inbox<ChildMsg>;
 
-/// An entry of a child's inbox.
+impl ChildInbox {
+    /// Adds an [unsent](Delivery::unsent) call from this node.
+    #[inline(always)]
+    pub(crate) fn call_child(&self, delivery: Delivery) -> LocalReply {
+        LocalReply::of_inbox(self.call(|sender| Arrival::Delivery(delivery.replying_to(sender))))
+    }
+}
+
+/// A message in a child's inbox.
 pub(crate) enum Arrival {
     /// A message. It receives exactly one answer.
     Delivery(Delivery),
@@ -75,10 +108,15 @@ enum Next {
     /// A handler or a task has requested this end.
     Exit(Result<(), Failure>),
     Interrupted(Interrupted),
+    /// The supervisor has sent [`ChildMsg::Stop`].
+    Stop {
+        moves: bool,
+    },
 }
 
 /// One running child.
 pub(crate) struct ChildActor {
+    pub(crate) inbox: ChildInbox,
     pub(crate) name: Name,
     pub(crate) kind: Kind,
     pub(crate) gate: StartGate,
@@ -118,21 +156,43 @@ impl ChildHost for NotStarted {
     }
 }
 
-#[cfg_attr(feature = "async-trait", ractor::async_trait)]
-impl Actor for ChildActor {
-    type Msg = ChildMsg;
-    type State = ChildState;
-    type Arguments = ChildStartInfo;
-
-    async fn pre_start(
+impl ChildActor {
+    /// Runs the instance from its start to its exit. Calls `on_started` once the start has succeeded.
+    ///
+    /// An idle child keeps this future, so all its large parts are boxed.
+    pub(crate) async fn run(
         &self,
-        myself: ActorRef<ChildMsg>,
-        start_info: ChildStartInfo,
-    ) -> Result<ChildState, ActorProcessingErr> {
+        receiver: Receiver<ChildMsg>,
+        start_info: Box<ChildStartInfo>,
+        on_started: impl FnOnce(),
+    ) -> ChildExit {
+        let mut state = match catch_crash(Box::pin(self.begin(*start_info))).await {
+            Ok(state) => state,
+            Err(error) => return ChildExit::NotStarted(error.to_string()),
+        };
+        on_started();
+
+        let served =
+            call_chain::scope(state.label.clone(), CallChain::EMPTY, self.serve(&receiver, &mut state));
+        let result = match catch_crash(served).await {
+            Ok(next) => catch_crash(Box::pin(self.end(&mut state, next))).await,
+            Err(error) => Err(error),
+        };
+
+        // The queued messages return to their senders before the application's destructors run, which may be slow.
+        drop(receiver);
+        drop(catch_panic(|| drop(state)));
+        ChildExit::Exited(result.map_or_else(|error| Exit::Failed(error.to_string()), |()| Exit::Normal))
+    }
+
+    async fn begin(&self, start_info: ChildStartInfo) -> Result<ChildState, Crash> {
         let label = child_label(&self.name);
         // Until a start has used the data, it is still good for the next instance.
         self.control.outcome.lock().handed = start_info.handed.clone();
-        let mut alarm = Alarm::new(myself.clone(), || ChildMsg::Alarm);
+        let inbox = self.inbox.clone();
+        let mut alarm = Alarm::with(move || {
+            inbox.send(ChildMsg::Alarm);
+        });
         self.tasks.attach(Owner {
             watched: self.control.watched.clone(),
             label: label.clone(),
@@ -141,7 +201,7 @@ impl Actor for ChildActor {
         });
         let mut deferred = None;
         let mut host: Box<dyn ChildHost> = if self.lease_guard.restore_pause().blocks_calls() {
-            deferred = Some(self.defer_start(myself, start_info));
+            deferred = Some(self.defer_start(start_info));
             Box::new(NotStarted)
         } else {
             let started = self.start(&label, start_info).await;
@@ -159,44 +219,25 @@ impl Actor for ChildActor {
         })
     }
 
-    async fn handle(
-        &self,
-        myself: ActorRef<ChildMsg>,
-        message: ChildMsg,
-        state: &mut ChildState,
-    ) -> Result<(), ActorProcessingErr> {
-        // The futures are boxed, because ractor copies this one for each message, and an idle child's task has room for it.
-        let next = match message {
-            ChildMsg::Deliver(ticket) => {
-                let label = state.label.clone();
-                let batch = task::boxed_in_place(|| self.handle_batch(&myself, state, ticket));
-                call_chain::scope(label, CallChain::EMPTY, batch).await?
+    /// Handles the entries of the inbox until the instance has to exit.
+    async fn serve(&self, receiver: &Receiver<ChildMsg>, state: &mut ChildState) -> Result<Next, Crash> {
+        loop {
+            let next = match receiver.next().await {
+                Some(ChildMsg::Deliver(batch)) => {
+                    task::boxed_in_place(|| self.handle_batch(state, batch)).await?
+                }
+                Some(ChildMsg::Alarm) => Box::pin(self.wake_up(state)).await?,
+                Some(ChildMsg::Stop { moves }) => Next::Stop { moves },
+                None => return Ok(Next::Continue),
+            };
+            if !matches!(next, Next::Continue) {
+                return Ok(next);
             }
-            ChildMsg::Alarm => {
-                let label = state.label.clone();
-                call_chain::scope(label, CallChain::EMPTY, Box::pin(self.wake_up(&myself, state))).await?
-            }
-            ChildMsg::Stop { moves } => {
-                call_chain::as_part_of(state.label.clone(), Box::pin(self.stop(state, moves))).await?;
-                myself.stop(None);
-                return Ok(());
-            }
-        };
-
-        if matches!(next, Next::Continue) {
-            return Ok(());
         }
-        Box::pin(self.end(&myself, state, next)).await
     }
-}
 
-impl ChildActor {
-    async fn wake_up(
-        &self,
-        myself: &ActorRef<ChildMsg>,
-        state: &mut ChildState,
-    ) -> Result<Next, ActorProcessingErr> {
-        self.start_if_deferred(myself, state).await?;
+    async fn wake_up(&self, state: &mut ChildState) -> Result<Next, Crash> {
+        self.start_if_deferred(state).await?;
         let handled = self.handle_alarm(state).await;
         Ok(self.end_turn(state, handled, &mut Lease::default()).await)
     }
@@ -230,15 +271,14 @@ impl ChildActor {
         }
     }
 
-    async fn end(
-        &self,
-        myself: &ActorRef<ChildMsg>,
-        state: &mut ChildState,
-        next: Next,
-    ) -> Result<(), ActorProcessingErr> {
+    /// Takes the last steps of an instance. `Next::Continue` means that its inbox was told to stop, so no hook runs.
+    async fn end(&self, state: &mut ChildState, next: Next) -> Result<(), Crash> {
         let watched = &self.control.watched;
         match next {
             Next::Continue => Ok(()),
+            Next::Stop { moves } => {
+                call_chain::as_part_of(state.label.clone(), self.stop(state, moves)).await
+            }
             Next::Restart => {
                 watched.request_stop();
                 self.run_hooks(&mut *state.host, false).await;
@@ -247,7 +287,6 @@ impl ChildActor {
             }
             Next::Exit(Ok(())) => {
                 self.end_tasks().await;
-                myself.stop(None);
                 Ok(())
             }
             Next::Exit(Err(Failure { text: why, is_refusal })) => {
@@ -266,11 +305,7 @@ impl ChildActor {
     }
 
     /// Runs a start that has waited for the end of a restore. Returns whether there was one.
-    async fn start_if_deferred(
-        &self,
-        myself: &ActorRef<ChildMsg>,
-        state: &mut ChildState,
-    ) -> Result<bool, ActorProcessingErr> {
+    async fn start_if_deferred(&self, state: &mut ChildState) -> Result<bool, Crash> {
         if self.lease_guard.restore_pause().blocks_calls() || self.control.is_stopping() {
             return Ok(false);
         }
@@ -281,7 +316,7 @@ impl ChildActor {
                 state.host = started;
                 state.host.handle_started(state.alarm.context().waker().clone());
             }
-            Err(ChildStartError::Ignored) => myself.stop(None),
+            Err(ChildStartError::Ignored) => self.inbox.request_stop(),
             Err(why) => {
                 self.control.outcome.lock().is_refused = matches!(why, ChildStartError::Refused(_));
                 return Err(why.into());
@@ -357,13 +392,14 @@ impl ChildActor {
         }
     }
 
-    fn defer_start(&self, myself: ActorRef<ChildMsg>, start_info: ChildStartInfo) -> Box<DeferredStart> {
+    fn defer_start(&self, start_info: ChildStartInfo) -> Box<DeferredStart> {
+        let inbox = self.inbox.clone();
         let pause = self.lease_guard.restore_pause().clone();
         let waker = task::spawn(async move {
             loop {
                 pause.wait_for_calls().await;
                 // Another restore may begin before the child has read this, so it is repeated.
-                if myself.cast(ChildMsg::Alarm).is_err() {
+                if !inbox.send(ChildMsg::Alarm) {
                     return;
                 }
                 tokio::time::sleep(CHECK_AGAIN_EVERY).await;
@@ -420,7 +456,7 @@ impl ChildActor {
         }
     }
 
-    async fn stop(&self, state: &mut ChildState, moves: bool) -> Result<(), ActorProcessingErr> {
+    async fn stop(&self, state: &mut ChildState, moves: bool) -> Result<(), Crash> {
         let exit = self.finish_tasks(state).await;
         if matches!(exit, Ok(None)) {
             self.run_hooks(&mut *state.host, moves).await;
@@ -460,11 +496,18 @@ impl ChildActor {
         );
     }
 
-    fn end_with(&self, why: &Interrupted) -> ActorProcessingErr {
+    fn end_with(&self, why: &Interrupted) -> Crash {
         self.control.outcome.lock().is_restarted = *why == Interrupted::Restarted;
         match why {
             Interrupted::Panicked(text) => Blameless::escape(text.clone()).into(),
             other => other.to_string().into(),
         }
     }
+}
+
+/// Turns a panic outside the guard of a handler into a crash of the instance.
+fn catch_crash<T>(future: impl Future<Output = Result<T, Crash>>) -> impl Future<Output = Result<T, Crash>> {
+    AssertUnwindSafe(future)
+        .catch_unwind()
+        .map(|result| result.unwrap_or_else(|panic| Err(panic_text(&*panic).into())))
 }

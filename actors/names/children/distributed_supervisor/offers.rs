@@ -42,7 +42,7 @@ impl DistributedSupervisor {
 
             instance.control.offers.open();
             // A child that just ended drops the message.
-            drop(instance.child.cast(ChildMsg::Alarm));
+            instance.inbox.send(ChildMsg::Alarm);
             offers.push(Offer { order, control: Arc::clone(&instance.control), send_at: Instant::now() });
         }
         task::spawn(order_accepted(Arc::clone(&self.shared.link), offers));

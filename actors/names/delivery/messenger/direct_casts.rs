@@ -14,7 +14,8 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
 use super::cast_batch::{CastBatch, Source, Stub};
 use super::dropped::CastReceipt;
 use super::{Ending, Messenger, MessengerParts, Recipient};
-use crate::calls::inbox::{Refused, release_in_long_burst};
+use crate::calls::cast_bursts::release_in_long_burst;
+use crate::calls::inbox::Undelivered;
 use crate::names::children::child::{Arrival, ChildMsg};
 use crate::names::delivery::queue::{InFlight, NameMessage, NameQueue, Sender, ShardChoice};
 use crate::overload::queue_budget::queued_size;
@@ -48,7 +49,7 @@ struct Running<'a> {
 
 /// The rest of a cast to a child of this node, which has to wait until no lock is held.
 struct Delivered {
-    _refused: Refused<ChildMsg>,
+    _refused: Undelivered<ChildMsg>,
     batch_len: usize,
 }
 

@@ -5,17 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use ractor::{ActorProcessingErr, ActorRef};
 use tokio::task::coop;
 use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::overload::{CastPace, SLOW_FROM};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
-use super::{Arrival, ChildActor, ChildMsg, ChildState, Next};
+use super::{Arrival, ChildActor, ChildInbox, ChildState, Crash, Next};
+use crate::calls::cast_bursts::CastSteps;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::{Handlers, Permission, Turn};
-use crate::calls::inbox::{CastSteps, Ticket, Waiting};
 use crate::calls::kept_reply::KeptReply;
 use crate::names::children::child::ChildHost;
 use crate::names::delivery::mailbox;
@@ -32,7 +31,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Lets other tasks run now and then, as if each message came through ractor's mailbox.
+    /// Lets other tasks run now and then, as if each message were a batch of its own.
     async fn share_thread(&mut self) {
         self.is_confirmed &= coop::has_budget_remaining();
         coop::consume_budget().await;
@@ -48,7 +47,7 @@ impl Lease {
 #[derive(Clone, Copy)]
 struct Later<'a> {
     in_batch: &'a [Arrival],
-    in_inbox: &'a Waiting<Arrival>,
+    in_inbox: &'a ChildInbox,
 }
 
 impl Later<'_> {
@@ -68,23 +67,21 @@ impl ChildActor {
     /// Handles messages until the instance has to end. The others are dropped, which returns them to their senders.
     pub(super) async fn handle_batch(
         &self,
-        myself: &ActorRef<ChildMsg>,
         state: &mut ChildState,
-        ticket: Ticket<Arrival>,
-    ) -> Result<Next, ActorProcessingErr> {
-        let (mut batch, in_inbox) = ticket.take_with_later();
+        mut batch: Vec<Arrival>,
+    ) -> Result<Next, Crash> {
         let mut rest = batch.as_mut_slice();
         let mut lease = Lease::default();
         while let Some(arrival) = rest.split_off_first_mut() {
-            let later = Later { in_batch: rest, in_inbox: &in_inbox };
+            let later = Later { in_batch: rest, in_inbox: &self.inbox };
             let next = match arrival {
                 Arrival::Casts(casts) => {
                     lease = Lease::default();
-                    Box::pin(self.handle_casts(myself, state, casts, later)).await?
+                    Box::pin(self.handle_casts(state, casts, later)).await?
                 }
                 Arrival::Delivery(delivery) => {
                     if state.deferred.is_some() || (delivery.is_cast() && !self.may_run(&mut lease)) {
-                        Box::pin(self.prepare(myself, state, delivery.is_cast())).await?;
+                        Box::pin(self.prepare(state, delivery.is_cast())).await?;
                         self.read_lease(&mut lease);
                     }
                     let mut handled = Ok(());
@@ -115,17 +112,16 @@ impl ChildActor {
     /// Handles casts that follow each other.
     async fn handle_casts(
         &self,
-        myself: &ActorRef<ChildMsg>,
         state: &mut ChildState,
         casts: &mut CastBatch,
         later: Later<'_>,
-    ) -> Result<Next, ActorProcessingErr> {
+    ) -> Result<Next, Crash> {
         let mut lease = Lease::default();
         let mut steps = CastSteps::default();
         while casts.has_next() {
             if state.deferred.is_some() || !self.may_run(&mut lease) {
                 casts.free_places();
-                Box::pin(self.prepare(myself, state, true)).await?;
+                Box::pin(self.prepare(state, true)).await?;
                 self.read_lease(&mut lease);
             }
             if !self.may_begin(state) {
@@ -257,12 +253,7 @@ impl ChildActor {
 
     /// Runs a start that has waited for a restore. Before that, a cast waits until a handler may begin: it is never refused,
     /// because its sender would not learn of it.
-    async fn prepare(
-        &self,
-        myself: &ActorRef<ChildMsg>,
-        state: &mut ChildState,
-        is_cast: bool,
-    ) -> Result<(), ActorProcessingErr> {
+    async fn prepare(&self, state: &mut ChildState, is_cast: bool) -> Result<(), Crash> {
         loop {
             if is_cast && self.refusal().is_some() {
                 tokio::select! {
@@ -272,7 +263,7 @@ impl ChildActor {
                 }
             }
             // The lease may end during a start.
-            if !self.start_if_deferred(myself, state).await? {
+            if !self.start_if_deferred(state).await? {
                 return Ok(());
             }
         }
