@@ -129,6 +129,16 @@ pub(crate) fn called_by<'a>(callers: &CallChain, handler: BoxFuture<'a, Reply>) 
     }))
 }
 
+/// As [`called_by`], for a handler that never waits. `callers` has no trace, so no span is needed.
+#[inline(always)]
+pub(crate) fn function_called_by<T>(callers: &CallChain, function: impl FnOnce() -> T) -> T {
+    if callers.is_empty() {
+        return function();
+    }
+    let actor = HANDLER.try_with(|(actor, _)| actor.clone()).ok().flatten();
+    HANDLER.sync_scope((actor, callers.clone()), function)
+}
+
 /// Runs `work` in a new span whose context its calls carry. Its parent is `remote`, or else the present span.
 pub fn traced<'a, T: 'a>(
     step: Step,

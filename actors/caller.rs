@@ -101,11 +101,19 @@ pub(crate) fn scope<F: Future + Unpin>(
     changes: &mut HandlerChanges,
     mut handler: F,
 ) -> impl Future<Output = F::Output> + Unpin {
-    poll_fn(move |cx| {
-        let _restore = Restore(CURRENT.replace(caller));
-        let _entered = changes.enter();
-        handler.poll_unpin(cx)
-    })
+    poll_fn(move |cx| sync_scope(caller, changes, || handler.poll_unpin(cx)))
+}
+
+/// The same for a function, or for one poll of a handler.
+#[inline(always)]
+pub(crate) fn sync_scope<T>(
+    caller: Option<Caller>,
+    changes: &mut HandlerChanges,
+    function: impl FnOnce() -> T,
+) -> T {
+    let _restore = Restore(CURRENT.replace(caller));
+    let _entered = changes.enter();
+    function()
 }
 
 impl Callers {

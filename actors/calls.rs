@@ -1,5 +1,6 @@
 //! Calls, and the kinds of workers that handle them. Replication, partitions, entities and names share these types.
 
+pub mod body;
 pub mod call_durations;
 pub(crate) mod call_ids;
 pub(crate) mod cast_bursts;

@@ -1,6 +1,6 @@
 //! The runtime's clock, and the random numbers and ids made from it. The decision logic gets both passed in.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -17,8 +17,26 @@ const SIMULATION_START: Duration = Duration::from_secs(1_893_456_000);
 /// First moment of tokio's clock. Subtracting a timeout from it never reaches zero.
 const AT_ORIGIN: Duration = Duration::from_secs(3600);
 
+/// While the coarse clock stays the same, less than this time passes. It is twice the longest tick of a Linux kernel.
+const TICK_MAX: Duration = Duration::from_millis(20);
+
 thread_local! {
+    /// The result of [`Clock::upper_bound`] for the system's clock, and the tick for which it holds.
+    static UPPER_BOUND: Cell<Option<(Tick, UpperBound)>> = const { Cell::new(None) };
     static SEEDED: RefCell<Option<SmallRng>> = const { RefCell::new(None) };
+}
+
+/// A reading of the coarse clock, which costs a fraction of a precise one. Two equal ticks are less than [`TICK_MAX`] apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Tick(u64);
+
+/// A time that is not before the present, on the clock of leases and on that of deadlines.
+#[derive(Clone, Copy, Debug)]
+pub struct UpperBound {
+    /// For leases.
+    pub moment: Moment,
+    /// For deadlines.
+    pub instant: tokio::time::Instant,
 }
 
 /// Source of the current time. Cheap to clone.
@@ -113,6 +131,30 @@ impl Clock {
         }
     }
 
+    /// Returns a time at most 20 ms ahead, with one precise reading for each tick and thread. Whatever expires after that
+    /// time has not expired yet. `None`: this clock has no coarse reading.
+    #[inline]
+    pub fn upper_bound(&self) -> Option<UpperBound> {
+        let tick = self.system_tick()?;
+        Some(match UPPER_BOUND.get() {
+            Some((known, bound)) if known == tick => bound,
+            _ => self.renew_upper_bound(tick),
+        })
+    }
+
+    #[cold]
+    fn renew_upper_bound(&self, tick: Tick) -> UpperBound {
+        let bound =
+            UpperBound { moment: self.now() + TICK_MAX, instant: tokio::time::Instant::now() + TICK_MAX };
+        UPPER_BOUND.set(Some((tick, bound)));
+        bound
+    }
+
+    #[inline]
+    fn system_tick(&self) -> Option<Tick> {
+        if matches!(self.source, Source::System) { platform::clock_tick().map(Tick) } else { None }
+    }
+
     /// Returns the time left until `moment`, or zero if it has passed.
     #[inline]
     pub fn until(&self, moment: Moment) -> Duration {
@@ -183,6 +225,24 @@ const BOOT_RANDOM_BITS: u32 = 22;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_upper_bound_follows_a_sleeping_thread() {
+        let clock = Clock::system();
+        let first = clock.upper_bound().unwrap();
+        std::thread::sleep(5 * TICK_MAX);
+
+        let now = clock.now();
+        assert!(first.moment < now);
+        assert!(clock.upper_bound().unwrap().moment > now);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_virtual_clock_has_no_coarse_reading() {
+        let clock = Clock::tokio();
+        assert!(clock.upper_bound().is_none());
+    }
 
     #[test]
     fn a_later_boot_is_the_greater() {

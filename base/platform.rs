@@ -3,6 +3,7 @@
 //! | | Linux | macOS |
 //! |---|---|---|
 //! | clock of leases | `CLOCK_BOOTTIME` | `CLOCK_MONOTONIC` |
+//! | cheap check that little time has passed | `CLOCK_REALTIME_COARSE` | none, so the precise clock is read |
 //! | id of the machine's boot | `/proc` | `sysctl` |
 //! | proof of a crash | a refused dial on loopback | none, so the lease has to expire |
 //! | limit of memory | control group, process, machine | machine |
@@ -27,7 +28,7 @@ use rustix::time::{ClockId, clock_gettime};
 use self::linux as system;
 #[cfg(target_os = "macos")]
 use self::macos as system;
-pub use self::system::{cpu_limit, drop_cached, memory_limits, private_memory};
+pub use self::system::{clock_tick, cpu_limit, drop_cached, memory_limits, private_memory};
 pub use self::system::{host_name, loopback, resident_memory, tcp_progress, threads};
 
 /// Longest id of a machine's boot that the journal stores, in bytes.

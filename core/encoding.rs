@@ -19,6 +19,7 @@
 mod fingerprint;
 pub mod json_number;
 mod known_names;
+pub mod plain;
 mod positional;
 mod read;
 mod tag;

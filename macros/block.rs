@@ -18,6 +18,7 @@ mod handler;
 pub(crate) mod hook;
 mod limits;
 pub(crate) mod method;
+mod plain;
 pub(crate) mod question_marks;
 mod stream;
 mod waits;

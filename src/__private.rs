@@ -4,6 +4,7 @@ pub use bytes::Bytes;
 pub use serde;
 pub use tumen_actors::caller::changes::note_async;
 pub use tumen_actors::streams::Ticket as StreamTicket;
+pub use tumen_core::encoding::plain::struct_overhead;
 pub use tumen_core::entities::effects::EffectPolicy;
 pub use tumen_core::entities::indexes::PartType;
 pub use tumen_core::entities::indexes::requests::RowRange;
@@ -19,6 +20,7 @@ pub use crate::index::matching::{PlainPart, equal_rows};
 pub use crate::index::query::EachFound;
 pub use crate::index::variants::{read_variant, variant_name};
 pub use crate::json::ErrorSchema;
+pub use crate::message::plain::{NotPlain, PlainMethod, PlainProbe};
 pub use crate::methods::delivery::{CastWithin, Deliver, Delivered};
 pub use crate::methods::errors::{
     ConvertBoxed, ConvertDirectly, ConvertThroughError, ConvertToText, ConvertWithSources, MethodError,

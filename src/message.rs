@@ -6,6 +6,7 @@
 mod any_handler;
 pub(crate) mod backup;
 mod keyed_content;
+pub(crate) mod plain;
 pub(crate) mod table;
 
 use std::cell::Cell;
@@ -23,6 +24,7 @@ use tumen_core::partitions::routing::KEY_LEN_MAX;
 
 pub(crate) use self::any_handler::AnyHandler;
 pub(crate) use self::keyed_content::KeyedContent;
+use self::plain::PlainMethod;
 use crate::error::{self, Error};
 
 /// A longer message keeps the buffer in which it was written. A shorter one is copied, so that the thread can use the same
@@ -87,6 +89,14 @@ pub trait Message: Serialize + DeserializeOwned + Send + 'static {
     #[doc(hidden)]
     const ONLY_READS: bool = false;
 
+    /// `true` for a method of a child or plain worker that isn't `async`, and so can run without a future.
+    #[doc(hidden)]
+    const IS_FUNCTION: bool = false;
+
+    /// Set for a method of a child or plain worker whose message needs no encoding within one node.
+    #[doc(hidden)]
+    const PLAIN_METHOD: Option<PlainMethod<Self, Self::Reply>> = None;
+
     /// Returns the name by which nodes recognise the type. Default: the path of the type in your code.
     ///
     /// The crate and module parts of the name are ignored, so you can move the type in a rolling deploy. If you rename
@@ -116,6 +126,14 @@ pub(crate) enum EncodeError {
     Unwritable(String),
     #[error("cannot be sent: {0} bytes exceed the limit of {BODY_LEN_MAX}")]
     TooLong(usize),
+}
+
+impl EncodeError {
+    /// Returns the error for the sender of the message with this name.
+    #[cold]
+    pub(crate) fn for_message(&self, name: &str) -> Error {
+        Error::invalid(format!("the message {name:?} {self}"))
+    }
 }
 
 /// What a sender needs to know of a message's type.

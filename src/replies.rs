@@ -14,7 +14,8 @@ use tumen_core::encoding::Encoding;
 use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
 
 use crate::error::{Error, Result};
-use crate::message::{encode, reply_to};
+use crate::message::plain::ReplyWay;
+use crate::message::{Message, encode};
 
 /// A handle for replying to one call later, from another handler or from a task. A method of a child or a plain worker
 /// takes it as a parameter. A hand-written handler gets it from
@@ -167,14 +168,13 @@ impl Replies {
         Ok(ReplyTo { kept, encoding, reply: PhantomData })
     }
 
-    /// The handler of the message with this name has returned. After an error the runtime calls [`Self::take_present`].
+    /// The handler has returned. After an error the runtime calls [`Self::take_present`].
     /// `has_memory`: the actor has a state whose changes no log records and no failure undoes.
     #[inline]
-    pub(crate) fn finish<R: Serialize>(
+    pub(crate) fn finish<M: Message>(
         &mut self,
-        name: &str,
-        result: Result<R>,
-        encoding: Encoding,
+        result: Result<M::Reply>,
+        way: ReplyWay<'_, M>,
         has_memory: bool,
     ) -> Reply {
         if let Some(reply) = self.overrule(result.as_ref().err()) {
@@ -182,7 +182,7 @@ impl Replies {
         }
         match result {
             Ok(_) if self.is_for_cast => Ok(Bytes::new()),
-            Ok(value) => reply_to(name, encode(&value, encoding)),
+            Ok(value) => way.send(value),
             Err(why) => Err(for_caller(why, has_memory)),
         }
     }

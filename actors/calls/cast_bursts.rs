@@ -28,17 +28,27 @@ thread_local! {
 pub(crate) struct CastSteps {
     len: u32,
     ends_at: Moment,
+    /// True if the previous step has reached its number of casts before its time limit.
+    are_quick: bool,
 }
 
 impl CastSteps {
-    /// Counts a cast that has completed now. Returns whether it completes a step.
+    /// Returns how many casts of one function may run with a single precise reading of the clock. Only quick casts do,
+    /// because each slow one has to be measured.
     #[inline]
-    pub(crate) fn count(&mut self, now: Moment) -> bool {
-        self.len += 1;
-        if self.len < STEP_LEN_MAX && now < self.ends_at {
+    pub(crate) const fn shared_len_max(&self) -> u32 {
+        if self.are_quick { STEP_LEN_MAX } else { 1 }
+    }
+
+    /// Counts `casts` that have completed by now. Returns whether they complete a step.
+    #[inline]
+    pub(crate) fn count(&mut self, casts: u32, now: Moment) -> bool {
+        self.len += casts;
+        let is_in_time = now < self.ends_at;
+        if self.len < STEP_LEN_MAX && is_in_time {
             return false;
         }
-        *self = Self { len: 0, ends_at: now + STEP_WITHIN };
+        *self = Self { len: 0, ends_at: now + STEP_WITHIN, are_quick: is_in_time };
         true
     }
 }

@@ -6,6 +6,7 @@
 use bytes::{Buf, Bytes};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
+use super::body::PlainBody;
 use crate::codec;
 
 /// Type of a message that consists of packed casts. The value must never change.
@@ -15,14 +16,24 @@ pub(crate) const CAST_RUN: MessageId = MessageId(0x7475_6d65_6e2e_6372);
 #[derive(Debug)]
 pub(crate) struct CastRun {
     packed: Bytes,
+    /// For a run from this node: one entry for each packed cast, which is set if that cast is plain.
+    plain: std::vec::IntoIter<Option<PlainBody>>,
     pub(super) succeeded: u32,
 }
 
 /// One cast of a run.
-pub(super) struct RunCast {
+pub(crate) struct RunCast {
     pub(super) message: MessageId,
     pub(super) key: Option<Box<Bytes>>,
     pub(super) body: Bytes,
+    pub(super) plain: Option<PlainBody>,
+}
+
+/// The end of a run from this node.
+pub(crate) struct RunEnd {
+    pub(crate) report: RunReport,
+    /// One entry for each cast after those that the report counts as succeeded. The plain ones return to their queue.
+    pub(crate) returned: Vec<Option<PlainBody>>,
 }
 
 /// The answer to a run.
@@ -32,9 +43,21 @@ pub(crate) struct RunReport {
     pub(crate) last: Reply,
 }
 
+impl RunCast {
+    /// Creates a cast. An empty key means that the handler receives none.
+    pub(crate) fn new(message: MessageId, key: Bytes, body: Bytes, plain: Option<PlainBody>) -> Self {
+        Self { message, key: (!key.is_empty()).then(|| Box::new(key)), body, plain }
+    }
+}
+
 impl CastRun {
-    pub(super) const fn new(packed: Bytes) -> Self {
-        Self { packed, succeeded: 0 }
+    pub(super) fn new(packed: Bytes) -> Self {
+        Self::with_plain(packed, Vec::new())
+    }
+
+    /// Creates a run within this node. A plain cast is packed with an empty body, and has its entry in `plain`.
+    pub(crate) fn with_plain(packed: Bytes, plain: Vec<Option<PlainBody>>) -> Self {
+        Self { packed, plain: plain.into_iter(), succeeded: 0 }
     }
 
     /// Appends one cast.
@@ -64,7 +87,18 @@ impl CastRun {
 
         self.packed.advance(self.packed.len() - rest.len());
         let key = (key_len > 0).then(|| Box::new(self.packed.split_to(key_len)));
-        Some(RunCast { message, key, body: self.packed.split_to(body_len) })
+        Some(RunCast {
+            message,
+            key,
+            body: self.packed.split_to(body_len),
+            plain: self.plain.next().flatten(),
+        })
+    }
+
+    /// Completes a run from this node. `last` and `last_plain` belong to the cast that was taken last.
+    pub(super) fn into_end(self, last: Reply, last_plain: Option<PlainBody>) -> RunEnd {
+        let report = RunReport { succeeded: self.succeeded as usize, last };
+        RunEnd { report, returned: std::iter::once(last_plain).chain(self.plain).collect() }
     }
 
     /// Returns the encoded [`RunReport`].

@@ -28,9 +28,10 @@ use tumen_core::partitions::session::RequestVerdict;
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::KeyNote;
 
+use super::body::{Body, PlainBody};
 use super::call_ids::{self, WITH_ID};
 use super::cast_order::{BatchPlace, IN_BATCH};
-use super::cast_run::{CAST_RUN, CastRun, RunCast};
+use super::cast_run::{CAST_RUN, CastRun, RunCast, RunEnd};
 use super::inbox::ReplySender;
 use super::local_reply::LocalReply;
 use super::mailbox::MailboxPlace;
@@ -73,11 +74,24 @@ pub enum AttemptOutcome {
 #[derive(Debug)]
 pub(crate) struct LocalOutcome {
     pub(crate) outcome: AttemptOutcome,
+    /// A plain message returns to its caller, with the reply or for a retry.
+    pub(crate) plain: Option<PlainBody>,
+}
+
+impl LocalOutcome {
+    /// Returns the reply, and puts a plain message back into the body from which it was [lent](Body::lend).
+    #[inline]
+    pub(crate) fn into_reply(self, body: &mut Body) -> Reply {
+        if let Some(plain) = self.plain {
+            *body = Body::Plain(plain);
+        }
+        self.outcome.into_reply()
+    }
 }
 
 impl From<AttemptOutcome> for LocalOutcome {
     fn from(outcome: AttemptOutcome) -> Self {
-        Self { outcome }
+        Self { outcome, plain: None }
     }
 }
 
@@ -146,8 +160,10 @@ impl AttemptOutcome {
 pub struct Delivery {
     /// The message's type.
     pub message: MessageId,
-    /// The message.
+    /// The encoded message. It is empty if the message is plain.
     pub body: Bytes,
+    /// The message, if it is not encoded.
+    plain: Option<PlainBody>,
     /// After this time no caller waits for the answer.
     pub deadline: Instant,
     /// The time at which a call was made on this node, or has reached it.
@@ -194,6 +210,8 @@ enum ReplyTarget {
     Inbox(ReplySender),
     Local(oneshot::Sender<AttemptOutcome>),
     Callback(ReplyCallback),
+    /// Receives the end of a run of casts from this node.
+    Run(Box<dyn FnOnce(RunEnd) + Send + Sync>),
     Remote(Responder),
 }
 
@@ -202,7 +220,8 @@ impl fmt::Debug for ReplyTarget {
         f.write_str(match self {
             Self::Inbox(_) => "Inbox",
             Self::Local(_) => "Local",
-            Self::Callback(_) => "Run",
+            Self::Callback(_) => "Callback",
+            Self::Run(_) => "Run",
             Self::Remote(_) => "Remote",
         })
     }
@@ -229,6 +248,7 @@ impl Delivery {
         Self {
             message,
             body,
+            plain: None,
             deadline,
             identity,
             arrived_at: None,
@@ -268,8 +288,11 @@ impl Delivery {
     /// Creates a call from this node that has no way for its reply yet. [`Self::replying_to`], [`Self::open_channel`] or
     /// [`Self::reject`] must follow.
     #[inline]
-    pub(crate) const fn unsent(message: MessageId, body: Bytes, deadline: Instant) -> Self {
-        Self::new(message, body, deadline, None, None)
+    pub(crate) fn unsent(message: MessageId, body: Body, deadline: Instant) -> Self {
+        let (body, plain) = body.into_parts();
+        let mut delivery = Self::new(message, body, deadline, None, None);
+        delivery.plain = plain;
+        delivery
     }
 
     /// Sends the reply of an [unsent](Self::unsent) call to a slot in its actor's inbox.
@@ -288,8 +311,11 @@ impl Delivery {
 
     /// Fails an [unsent](Self::unsent) call.
     #[cold]
-    pub(crate) fn reject(self, error: CallError) -> LocalReply {
-        LocalReply::of_rejection(AttemptOutcome::Reply(Err(error)).into())
+    pub(crate) fn reject(mut self, error: CallError) -> LocalReply {
+        LocalReply::of_rejection(LocalOutcome {
+            outcome: AttemptOutcome::Reply(Err(error)),
+            plain: self.plain.take(),
+        })
     }
 
     /// Creates a message from this node whose answer goes to a function instead of a waiting caller.
@@ -309,12 +335,19 @@ impl Delivery {
         delivery
     }
 
-    /// Makes this message the first cast of a run, with this key and these further casts.
-    pub(crate) fn into_run(mut self, key: Bytes, packed: Bytes) -> Self {
-        self.set_key(key);
-        self.is_cast = true;
-        self.run = Some(Box::new(CastRun::new(packed)));
-        self
+    /// Creates a run of casts from this node. `on_end` receives the casts that have not succeeded.
+    pub(crate) fn local_run(
+        first: RunCast,
+        rest: CastRun,
+        deadline: Instant,
+        on_end: Box<dyn FnOnce(RunEnd) + Send + Sync>,
+    ) -> Self {
+        let mut delivery =
+            Self::new(first.message, Bytes::new(), deadline, None, Some(ReplyTarget::Run(on_end)));
+        delivery.set_cast(first);
+        delivery.is_cast = true;
+        delivery.run = Some(Box::new(rest));
+        delivery
     }
 
     /// Creates a message from another node.
@@ -326,6 +359,12 @@ impl Delivery {
         to: Responder,
     ) -> Self {
         Self::new(message, body, deadline, identity, Some(ReplyTarget::Remote(to)))
+    }
+
+    /// Returns the encoded length of the message in bytes.
+    #[inline]
+    pub(crate) fn body_len(&self) -> usize {
+        self.plain.as_ref().map_or(self.body.len(), |plain| plain.len)
     }
 
     /// Removes the message body for the handler. From now on dropping the delivery means that the outcome is unknown.
@@ -340,7 +379,7 @@ impl Delivery {
     /// Returns whether its bytes count behind this many messages. A small message in a short queue saves that work.
     #[inline]
     pub(crate) fn needs_room(&self, ahead: usize) -> bool {
-        let size = queued_size(self.body.len());
+        let size = queued_size(self.body_len());
         size >= PAGE || size.saturating_mul(ahead) >= SHORT_QUEUE
     }
 
@@ -348,7 +387,7 @@ impl Delivery {
     pub(crate) fn take_room(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
         // The queue of its sender has accepted such a message, and passes on only a few at a time.
         let entry = if self.is_cast || self.is_from_task { Entry::Move } else { Entry::Receive };
-        self.charge = load.charge(budget, entry, queued_size(self.body.len())).map(Box::new);
+        self.charge = load.charge(budget, entry, queued_size(self.body_len())).map(Box::new);
         self.charge.is_some()
     }
 
@@ -431,8 +470,9 @@ impl Delivery {
     }
 
     #[inline]
-    fn set_cast(&mut self, RunCast { message, key, body }: RunCast) {
+    fn set_cast(&mut self, RunCast { message, key, body, plain }: RunCast) {
         self.message = message;
+        self.plain = plain;
         self.body = body;
         self.key = key;
         self.is_begun = false;
@@ -534,15 +574,20 @@ impl Delivery {
             }
         }
         if let Some(run) = self.run.take() {
+            if let Some(ReplyTarget::Run(on_end)) =
+                self.reply_target.take_if(|to| matches!(to, ReplyTarget::Run(_)))
+            {
+                return on_end(run.into_end(outcome.into_reply(), self.plain.take()));
+            }
             outcome = AttemptOutcome::Reply(Ok(run.report(outcome.into_reply())));
         }
         match self.reply_target.take() {
-            Some(ReplyTarget::Inbox(to)) => to.send(outcome.into()),
+            Some(ReplyTarget::Inbox(to)) => to.send(LocalOutcome { outcome, plain: self.plain.take() }),
             // A caller that stopped waiting has closed the channel.
             Some(ReplyTarget::Local(to)) => drop(to.send(outcome)),
             Some(ReplyTarget::Callback(callback)) => callback(outcome),
             Some(ReplyTarget::Remote(to)) => send_remote(to, &outcome),
-            None => {}
+            Some(ReplyTarget::Run(_)) | None => {}
         }
     }
 }

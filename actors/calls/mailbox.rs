@@ -1,6 +1,7 @@
 //! The limit of the messages that wait for a child or a hosted actor. Each message carries its [`MailboxPlace`], so the count is right
 //! wherever the message waits and however it ends.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -24,6 +25,7 @@ pub(crate) struct Mailbox {
     sampled_deadline: Mutex<Option<Instant>>,
     owner: Mutex<Option<ActorName>>,
     backlog: OnceLock<Arc<Backlog>>,
+    is_closed: AtomicBool,
 }
 
 /// The place of one message in a mailbox. Dropping it frees the place.
@@ -44,6 +46,7 @@ impl Mailbox {
     }
 
     /// Takes a place for a call with this deadline, or for a cast. `None`: the mailbox is full.
+    #[inline]
     pub(crate) fn reserve(
         self: Arc<Self>,
         deadline: Option<Instant>,
@@ -72,6 +75,16 @@ impl Mailbox {
     #[inline]
     pub(crate) fn shrink(&self, count: usize, size: usize) {
         self.load.remove(count, size);
+    }
+
+    /// The actor takes no further messages. Senders that keep a route to it must look it up again.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+    }
+
+    #[inline]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
     }
 
     /// The backlog of the actor, if it is watched.

@@ -89,6 +89,17 @@ struct Tenant {
     idle_rounds: usize,
 }
 
+/// The hash of a receiving node, role and kind. A route keeps it, so that its calls don't compute it again.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ReceiverKey(u64);
+
+impl ReceiverKey {
+    #[inline]
+    pub(crate) fn new(node: Option<&NodeName>, role: Role, kind: &[u8]) -> Self {
+        Self(FixedState::default().hash_one((node.map(NodeName::as_str), role as u8, kind)).max(FREE + 1))
+    }
+}
+
 /// A call that has begun. If this is dropped before [`Self::end`], its caller has dropped the call.
 pub(crate) struct CountedCall<'a> {
     outcomes: &'a CallOutcomes,
@@ -151,10 +162,23 @@ impl CallOutcomes {
         kind: &[u8],
         deadline: Deadline,
     ) -> CountedCall<'_> {
-        let key =
-            FixedState::default().hash_one((node.map(NodeName::as_str), role as u8, kind)).max(FREE + 1);
+        let ReceiverKey(key) = ReceiverKey::new(node, role, kind);
         let place = self.find(key, key).unwrap_or_else(|| self.take_place(key, node, role, kind));
+        self.begin_at(place, deadline)
+    }
 
+    /// The same by the receiver's key. `None`: the receiver has no counters at present, so [`Self::begin`] has to create them.
+    #[inline]
+    pub(crate) fn begin_known(
+        &self,
+        ReceiverKey(key): ReceiverKey,
+        deadline: Deadline,
+    ) -> Option<CountedCall<'_>> {
+        Some(self.begin_at(self.find(key, key)?, deadline))
+    }
+
+    #[inline]
+    fn begin_at(&self, place: usize, deadline: Deadline) -> CountedCall<'_> {
         let entry = CallEntry {
             round: self.round.load(Relaxed),
             place: place as u16,

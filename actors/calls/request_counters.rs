@@ -122,6 +122,13 @@ impl BatchCounters {
         self.open += 1;
     }
 
+    /// Adds `count` casts that have already succeeded.
+    #[inline]
+    pub(crate) const fn record_answered_in_run(&mut self, count: u32) {
+        self.added += count as u64;
+        self.ended[Ending::Answered.index()] += count as u64;
+    }
+
     /// Records that the handler of a message has started.
     pub const fn record_started(&mut self) {
         self.is_handling = true;

@@ -13,12 +13,13 @@ use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::entities;
 use tumen_core::ids::{GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::request::{MessageId, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::Supervision;
 
 pub use self::guarded_machine::GuardedMachine;
+use super::body::Input;
 use super::errors::MergeError;
 use super::kept_reply::KeptReply;
 use super::merging;
@@ -45,14 +46,36 @@ impl WorkerInfo {
     }
 }
 
+/// Identifies a handler that never waits, within the handlers of its actor.
+#[derive(Clone, Copy, Debug)]
+pub struct FunctionIndex(pub usize);
+
 /// One running worker of one partition.
 pub trait RunningWorker: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a worker at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
-    /// The same for a cast: the body of its reply may be missing.
-    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        self.handle(message, body)
+    /// As [`Self::handle`], for a message that may be plain. The reply to a cast may have no body.
+    fn handle_input<'a>(
+        &'a mut self,
+        message: MessageId,
+        input: Input<'a>,
+        is_cast: bool,
+    ) -> BoxFuture<'a, Reply> {
+        let _ = is_cast;
+        self.handle(message, input.into_bytes())
+    }
+
+    /// Returns the handler of a message if it never waits, and so can run without a future.
+    fn function_of(&self, message: MessageId) -> Option<FunctionIndex> {
+        let _ = message;
+        None
+    }
+
+    /// Runs a handler that [`Self::function_of`] has returned.
+    fn call_function(&mut self, function: FunctionIndex, input: Input<'_>, is_cast: bool) -> Reply {
+        let _ = (function, input, is_cast);
+        Err(CallError::NotReady)
     }
 
     /// Sets the key of the message that is handled next, or removes it afterwards.
@@ -305,6 +328,12 @@ impl Kinds {
     /// Index in [`Self::iter`] of the kind that handles a message.
     pub fn index_for(&self, message: MessageId) -> Option<usize> {
         self.find(message).map(|(kind, _)| *kind)
+    }
+
+    /// Returns the results of [`Self::index_for`] and [`Self::known_handling`] with one search.
+    #[inline]
+    pub(crate) fn lookup(&self, message: MessageId) -> Option<(usize, DuplicateHandling)> {
+        self.find(message).copied()
     }
 
     /// Effect of handling the message twice, if a kind of this node handles it.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tumen_core::Moment;
 use tumen_core::partitions::request::CallError;
 
@@ -104,6 +105,7 @@ impl LeaseGuard {
     }
 
     /// Returns whether the lease is valid at this time.
+    #[inline]
     pub fn is_open_at(&self, now: Moment) -> bool {
         now.as_nanos() < self.lease_end.load(Ordering::SeqCst)
     }
@@ -112,6 +114,33 @@ impl LeaseGuard {
     /// process that froze in between finds the guard closed.
     pub fn is_open(&self) -> bool {
         self.is_open_at(self.now())
+    }
+
+    /// Returns a time that is not before the present, and at most one tick of the coarse clock ahead. It is much cheaper than
+    /// [`Self::now`], and stays the same during that tick.
+    #[inline]
+    pub(crate) fn horizon(&self) -> Moment {
+        self.clock.upper_bound().map_or_else(|| self.now(), |bound| bound.moment)
+    }
+
+    /// Returns whether the lease is valid, and reads the precise clock only if the lease is about to expire. Use it to admit a
+    /// message. Before a reply leaves, use [`Self::is_open`].
+    #[inline]
+    pub(crate) fn admits_messages(&self) -> bool {
+        self.is_open_at(self.horizon()) || self.is_open()
+    }
+
+    /// Returns whether the coarse clock has not ticked since `horizon` was read, and handlers may run until then.
+    #[inline]
+    pub(crate) fn is_still_open(&self, horizon: Moment) -> bool {
+        self.horizon() == horizon && self.is_open_at(horizon) && !self.restore_pause().blocks_calls()
+    }
+
+    /// Returns whether a deadline has passed, and reads the precise clock only if the deadline is near.
+    #[inline]
+    pub(crate) fn has_passed(&self, deadline: Instant) -> bool {
+        let is_far = self.clock.upper_bound().is_some_and(|bound| bound.instant < deadline);
+        !is_far && Instant::now() >= deadline
     }
 
     /// A session with a reachable node is being replaced. The next one may bring a lease, so calls wait for it.

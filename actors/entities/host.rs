@@ -236,7 +236,7 @@ impl EntityHost {
             return Err(CallError::Fenced { changed: false });
         }
         let Partition { slot, lease_guard, now, .. } = &self.partition;
-        slot.admit(lease_guard, delivery, now.instant, now.lease)
+        slot.admit(lease_guard, delivery, now.instant >= delivery.deadline, now.lease)
     }
 
     fn may_begin_timers(&self) -> bool {

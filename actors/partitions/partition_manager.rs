@@ -26,7 +26,7 @@ use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::reconcile::{Effect, Reconciler};
-use tumen_core::supervision::{ActorName, Supervision};
+use tumen_core::supervision::{ActorName, Role, Supervision};
 
 pub use self::progress::Progress;
 use super::held_worker::HeldWorker;
@@ -37,6 +37,7 @@ use super::stop_hooks;
 use super::worker_table::{Mailbox, PartitionWorkerMsg, ServeInbox, WorkerReceiver, WorkerSlot, WorkerTable};
 use crate::calls::inbox;
 use crate::calls::merging;
+use crate::calls::outcomes::ReceiverKey;
 use crate::calls::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use crate::clock::random_u64;
 use crate::cluster::lease_guard::LeaseGuard;
@@ -278,6 +279,11 @@ impl PartitionManager {
                         watched,
                         load: (partition.group == GroupId::Users).then(Arc::default),
                         needs_log,
+                        receiver_key: ReceiverKey::new(
+                            Some(&self.me.node),
+                            Role::Worker,
+                            kind.name.as_str().as_bytes(),
+                        ),
                         is_running: Arc::new(AtomicBool::new(!has_hooks)),
                     });
                 }

@@ -7,6 +7,8 @@
 //!                               └── Stale, NotReady: wait for a newer snapshot, send again, within the deadline
 //! ```
 //!
+//! A reference to a plain worker on this node skips the routing table; see [`local_worker`].
+//!
 //! A new snapshot replaces the whole table. A request carries the fence that its sender knows, and the receiver checks
 //! it. So an outdated table never leads to a reply from the wrong worker.
 //!
@@ -22,6 +24,7 @@ mod counting;
 #[cfg(feature = "testing")]
 mod explored;
 mod keyed_call;
+mod local_worker;
 mod options;
 mod receiving;
 mod restores;
@@ -30,7 +33,7 @@ mod state_transfer;
 mod unregistered;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -54,6 +57,7 @@ pub use self::casts::Cast;
 use self::casts::Casts;
 use self::client_session::ClientSessions;
 pub use self::keyed_call::KeyedMessage;
+pub use self::local_worker::{LocalWorkerCall, WorkerRoute};
 pub use self::options::{CallOptions, IdempotencyKey, key_of_client};
 pub use self::state_transfer::StateTransferReport;
 use self::state_transfer::StateTransfers;
@@ -97,6 +101,8 @@ struct RouterParts {
     routing_table: ArcSwap<RoutingTable>,
     /// A copy of the table's fact, which each call reads twice. Loading the table costs two atomic writes.
     is_without_old_nodes: AtomicBool,
+    /// Incremented after each change of the routing table. It invalidates each [`WorkerRoute`].
+    table_changes: AtomicU32,
     version: watch::Sender<Version>,
     worker_table: WorkerTable,
     /// Set when the node starts.
@@ -134,6 +140,7 @@ impl Router {
             timer: SharedTimer::new(transport.control_runtime()),
             routing_table: ArcSwap::default(),
             is_without_old_nodes: RoutingTable::default().all_know_movable_ids().into(),
+            table_changes: AtomicU32::new(1),
             version: watch::Sender::new(Version::ZERO),
             worker_table,
             epoch_releaser: OnceLock::new(),
@@ -194,6 +201,7 @@ impl Router {
         // The copy is never true beside a table for which it is false.
         self.shared.is_without_old_nodes.fetch_and(is_without_old_nodes, Ordering::SeqCst);
         self.shared.routing_table.store(Arc::new(table));
+        self.shared.table_changes.fetch_add(1, Ordering::Release);
         self.shared.is_without_old_nodes.store(is_without_old_nodes, Ordering::SeqCst);
     }
 

@@ -32,6 +32,7 @@ use crate::calls::inbox::{Inbox, InboxEntry, Receiver};
 use crate::calls::invariant_monitor::InvariantMonitor;
 use crate::calls::local_reply::LocalReply;
 use crate::calls::merging::{self, MergeCounters};
+use crate::calls::outcomes::ReceiverKey;
 use crate::calls::request_counters::{PartitionCounters, RequestCounters};
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::cluster::serving_log::ServingLog;
@@ -144,6 +145,8 @@ pub struct Mailbox {
     pub(super) load: Option<Arc<QueueLoad>>,
     pub(super) watched: Watched,
     pub(super) needs_log: bool,
+    /// The key under which calls from this node count their outcomes.
+    pub(super) receiver_key: ReceiverKey,
     /// False while the worker starts, or waits for a restart.
     pub(super) is_running: Arc<AtomicBool>,
 }
@@ -352,19 +355,19 @@ impl WorkerSlot {
         self.log.get()
     }
 
-    /// Returns an error if a worker must not handle this message now. The time is that of deadlines and that of leases.
+    /// Returns an error if a worker must not handle this message now. `has_expired`: its deadline has passed.
     #[inline]
     pub(crate) fn admit(
         &self,
         lease_guard: &LeaseGuard,
         delivery: &Delivery,
-        instant: Instant,
+        has_expired: bool,
         now: Moment,
     ) -> Result<(), CallError> {
         if !self.is_open() {
             return Err(CallError::Fenced { changed: false });
         }
-        if instant >= delivery.deadline {
+        if has_expired {
             return Err(CallError::Timeout { maybe_applied: false });
         }
         if !lease_guard.is_open_at(now) {

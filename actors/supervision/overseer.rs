@@ -429,6 +429,7 @@ impl Overseer {
     }
 
     /// Returns whether a test may inject faults.
+    #[inline]
     pub fn has_injector(&self) -> bool {
         self.0.injector.get().is_some()
     }

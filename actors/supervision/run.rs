@@ -12,6 +12,7 @@
 
 #[cfg(feature = "testing")]
 mod explored;
+mod function;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;

@@ -24,6 +24,15 @@ const STACK_LEN: u64 = 2 << 20;
 /// Address space that an allocator requests at a time, with its overhead. It fails once that no longer fits.
 const ARENA_LEN: u64 = 144 << 20;
 
+/// Returns a number that changes at each timer interrupt of the kernel, which is at least every 10 ms.
+///
+/// The coarse wall clock is used because it also jumps when the machine resumes from a suspend.
+#[inline]
+pub fn clock_tick() -> Option<u64> {
+    let now = rustix::time::clock_gettime(ClockId::RealtimeCoarse);
+    Some((now.tv_sec << 30 | now.tv_nsec).cast_unsigned())
+}
+
 pub(super) fn machine_boot() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?.trim().to_owned())
 }

@@ -13,6 +13,12 @@ pub(super) const LEASE_CLOCK: ClockId = ClockId::Monotonic;
 pub(super) const OPEN_FILES_WANTED: u64 = 10_240;
 pub(super) const OPEN_FILES_DIR: &str = "/dev/fd";
 
+/// macOS has no clock that is much cheaper than the precise one.
+#[inline]
+pub const fn clock_tick() -> Option<u64> {
+    None
+}
+
 pub(super) fn machine_boot() -> Option<String> {
     // `kern.boottime` would change when the wall clock is set.
     kernel_value("kern.bootsessionuuid")

@@ -23,6 +23,7 @@ impl Method {
         let declaration = self.declaration();
         let handlers = self.handlers(target);
         let only_reads = self.only_reads();
+        let shortcuts = self.shortcuts(target);
         let limit = self.limit_value(target);
         // A limit may derive its tenant from the key.
         let is_worker = matches!(target.actor, Actor::Worker | Actor::ReplicatedWorker);
@@ -43,6 +44,7 @@ impl Method {
                 const WITH_KEY: bool = #needs_key;
                 const ONLY_READS: bool = #only_reads;
                 const CONCURRENCY_LIMIT: ::core::option::Option<&'static str> = #limit;
+                #shortcuts
                 #deadlines
             }
 

@@ -6,6 +6,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use tumen_actors::calls::worker::FunctionIndex;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{MessageId, Reply};
@@ -31,6 +32,8 @@ pub(crate) struct MessageEntry {
     pub(crate) handler: AnyHandler,
     /// Answers the message without changing the actor, if it only reads.
     pub(crate) query: Option<AnyHandler>,
+    /// The handler as a function, if it never waits.
+    pub(crate) function: Option<AnyHandler>,
     /// See [`Message::ENDS_WITH_CALLER`].
     pub(crate) ends_with_caller: bool,
     /// See [`Message::CONCURRENCY_LIMIT`].
@@ -54,6 +57,16 @@ impl MessageTable {
 
     /// Adds messages of type `M` under each of their ids. No effect if they are registered already.
     pub(crate) fn add<M: Message>(&mut self, handler: AnyHandler, query: Option<AnyHandler>) {
+        self.add_with::<M>(handler, query, None);
+    }
+
+    /// The same for a handler that may also exist as a function.
+    pub(crate) fn add_with<M: Message>(
+        &mut self,
+        handler: AnyHandler,
+        query: Option<AnyHandler>,
+        function: Option<AnyHandler>,
+    ) {
         self.add_type(MessageEntry {
             // Each of its ids replaces these two.
             id: MessageId(0),
@@ -63,6 +76,7 @@ impl MessageTable {
             type_name: type_name::<M>(),
             handler,
             query,
+            function,
             ends_with_caller: M::ENDS_WITH_CALLER,
             limit: M::CONCURRENCY_LIMIT,
         });
@@ -117,6 +131,13 @@ pub(crate) fn names_of(entries: &[MessageEntry]) -> Vec<&'static str> {
 pub(crate) fn find_message(entries: &[MessageEntry], message: MessageId) -> Option<&MessageEntry> {
     let find = |id| entries.binary_search_by_key(&id, |entry| entry.id).ok().map(|at| &entries[at]);
     find(message).or_else(|| find(moved_id(entries, message)?))
+}
+
+/// Returns the position of a message's entry, if its handler exists as a function.
+#[inline]
+pub(crate) fn find_function(entries: &[MessageEntry], message: MessageId) -> Option<FunctionIndex> {
+    let index = entries.binary_search_by_key(&message, |entry| entry.id).ok()?;
+    entries[index].function.map(|_| FunctionIndex(index))
 }
 
 #[cold]

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::errors::MethodError;
 use crate::error::Error;
 use crate::message::Message;
+use crate::message::plain::PlainMethod;
 
 /// The method of an actor whose parameters are the struct `P`.
-pub trait Method<P>: 'static {
+pub trait Method<P>: Sized + 'static {
     /// The value that it returns.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
     /// The error that its callers receive.
@@ -24,6 +25,10 @@ pub trait Method<P>: 'static {
     const WITH_KEY: bool = false;
     /// See `Message::ONLY_READS`.
     const ONLY_READS: bool = false;
+    /// See `Message::IS_FUNCTION`.
+    const IS_FUNCTION: bool = false;
+    /// See `Message::PLAIN_METHOD`.
+    const PLAIN_METHOD: Option<PlainMethod<MethodMessage<Self, P>, Self::Reply>> = None;
     /// See [`Message::CALL_DEADLINE`].
     const CALL_DEADLINE: Option<Duration> = None;
     /// See [`Message::ENDS_WITH_CALLER`].
@@ -57,6 +62,8 @@ impl<E: Method<P>, P: Serialize + DeserializeOwned + Send + 'static> Message for
     const IDEMPOTENT: bool = E::IDEMPOTENT;
     const WITH_KEY: bool = E::WITH_KEY;
     const ONLY_READS: bool = E::ONLY_READS;
+    const IS_FUNCTION: bool = E::IS_FUNCTION;
+    const PLAIN_METHOD: Option<PlainMethod<Self, E::Reply>> = E::PLAIN_METHOD;
     const CALL_DEADLINE: Option<Duration> = E::CALL_DEADLINE;
     const ENDS_WITH_CALLER: bool = E::ENDS_WITH_CALLER;
     const CONCURRENCY_LIMIT: Option<&'static str> = E::CONCURRENCY_LIMIT;
@@ -72,6 +79,9 @@ pub trait Returns<const IS_RESULT: bool> {
     type Reply;
     /// [`Error`], or the error of a `Result`.
     type Error;
+
+    /// Repeats the trait's parameter, which the macros don't know.
+    const MAY_FAIL: bool = IS_RESULT;
 
     /// Converts the returned value.
     fn into_result(self) -> Result<Self::Reply, Self::Error>;

@@ -1,28 +1,32 @@
 //! Calls and casts to one child through one node.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
-use tumen_actors::names::Recipient;
+use futures_util::future::{BoxFuture, Either};
+use tumen_actors::names::{ChildRoute, LocalChild, LocalChildCall, Recipient};
 use tumen_actors::partitions::router::CallOptions;
 use tumen_actors::usage::KeyBytes;
 use tumen_core::names::children::shards::Target;
 use tumen_core::names::{Name, NameLenError};
+use tumen_core::partitions::request::CallError;
 
 use super::child::{Child, Receive};
 use super::child_ref::ChildRef;
 use super::on_demand::OnDemand;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::methods::message::Within;
-use crate::node::{Node, PreparedCall, ReplyBody, read_reply};
+use crate::node::{
+    EncodedMessage, LocalValue, Node, PreparedCall, PreparedLocal, ReplyBody, read_local, read_reply,
+};
 use crate::streams::opening::ReadsStreams;
 
 /// A reference to a child or singleton of the kind `C`, on which you can call the child's [methods](macro@crate::child)
@@ -44,6 +48,7 @@ struct Address {
     /// Set if `name` is that of a set of shards.
     shard: Option<Target>,
     on_demand: Option<Arc<OnDemand>>,
+    route: ChildRoute,
 }
 
 /// # Children and singletons
@@ -85,7 +90,7 @@ impl<C: Child> ChildClient<C> {
     fn new(node: &Node, name: Result<Name, NameLenError>) -> Self {
         Self {
             node: node.clone(),
-            address: Address { name, shard: None, on_demand: None },
+            address: Address { name, shard: None, on_demand: None, route: ChildRoute::default() },
             key: KeyBytes::new(),
             options: node.call_options(),
             child: PhantomData,
@@ -208,6 +213,10 @@ impl<M: Message, C: Receive<M>> Deliver<M> for &ChildClient<C> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
+        if let Some(child) = local_child::<M>(&self.node, &self.address, &CallOptions::default()) {
+            let prepared = self.node.message_sender().prepare_local(message, false);
+            return self.node.name_client().cast_local(&child, prepared);
+        }
         self.node.name_client().cast(recipient_of(self)?, message)
     }
 }
@@ -265,11 +274,82 @@ impl<'a, C> ChildCalls<'a, C> {
     {
         let ChildClient { node, address, options, .. } = self.0;
         count_key(self.0);
+        let options = node.partition_client().declared(M::CALL_DEADLINE, *options);
+        if let Some(child) = local_child::<M>(node, address, &options) {
+            let prepared = node.message_sender().prepare_local(message, options.idempotent);
+            return Either::Left(
+                call_local(node, address, child, prepared, options).map(read_local::<M::Reply>),
+            );
+        }
+
         let prepared = node.name_client().prepare(&message);
         drop(message);
-        let options = node.partition_client().declared(M::CALL_DEADLINE, *options);
-        call_prepared(node, address, prepared, options).map(read_reply::<M::Reply>)
+        Either::Right(call_prepared(node, address, prepared, options).map(read_reply::<M::Reply>))
     }
+}
+
+/// Returns the child if it probably runs on this node. A shard has no route, because each message chooses its shard anew.
+#[inline]
+fn local_child<'a, M: Message>(
+    node: &Node,
+    address: &'a Address,
+    options: &CallOptions,
+) -> Option<LocalChild<'a>> {
+    let Address { name: Ok(name), shard: None, route, .. } = address else { return None };
+    let child = node.names().local_child(route, name)?;
+    node.message_sender().sends_locally::<M>(options).then_some(child)
+}
+
+#[inline]
+#[expect(clippy::manual_async_fn, reason = "an `async fn` would store its arguments twice")]
+fn call_local<'a>(
+    node: &'a Node,
+    address: &'a Address,
+    child: LocalChild<'a>,
+    mut prepared: PreparedLocal,
+    mut options: CallOptions,
+) -> impl Future<Output = Result<LocalValue>> + Send {
+    async move {
+        let message = match prepared {
+            Ok(ref mut message) => message,
+            Err(error) => return Err(*error),
+        };
+        let client = node.name_client();
+        let Some(mut call) = client.begin_local(&child, message, &mut options) else {
+            return Box::pin(call_prepared(node, address, Ok(message.encode()), options))
+                .await
+                .map(LocalValue::from);
+        };
+
+        match poll_fn(|cx| call.poll(&mut message.body, cx)).await {
+            Ok(bytes) => {
+                client.finish_local(call, message, &options);
+                Ok(message.take_value(bytes))
+            }
+            Err(error) => {
+                let recovered = recover(node, address, child.name(), call, error, message.encode(), options);
+                Box::pin(recovered).await.map(LocalValue::from)
+            }
+        }
+    }
+}
+
+/// Continues a local call whose attempt has failed. If a child on demand has exited meanwhile, this starts it again.
+async fn recover(
+    node: &Node,
+    address: &Address,
+    name: &Name,
+    call: LocalChildCall<'_>,
+    error: CallError,
+    message: EncodedMessage,
+    options: CallOptions,
+) -> Result<ReplyBody> {
+    let deadline = call.deadline();
+    let result = node.name_client().recover_local(call, error, name, &message, options).await;
+    let (Err(Error::NotFound(_)), Some(child)) = (&result, &address.on_demand) else { return result };
+
+    let within = deadline.within().saturating_sub(deadline.elapsed());
+    child.call(node, Ok(message), CallOptions { within, ..options }).await
 }
 
 async fn call_prepared(

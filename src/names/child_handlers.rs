@@ -16,7 +16,9 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join};
 use tokio::time::Instant;
 use tumen_actors::call_chain;
+use tumen_actors::calls::body::Input;
 use tumen_actors::calls::kept_reply::KeptReply;
+use tumen_actors::calls::worker::FunctionIndex;
 use tumen_actors::names::children::child::{ChildHost, ChildStartInfo, FactoryError};
 use tumen_actors::supervision::Failure;
 use tumen_core::Kind;
@@ -26,12 +28,14 @@ use tumen_core::partitions::request::{MessageId, Reply};
 
 use super::arguments;
 use super::child::{Child, Receive};
-use super::context::{ChildContext, RunHandler, handler_of};
+use super::context::{ChildContext, RunFunction, RunHandler, function_of, handler_of};
 use super::schedules::run_offered;
 use crate::error::{ChildError, Error, sources};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::Message;
-use crate::message::table::{MessageTable, SameName, SortedMessages, find_message, names_of, rejected};
+use crate::message::table::{
+    MessageTable, SameName, SortedMessages, find_function, find_message, names_of, rejected,
+};
 use crate::methods::describe_route;
 use crate::node::children::child_kind::ChildKind;
 use crate::node::{Application, NodeCell};
@@ -64,7 +68,7 @@ impl<C: Child> ChildHandlers<C> {
     where
         C: Receive<M>,
     {
-        self.table.add::<M>(handler_of::<C, M>(), None);
+        self.table.add_with::<M>(handler_of::<C, M>(), None, function_of::<C, M>());
         self
     }
 
@@ -168,27 +172,44 @@ struct TypedChild<C> {
     table: SortedMessages,
 }
 
-impl<C: Child> TypedChild<C> {
-    #[inline]
-    fn begin<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+impl<C: Child> ChildHost for TypedChild<C> {
+    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.handle_input(message, Input::Encoded(body), false)
+    }
+
+    fn handle_input<'a>(
+        &'a mut self,
+        message: MessageId,
+        input: Input<'a>,
+        is_cast: bool,
+    ) -> BoxFuture<'a, Reply> {
+        self.cx.replies.is_for_cast = is_cast;
         match find_message(&self.table, message) {
             Some(entry) => {
-                entry.handler.get::<RunHandler<C>>()(&mut self.child, &mut self.cx, body, entry.encoding)
+                entry.handler.get::<RunHandler<C>>()(&mut self.child, &mut self.cx, input, entry.encoding)
             }
             None => rejected(message, format!("{} does not receive messages of type {message}", C::KIND)),
         }
     }
-}
 
-impl<C: Child> ChildHost for TypedChild<C> {
-    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        self.cx.replies.is_for_cast = false;
-        self.begin(message, body)
+    fn function_of(&self, message: MessageId) -> Option<FunctionIndex> {
+        find_function(&self.table, message)
     }
 
-    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        self.cx.replies.is_for_cast = true;
-        self.begin(message, body)
+    fn call_function(
+        &mut self,
+        FunctionIndex(index): FunctionIndex,
+        input: Input<'_>,
+        is_cast: bool,
+    ) -> Reply {
+        self.cx.replies.is_for_cast = is_cast;
+        let entry = &self.table[index];
+        let function = entry.function.expect("`function_of` returns only entries with a function");
+        function.get::<RunFunction<C>>()(&mut self.child, &mut self.cx, input, entry.encoding)
+    }
+
+    fn has_exit_request(&self) -> bool {
+        self.cx.has_requested_end()
     }
 
     fn exit_request(&mut self) -> Option<Result<(), Failure>> {
@@ -234,8 +255,13 @@ impl<C: Child> ChildHost for TypedChild<C> {
             return Box::pin(ready(Ok(Bytes::new())));
         };
         let handling = Box::pin(async move {
-            let reply =
-                handler.get::<RunHandler<C>>()(&mut self.child, &mut self.cx, body, Encoding::Named).await;
+            let reply = handler.get::<RunHandler<C>>()(
+                &mut self.child,
+                &mut self.cx,
+                Input::Encoded(body),
+                Encoding::Named,
+            )
+            .await;
             self.cx.replies.without_caller(reply)
         });
         call_chain::for_timer(&cause, handling)

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tumen_actors::calls::body::Input;
 use tumen_actors::names::children::child::ChildStartInfo;
 use tumen_actors::supervision::Failure;
 use tumen_actors::tasks::Spawner;
@@ -19,7 +21,8 @@ use tumen_core::partitions::request::Reply;
 use super::child::Receive;
 use super::schedules::Schedules;
 use crate::error::Result;
-use crate::message::{AnyHandler, Message, decode_message};
+use crate::message::plain::{ReplyWay, take_message};
+use crate::message::{AnyHandler, Message};
 use crate::node::placement::load_survey::ReportedLoad;
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
@@ -29,7 +32,10 @@ use crate::timers::{Checkpoint, Timers};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
 pub(super) type RunHandler<C> =
-    for<'a> fn(&'a mut C, &'a mut ChildContext<C>, Bytes, Encoding) -> BoxFuture<'a, Reply>;
+    for<'a> fn(&'a mut C, &'a mut ChildContext<C>, Input<'a>, Encoding) -> BoxFuture<'a, Reply>;
+
+/// The same for a method that never waits.
+pub(super) type RunFunction<C> = fn(&mut C, &mut ChildContext<C>, Input<'_>, Encoding) -> Reply;
 
 /// The context of one instance of a child. An instance has the same context for its whole lifetime.
 pub struct ChildContext<C> {
@@ -85,6 +91,10 @@ impl<C> ChildContext<C> {
 
     pub(super) const fn is_stopped(&self) -> bool {
         matches!(self.requested_end, Some(Ok(())))
+    }
+
+    pub(super) const fn has_requested_end(&self) -> bool {
+        self.requested_end.is_some()
     }
 
     pub(super) const fn take_requested_end(&mut self) -> Option<Result<(), Failure>> {
@@ -217,6 +227,13 @@ impl<C> ChildContext<C> {
         Some(&self.info.handed).filter(|handed| !handed.is_empty())
     }
 
+    /// Prepares for a handler whose reply has this type. Returns the state of the timers before it.
+    #[inline]
+    fn begin_handler(&mut self, reply: fn() -> TypeId, encoding: Encoding) -> Checkpoint {
+        self.replies.begin(reply, encoding);
+        self.timers.checkpoint()
+    }
+
     /// Keeps what a handler has set up, or undoes it if the handler has failed.
     fn end_handler(&mut self, timers: Checkpoint, has_failed: bool) {
         if has_failed {
@@ -249,19 +266,53 @@ pub(crate) const fn handler_of<C: Receive<M>, M: Message>() -> AnyHandler {
     const { AnyHandler::new(&(run_handler::<C, M> as RunHandler<C>)) }
 }
 
+/// Returns [`run_function`] without its types, if the message's handler never waits.
+pub(super) const fn function_of<C: Receive<M>, M: Message>() -> Option<AnyHandler> {
+    if M::IS_FUNCTION {
+        Some(const { AnyHandler::new(&(run_function::<C, M> as RunFunction<C>)) })
+    } else {
+        None
+    }
+}
+
 fn run_handler<'a, C: Receive<M>, M: Message>(
     child: &'a mut C,
     cx: &'a mut ChildContext<C>,
-    body: Bytes,
+    input: Input<'a>,
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
+    // This way the user's program contains such a method only once.
+    if M::IS_FUNCTION {
+        return Box::pin(async move { run_function::<C, M>(child, cx, input, encoding) });
+    }
+
     Box::pin(async move {
-        let timers = cx.timers.checkpoint();
-        let message = decode_message::<M>(&body, encoding)?;
-        drop(body);
-        cx.replies.begin(TypeId::of::<M::Reply>, encoding);
+        let (message, way) = take_message::<M>(input, encoding)?;
+        let timers = cx.begin_handler(TypeId::of::<M::Reply>, encoding);
         let result = child.receive(message, cx).await;
-        cx.end_handler(timers, failure_of(&result).is_some());
-        cx.replies.finish(M::name(), result, encoding, size_of::<C>() > 0)
+        finish(cx, timers, result, way)
     })
+}
+
+fn run_function<C: Receive<M>, M: Message>(
+    child: &mut C,
+    cx: &mut ChildContext<C>,
+    input: Input<'_>,
+    encoding: Encoding,
+) -> Reply {
+    let (message, way) = take_message::<M>(input, encoding)?;
+    let timers = cx.begin_handler(TypeId::of::<M::Reply>, encoding);
+    let result = child.receive(message, cx).now_or_never().expect("a method that isn't async never waits");
+    finish(cx, timers, result, way)
+}
+
+#[inline]
+fn finish<C, M: Message>(
+    cx: &mut ChildContext<C>,
+    timers: Checkpoint,
+    result: Result<M::Reply>,
+    way: ReplyWay<'_, M>,
+) -> Reply {
+    cx.end_handler(timers, failure_of(&result).is_some());
+    cx.replies.finish(result, way, size_of::<C>() > 0)
 }

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use tokio_util::task::AbortOnDropHandle;
+use tumen_actors::calls::body::Input;
 use tumen_actors::task;
 use tumen_core::Kind;
 use tumen_core::cluster::feature::Feature;
@@ -277,7 +278,7 @@ pub(super) fn run_offered<'a, C: Send + 'static>(
             let handler: RunHandler<C> = message.handler.get();
             let body = message.body.clone();
             active.running = Some(run);
-            let reply = handler(child, cx, body, Encoding::Named).await;
+            let reply = handler(child, cx, Input::Encoded(body), Encoding::Named).await;
             cx.schedules.active.iter_mut().for_each(|active| active.running = None);
 
             let outcome = match cx.replies.take_present() {

@@ -10,6 +10,7 @@
 pub(crate) mod calls;
 pub(crate) mod cast_backpressure;
 pub(crate) mod deadlines;
+pub(crate) mod local;
 pub(crate) mod message_names;
 pub(crate) mod partition;
 pub(crate) mod partition_client;

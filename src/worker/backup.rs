@@ -8,6 +8,7 @@ use std::ops::Bound::Excluded;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use tumen_actors::calls::body::Input;
 use tumen_actors::table::{Scanned, Table};
 use tumen_core::cluster::backup::restore::Clear;
 use tumen_core::encoding::{self, Encoding};
@@ -198,9 +199,10 @@ pub(super) fn clear<W: Backup>(worker: &mut W, cx: &mut Context<W>, body: &[u8])
 pub(super) fn write_parts<'a, W: Backup>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
-    body: Bytes,
+    input: Input<'a>,
     _: Encoding,
 ) -> BoxFuture<'a, Reply> {
+    let body = input.into_bytes();
     Box::pin(async move {
         let refused = |why: encoding::Error| {
             CallError::Rejected(format!("this program cannot read the backup of {}: {why}", W::KIND).into())

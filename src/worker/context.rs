@@ -7,7 +7,9 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select};
+use tumen_actors::calls::body::Input;
 use tumen_actors::calls::{ChangeBuffer, WorkerInfo};
 use tumen_actors::supervision::StopSignal;
 use tumen_actors::tasks::Spawner;
@@ -20,7 +22,8 @@ use tumen_core::{Epoch, NodeName, PartitionId};
 use super::handle::Handle;
 use super::unknown::UnknownData;
 use crate::error::{Error, Result};
-use crate::message::{AnyHandler, Message, decode_message};
+use crate::message::plain::{ReplyWay, take_message};
+use crate::message::{AnyHandler, Message};
 use crate::node::{Node, OwnNode};
 use crate::replies::{Replies, failure_of};
 use crate::tasks::{link_methods, task_methods};
@@ -28,7 +31,10 @@ use crate::timers::{Checkpoint, Timers};
 
 /// Handles a message of one type. A plain function pointer is enough, because its type contains all information.
 pub(super) type RunHandler<W> =
-    for<'a> fn(&'a mut W, &'a mut Context<W>, Bytes, Encoding) -> BoxFuture<'a, Reply>;
+    for<'a> fn(&'a mut W, &'a mut Context<W>, Input<'a>, Encoding) -> BoxFuture<'a, Reply>;
+
+/// The same for a method that never waits.
+pub(super) type RunFunction<W> = fn(&mut W, &mut Context<W>, Input<'_>, Encoding) -> Reply;
 
 /// The context of one instance of a worker. It stays the same for the lifetime of the instance. When a partition moves,
 /// it gets a new worker with a new epoch, even if it returns to the same node.
@@ -208,6 +214,15 @@ impl<W> Context<W> {
         }
     }
 
+    /// Prepares for a handler whose reply has this type. Returns the state of the timers before it.
+    #[inline]
+    fn begin_handler(&mut self, reply: fn() -> TypeId, encoding: Encoding) -> Checkpoint {
+        self.has_committed = false;
+        self.has_handler_begun = true;
+        self.replies.begin(reply, encoding);
+        self.timers.checkpoint()
+    }
+
     /// Keeps what a handler has set up, or undoes it if the handler has failed without a change.
     fn end_handler(&mut self, timers: Checkpoint, failure: Option<&Error>) {
         if let Some(why) = failure
@@ -239,21 +254,53 @@ pub(crate) const fn handler_of<W: Handle<M>, M: Message>() -> AnyHandler {
     const { AnyHandler::new(&(run_handler::<W, M> as RunHandler<W>)) }
 }
 
+/// Returns [`run_function`] without its types, if the message's handler never waits.
+pub(super) const fn function_of<W: Handle<M>, M: Message>() -> Option<AnyHandler> {
+    if M::IS_FUNCTION {
+        Some(const { AnyHandler::new(&(run_function::<W, M> as RunFunction<W>)) })
+    } else {
+        None
+    }
+}
+
 fn run_handler<'a, W: Handle<M>, M: Message>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
-    body: Bytes,
+    input: Input<'a>,
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
+    // This way the user's program contains such a method only once.
+    if M::IS_FUNCTION {
+        return Box::pin(async move { run_function::<W, M>(worker, cx, input, encoding) });
+    }
+
     Box::pin(async move {
-        let timers = cx.timers.checkpoint();
-        let message = decode_message::<M>(&body, encoding)?;
-        drop(body);
-        cx.has_committed = false;
-        cx.has_handler_begun = true;
-        cx.replies.begin(TypeId::of::<M::Reply>, encoding);
+        let (message, way) = take_message::<M>(input, encoding)?;
+        let timers = cx.begin_handler(TypeId::of::<M::Reply>, encoding);
         let result = worker.handle(message, cx).await;
-        cx.end_handler(timers, failure_of(&result));
-        cx.replies.finish(M::name(), result, encoding, size_of::<W>() > 0 && cx.changes.is_none())
+        finish(cx, timers, result, way)
     })
+}
+
+fn run_function<W: Handle<M>, M: Message>(
+    worker: &mut W,
+    cx: &mut Context<W>,
+    input: Input<'_>,
+    encoding: Encoding,
+) -> Reply {
+    let (message, way) = take_message::<M>(input, encoding)?;
+    let timers = cx.begin_handler(TypeId::of::<M::Reply>, encoding);
+    let result = worker.handle(message, cx).now_or_never().expect("a method that isn't async never waits");
+    finish(cx, timers, result, way)
+}
+
+#[inline]
+fn finish<W, M: Message>(
+    cx: &mut Context<W>,
+    timers: Checkpoint,
+    result: Result<M::Reply>,
+    way: ReplyWay<'_, M>,
+) -> Reply {
+    cx.end_handler(timers, failure_of(&result));
+    cx.replies.finish(result, way, size_of::<W>() > 0 && cx.changes.is_none())
 }

@@ -15,7 +15,9 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 use tumen_actors::call_chain;
 use tumen_actors::caller::changes;
+use tumen_actors::calls::body::Input;
 use tumen_actors::calls::kept_reply::KeptReply;
+use tumen_actors::calls::worker::FunctionIndex;
 use tumen_actors::calls::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind};
 use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::tasks::{Spawner, Tasks};
@@ -26,7 +28,7 @@ use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::RUNTIME_KIND;
 
 use super::backup::{self, Backup, read_parts, write_parts};
-use super::context::{Context, RunHandler, handler_of};
+use super::context::{Context, RunFunction, RunHandler, function_of, handler_of};
 use super::handle::{Handle, Worker};
 use super::merge::{Merge, MergeFunction, merge_changes};
 use super::replicated::Query;
@@ -34,7 +36,9 @@ use super::unknown::UnknownData;
 use crate::error::{Error, Result, WorkerError, sources};
 use crate::json::{JsonRoute, Receiver};
 use crate::message::backup::{ENCODING, ReadParts, WriteParts, read_id, write_id};
-use crate::message::table::{MessageEntry, MessageTable, SameName, SortedMessages, find_message, rejected};
+use crate::message::table::{
+    MessageEntry, MessageTable, SameName, SortedMessages, find_function, find_message, rejected,
+};
 use crate::message::{AnyHandler, Message, decode_message, encode, reply_to};
 use crate::methods::describe_route;
 use crate::node::Application;
@@ -70,7 +74,7 @@ impl<W: Worker> WorkerHandlers<W> {
     where
         W: Handle<M>,
     {
-        self.table.add::<M>(handler_of::<W, M>(), None);
+        self.table.add_with::<M>(handler_of::<W, M>(), None, function_of::<W, M>());
         self
     }
 
@@ -237,27 +241,40 @@ pub(super) struct TypedWorker<W> {
     pub(super) table: SortedMessages,
 }
 
-impl<W: Worker> TypedWorker<W> {
-    #[inline]
-    fn begin<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+impl<W: Worker> RunningWorker for TypedWorker<W> {
+    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
+        self.handle_input(message, Input::Encoded(body), false)
+    }
+
+    fn handle_input<'a>(
+        &'a mut self,
+        message: MessageId,
+        input: Input<'a>,
+        is_cast: bool,
+    ) -> BoxFuture<'a, Reply> {
+        self.cx.replies.is_for_cast = is_cast;
         match find_message(&self.table, message) {
             Some(entry) => {
-                entry.handler.get::<RunHandler<W>>()(&mut self.worker, &mut self.cx, body, entry.encoding)
+                entry.handler.get::<RunHandler<W>>()(&mut self.worker, &mut self.cx, input, entry.encoding)
             }
             None => rejected(message, format!("{} does not handle messages of type {message}", W::KIND)),
         }
     }
-}
 
-impl<W: Worker> RunningWorker for TypedWorker<W> {
-    fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        self.cx.replies.is_for_cast = false;
-        self.begin(message, body)
+    fn function_of(&self, message: MessageId) -> Option<FunctionIndex> {
+        find_function(&self.table, message)
     }
 
-    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        self.cx.replies.is_for_cast = true;
-        self.begin(message, body)
+    fn call_function(
+        &mut self,
+        FunctionIndex(index): FunctionIndex,
+        input: Input<'_>,
+        is_cast: bool,
+    ) -> Reply {
+        self.cx.replies.is_for_cast = is_cast;
+        let entry = &self.table[index];
+        let function = entry.function.expect("`function_of` returns only entries with a function");
+        function.get::<RunFunction<W>>()(&mut self.worker, &mut self.cx, input, entry.encoding)
     }
 
     fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
@@ -298,8 +315,13 @@ impl<W: Worker> RunningWorker for TypedWorker<W> {
             return Box::pin(ready(Ok(Bytes::new())));
         };
         let handling = Box::pin(async move {
-            let reply =
-                handler.get::<RunHandler<W>>()(&mut self.worker, &mut self.cx, body, Encoding::Named).await;
+            let reply = handler.get::<RunHandler<W>>()(
+                &mut self.worker,
+                &mut self.cx,
+                Input::Encoded(body),
+                Encoding::Named,
+            )
+            .await;
             self.cx.replies.without_caller(reply)
         });
         call_chain::for_timer(&cause, handling)
@@ -318,6 +340,7 @@ fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
         name: "tumen.backup.read",
         message: TypeId::of::<ReadParts>(),
         type_name: "tumen::Backup",
+        function: None,
         ends_with_caller: false,
         limit: None,
         handler: const { AnyHandler::new(&(run_read_parts::<W> as RunHandler<W>)) },
@@ -348,29 +371,28 @@ fn backup_handlers<W: Backup>() -> [MessageEntry; 3] {
 fn run_read_parts<'a, W: Backup>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
-    body: Bytes,
+    input: Input<'a>,
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(ready(read_parts(worker, &cx.unknown, body, encoding)))
+    Box::pin(ready(read_parts(worker, &cx.unknown, input.into_bytes(), encoding)))
 }
 
-#[allow(clippy::needless_pass_by_value, reason = "as all handlers take it")]
 fn run_clear<'a, W: Backup>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
-    body: Bytes,
+    input: Input<'a>,
     _: Encoding,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(ready(backup::clear(worker, cx, &body)))
+    Box::pin(ready(backup::clear(worker, cx, &input.into_bytes())))
 }
 
 fn run_query<'a, W: Query<M>, M: Message>(
     worker: &'a mut W,
     cx: &'a mut Context<W>,
-    body: Bytes,
+    input: Input<'a>,
     encoding: Encoding,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(ready(answer_query::<W, M>(worker, &cx.unknown, body, encoding)))
+    Box::pin(ready(answer_query::<W, M>(worker, &cx.unknown, input.into_bytes(), encoding)))
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "as all handlers take it")]

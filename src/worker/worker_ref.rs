@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 use smallvec::SmallVec;
-use tumen_actors::partitions::router::{CallOptions, IdempotencyKey};
+use tumen_actors::partitions::router::{CallOptions, IdempotencyKey, WorkerRoute};
 use tumen_core::PartitionId;
 
 use super::handle::{Handle, Worker};
@@ -18,7 +18,7 @@ use crate::message::Message;
 use crate::methods::ActorMethods;
 use crate::methods::delivery::{CastWithin, Deliver, Deliveries, deliveries};
 use crate::methods::message::Within;
-use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, read_reply};
+use crate::node::{Node, PreparedCall, ReplicaRead, ReplyBody, read_local, read_reply};
 use crate::streams::opening::ReadsStreams;
 
 /// A reference to the worker of the kind `W` that serves a key or a partition, on whichever node it runs. You can call
@@ -26,6 +26,7 @@ use crate::streams::opening::ReadsStreams;
 pub struct WorkerRef<W> {
     node: Node,
     address: Address,
+    route: WorkerRoute,
     options: CallOptions,
     worker: PhantomData<fn() -> W>,
 }
@@ -94,7 +95,13 @@ impl Node {
 /// To call a method of the actor, call it on this reference: `carts.add(item).await?`.
 impl<W: Worker> WorkerRef<W> {
     fn new(node: &Node, address: Address) -> Self {
-        Self { node: node.clone(), address, options: node.call_options(), worker: PhantomData }
+        Self {
+            node: node.clone(),
+            address,
+            route: WorkerRoute::default(),
+            options: node.call_options(),
+            worker: PhantomData,
+        }
     }
 
     /// Returns a reference whose calls have a different deadline, or an idempotency key.
@@ -166,10 +173,16 @@ impl<W: Worker> WorkerRef<W> {
     where
         W: Handle<M>,
     {
+        let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
+        if let Some((key, partition)) = local_partition::<W, M>(self) {
+            let prepared = self.node.message_sender().prepare_local(message, options.idempotent);
+            let call = self.node.worker_client().call_local(key, partition, prepared, options);
+            return Either::Left(call.map(read_local::<M::Reply>));
+        }
+
         let prepared = self.node.worker_client().prepare(self.address.key(), &message, &self.options);
         drop(message);
-        let options = self.node.partition_client().declared(M::CALL_DEADLINE, self.options);
-        self.address.call(&self.node, prepared, options).map(read_reply::<M::Reply>)
+        Either::Right(self.address.call(&self.node, prepared, options).map(read_reply::<M::Reply>))
     }
 }
 
@@ -186,6 +199,11 @@ impl<M: Message, W: Handle<M>> Deliver<M> for &WorkerRef<W> {
     type Output = Result<()>;
 
     fn deliver(self, message: M) -> Result<()> {
+        if let Some((key, partition)) = local_partition::<W, M>(self) {
+            let prepared = self.node.message_sender().prepare_local(message, false);
+            return self.node.worker_client().cast_local(key, partition, prepared);
+        }
+
         match cast_address(self)? {
             Address::Key(key) => self.node.cast(key, message),
             Address::Partition(partition) => self.node.cast_partition(*partition, message),
@@ -208,6 +226,14 @@ impl<'a, M: Message, W: Handle<M>> Deliver<M> for CastWithin<'a, WorkerRef<W>> {
             }
         })
     }
+}
+
+/// Returns the reference's key and its partition, if a plain worker serves it on this node.
+#[inline]
+fn local_partition<W: Worker, M: Message>(worker: &WorkerRef<W>) -> Option<(&[u8], PartitionId)> {
+    let key = worker.address.key()?;
+    let partition = worker.node.runtime().router().local_partition(&worker.route, key, W::KIND)?;
+    worker.node.message_sender().sends_locally::<M>(&worker.options).then_some((key, partition))
 }
 
 /// A cast would lose the idempotency key, and count again with each repetition.
@@ -235,7 +261,7 @@ impl<W> Within for WorkerRef<W> {
 
 impl<W> Clone for WorkerRef<W> {
     fn clone(&self) -> Self {
-        Self { node: self.node.clone(), address: self.address.clone(), ..*self }
+        Self { node: self.node.clone(), address: self.address.clone(), route: self.route.clone(), ..*self }
     }
 }
 

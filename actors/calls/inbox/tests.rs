@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use super::*;
+use crate::calls::body::Body;
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 
 enum Entry {
@@ -30,7 +31,9 @@ impl InboxEntry for Entry {
 
 fn call(inbox: &Inbox<Entry>, number: u64) -> ReplyReceiver {
     let deadline = Instant::now() + Duration::from_secs(60);
-    inbox.call(|sender| Delivery::unsent(MessageId(number), Bytes::new(), deadline).replying_to(sender))
+    inbox.call(|sender| {
+        Delivery::unsent(MessageId(number), Body::Encoded(Bytes::new()), deadline).replying_to(sender)
+    })
 }
 
 fn next_batch(receiver: &Receiver<Entry>) -> Vec<Delivery> {

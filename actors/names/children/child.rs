@@ -16,12 +16,14 @@ use tokio::time::Instant;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::children::jobs::{self, JobForm};
 use tumen_core::names::{FencingToken, Name, Specification};
-use tumen_core::partitions::request::{MessageId, Reply};
+use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Restart, Supervision};
 
 pub(crate) use self::actor::{Arrival, ChildActor, ChildExit, ChildInbox, ChildMsg};
 pub(crate) use self::control::{ChildControl, NodeDeadline, Outcome};
+use crate::calls::body::Input;
 use crate::calls::kept_reply::KeptReply;
+use crate::calls::worker::FunctionIndex;
 use crate::supervision::{Failure, StopSignal};
 use crate::tasks::Tasks;
 
@@ -67,9 +69,27 @@ pub trait ChildHost: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a child at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
-    /// The same for a cast: the body of its reply may be missing.
-    fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
-        self.handle(message, body)
+    /// As [`Self::handle`], for a message that may be plain. The reply to a cast may have no body.
+    fn handle_input<'a>(
+        &'a mut self,
+        message: MessageId,
+        input: Input<'a>,
+        is_cast: bool,
+    ) -> BoxFuture<'a, Reply> {
+        let _ = is_cast;
+        self.handle(message, input.into_bytes())
+    }
+
+    /// Returns the handler of a message if it never waits, and so can run without a future.
+    fn function_of(&self, message: MessageId) -> Option<FunctionIndex> {
+        let _ = message;
+        None
+    }
+
+    /// Runs a handler that [`Self::function_of`] has returned.
+    fn call_function(&mut self, function: FunctionIndex, input: Input<'_>, is_cast: bool) -> Reply {
+        let _ = (function, input, is_cast);
+        Err(CallError::NotReady)
     }
 
     /// Returns the reply that the last handler has kept for later. The error that it has returned is void then.
@@ -111,6 +131,11 @@ pub trait ChildHost: Send + 'static {
     /// Runs the handler of the first timer.
     fn handle_timer(&mut self) -> BoxFuture<'_, Reply> {
         Box::pin(async { Ok(Bytes::new()) })
+    }
+
+    /// Returns whether [`Self::exit_request`] would return a request now. Only a child with functions needs this.
+    fn has_exit_request(&self) -> bool {
+        false
     }
 
     /// Returns whether the last handler has requested an end in good order. [`Self::stop`] then runs before its reply is sent.

@@ -9,8 +9,9 @@ use tumen_core::names::{ActorAddress, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::ActorName;
 
-use super::messenger::Recipient;
+use super::messenger::{ChildRoute, LocalChild, LocalChildCall, Recipient};
 use crate::caller::changes;
+use crate::calls::body::Body;
 use crate::names::Names;
 use crate::names::children::aliases;
 use crate::names::failure::NameFailure;
@@ -140,6 +141,41 @@ impl Names {
             return self.parts.messenger.cast(Recipient { name: &former, ..to }, message, body, options);
         }
         self.parts.messenger.cast(to, message, body, options)
+    }
+
+    /// Returns the child with this name, unless it is known not to run on this node. `route` keeps the result of the lookup.
+    #[inline]
+    pub fn local_child<'a>(&self, route: &'a ChildRoute, name: &Name) -> Option<LocalChild<'a>> {
+        let child = self.parts.messenger.local_child(route, name)?;
+        self.parts.aliases.get(name).is_none().then_some(child)
+    }
+
+    /// Begins a call to a child on this node. `None`: nothing was sent, so use [`Self::call_for`].
+    #[inline]
+    pub fn call_local(
+        &self,
+        child: &LocalChild<'_>,
+        message: MessageId,
+        body: &mut Body,
+        callers: CallChain,
+        deadline: Deadline,
+    ) -> Option<LocalChildCall<'_>> {
+        self.parts.messenger.call_local(child, message, body, callers, deadline)
+    }
+
+    /// Sends a cast to a child on this node.
+    ///
+    /// # Errors
+    /// Nothing was sent. Encode the returned body, and use [`Self::cast_to`].
+    #[inline]
+    pub fn cast_local(
+        &self,
+        child: &LocalChild<'_>,
+        message: MessageId,
+        body: Body,
+        options: &CallOptions,
+    ) -> Result<(), Body> {
+        self.parts.messenger.cast_local(child, message, body, options.idempotent, options.within)
     }
 
     /// Calls one actor on one boot of a node, and never one of a later boot.

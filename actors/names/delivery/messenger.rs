@@ -7,6 +7,7 @@
 //! ```
 //!
 //! A call to another node is one request. Casts travel in batches over [`links`], and most are [`direct_casts`].
+//! A reference to a child on this node skips the lookups; see [`local_child`].
 //! A message to a shard takes the same way, once [`sets`] has picked its queue.
 
 mod arrivals;
@@ -17,10 +18,12 @@ mod direct_casts;
 pub(crate) mod dropped;
 mod frames;
 mod links;
+mod local_child;
 mod queue_task;
 mod sets;
 
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +49,7 @@ pub(crate) use self::cast_batch::CastBatch;
 use self::dropped::{CastReceipt, DropReason, hosted_receiver};
 use self::frames::LINK_ACTOR;
 use self::links::{Link, Links};
+pub use self::local_child::{ChildRoute, LocalChild, LocalChildCall};
 use self::queue_task::run_queue;
 use self::sets::Sets;
 pub use self::sets::is_called_by_set;
@@ -54,10 +58,11 @@ use super::queue::{
 };
 use crate::caller::CallId;
 use crate::caller::changes;
+use crate::calls::body::Body;
 use crate::calls::call_ids::CallIds;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
-use crate::calls::outcomes::{CallOutcomes, is_fault};
+use crate::calls::outcomes::{CallOutcomes, CountedCall, is_fault};
 use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::names::children::child::actor_name;
@@ -242,7 +247,7 @@ impl Messenger {
         check_len(&body)?;
 
         let route = self.route(to);
-        let counted = self.count(route.as_ref(), deadline);
+        let mut counted = self.count(route.as_ref(), deadline);
         let waiting = match route {
             Some(MessageRoute::Direct(in_flight, holder)) => {
                 let call = self.shared.call_ids.open(Some(&holder.node));
@@ -257,13 +262,11 @@ impl Messenger {
                     )
                     .await;
                 call.finish();
-                let may_repeat = || options.idempotent && Instant::now() < deadline.instant();
-                match self.check_retry(reply, deadline.instant(), may_repeat) {
-                    Ok(retry) => Waiting::Returned(in_flight, retry),
-                    Err(reply) => {
-                        in_flight.complete(&reply);
-                        counting::end(counted, &to, reply.as_ref().err());
-                        return Ok(reply);
+                match self.settle(to, in_flight, reply, counted, deadline, &options) {
+                    ControlFlow::Break(reply) => return Ok(reply),
+                    ControlFlow::Continue((waiting, still_counted)) => {
+                        counted = still_counted;
+                        waiting
                     }
                 }
             }
@@ -272,10 +275,45 @@ impl Messenger {
             None => return Err(not_registered(to.name)),
         };
 
-        let (message, body) = self.shared.router.with_chain(&callers, message, body);
         // The box keeps the future of all other calls small.
-        let reply =
-            Box::pin(self.call_next_holder(to, waiting, message, body, deadline.instant(), &options)).await;
+        let content = Content { message, body, callers: &callers };
+        Box::pin(self.wait_for_holder(to, waiting, content, counted, deadline, &options)).await
+    }
+
+    /// Completes a call with the reply to its first attempt, unless the call has to be sent again.
+    #[inline(always)]
+    fn settle<'a>(
+        &self,
+        to: Recipient<'_>,
+        in_flight: InFlight,
+        reply: Reply,
+        counted: CountedCall<'a>,
+        deadline: Deadline,
+        options: &CallOptions,
+    ) -> ControlFlow<Reply, (Waiting, CountedCall<'a>)> {
+        let may_repeat = || options.idempotent && Instant::now() < deadline.instant();
+        match self.check_retry(reply, deadline.instant(), may_repeat) {
+            Ok(retry) => ControlFlow::Continue((Waiting::Returned(in_flight, retry), counted)),
+            Err(reply) => {
+                in_flight.complete(&reply);
+                counting::end(counted, &to, reply.as_ref().err());
+                ControlFlow::Break(reply)
+            }
+        }
+    }
+
+    /// Queues a call for the next holder of its name, and counts its outcome.
+    async fn wait_for_holder(
+        &self,
+        to: Recipient<'_>,
+        waiting: Waiting,
+        Content { message, body, callers }: Content<'_>,
+        counted: CountedCall<'_>,
+        deadline: Deadline,
+        options: &CallOptions,
+    ) -> Result<Reply, NameFailure> {
+        let (message, body) = self.shared.router.with_chain(callers, message, body);
+        let reply = self.call_next_holder(to, waiting, message, body, deadline.instant(), options).await;
         counting::end_queued(counted, &to, &reply);
         reply
     }
@@ -502,7 +540,7 @@ impl Messenger {
         if holder.node == self.shared.me {
             // The block keeps the delivery out of the future.
             let mut reply = {
-                let mut delivery = Delivery::unsent(message, body, deadline.instant());
+                let mut delivery = Delivery::unsent(message, Body::Encoded(body), deadline.instant());
                 delivery.callers = callers.clone();
                 delivery.call_id = id;
                 delivery.arrived_at = Some(deadline.begun_at());

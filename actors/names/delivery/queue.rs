@@ -7,7 +7,9 @@
 //!                        └─ full · too late · overtaken · the name is free · this node leaves ─▶ error
 //! ```
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+mod route;
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ use tumen_core::names::{ActorAddress, FencingToken, Name};
 use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::supervision::ActorName;
 
+pub(crate) use self::route::{LocalRoute, RoutedQueue};
 use super::messenger::dropped::{CastReceipt, DropReason};
 use crate::caller::CallId;
 use crate::names::failure::{NameFailure, WAITING_ON_NODE_MAX};
@@ -55,6 +58,9 @@ pub(crate) struct NameQueue {
     changed: Notify,
     /// The holder as metrics name it. The table may have forgotten it when its casts are dropped.
     receiver: OnceLock<Arc<ActorName>>,
+    /// These two let a sender choose its way without the lock; see [`route`].
+    is_elsewhere: AtomicBool,
+    is_closed: AtomicBool,
 }
 
 #[derive(Default)]
@@ -67,6 +73,7 @@ struct QueueState {
     casts_in_flight: usize,
     /// True if the queue sends nothing any more, and keeps its messages for [`NameQueue::dissolve`].
     is_held: bool,
+    route: Option<Arc<LocalRoute>>,
 }
 
 impl QueueState {
@@ -100,6 +107,8 @@ impl NameQueue {
             inner: Mutex::default(),
             changed: Notify::new(),
             receiver: OnceLock::new(),
+            is_elsewhere: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
         }
     }
 
@@ -132,7 +141,9 @@ impl NameQueue {
 
     /// Closes the queue, because the name will have no further holder here.
     pub(crate) fn close(&self, why: CloseReason) {
+        self.is_closed.store(true, Ordering::Relaxed);
         let mut inner = self.inner.lock();
+        inner.route = None;
         inner.messages.close();
         inner.close_reason.get_or_insert(why);
         drop(inner);

@@ -207,6 +207,8 @@ impl LocalActors {
     /// Removes an actor, which receives no further messages. Returns its names.
     pub(crate) fn remove(&self, actor: u64, why: Reason) -> Vec<Name> {
         let Some((_, local)) = self.shared.actors.remove(&actor) else { return Vec::new() };
+        local.mailbox.close();
+
         let mut exit_reasons = self.exit_reasons();
         if exit_reasons.len() >= EXIT_REASONS_MAX {
             exit_reasons.pop_front();
@@ -338,7 +340,7 @@ impl LocalActors {
         body_len: usize,
         lease_guard: &LeaseGuard,
     ) -> Result<MailboxPermit, CallError> {
-        if !lease_guard.is_open() {
+        if !lease_guard.admits_messages() {
             return Err(lease_guard.refusal());
         }
         let local = self.shared.actors.get(&actor).ok_or(CallError::Fenced { changed: false })?;

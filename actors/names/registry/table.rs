@@ -112,6 +112,8 @@ struct ShardsAndWatchers {
     keeps_steps: AtomicBool,
     /// True while a member is silent. Otherwise a sender need not lock `peers`.
     has_silent: AtomicBool,
+    /// Incremented after each change of `peers`.
+    members_version: AtomicU64,
     /// True once no directory has awaited the arbiter's copy.
     is_restored: AtomicBool,
 }
@@ -185,6 +187,7 @@ impl Default for NameTable {
                 counters: NameCounters::default(),
                 keeps_steps: AtomicBool::new(false),
                 has_silent: AtomicBool::new(false),
+                members_version: AtomicU64::new(0),
                 is_restored: AtomicBool::new(false),
             }),
         }
@@ -495,6 +498,7 @@ impl NameTable {
                 let former = std::mem::replace(occupied.get_mut(), entry);
                 occupied.get_mut().keep_last_node(&former);
                 if let Some(queue) = former.into_queue() {
+                    queue.unbind();
                     queue.wake();
                     occupied.get_mut().set_queue(queue);
                 }
@@ -532,6 +536,7 @@ impl NameTable {
             Arc::strong_count(peer) > 1
         });
         drop(peers);
+        self.shared.members_version.fetch_add(1, Ordering::Release);
         self.shared.watchers.wake_all();
     }
 

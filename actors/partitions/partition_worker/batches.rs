@@ -10,8 +10,9 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::task::coop;
-use tokio::time::Instant;
+
 use tumen_core::Moment;
+use tumen_core::call_chain::CallChain;
 use tumen_core::overload::SLOW_FROM;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::Ending;
@@ -19,12 +20,14 @@ use tumen_core::partitions::request_stats::Ending;
 use super::life::Life;
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::call_chain;
+use crate::calls::body::Input;
 use crate::calls::cast_bursts::CastSteps;
 use crate::calls::cast_order::{BATCH_WITHIN, CastOrder};
 use crate::calls::delivery::Delivery;
-use crate::calls::delivery::turns::{Handlers, Permission, Turn};
+use crate::calls::delivery::turns::{CastInput, Handlers, Permission, Request, Turn};
 use crate::calls::kept_reply::KeptReply;
 use crate::calls::request_counters::BatchCounters;
+use crate::calls::worker::FunctionIndex;
 use crate::calls::{ChangeBuffer, RunningWorker};
 use crate::cluster::LeaseGuard;
 use crate::overload::backlog::LONG_FROM;
@@ -141,13 +144,17 @@ impl PartitionWorker {
             context.counters.record_started();
             let begun_at = context.now;
             let mut has_waited = false;
-            let handled = turn
-                .run(worker, delivery, || {
-                    self.send_ready_replies(slot, earlier, ready, context);
-                    context.counters.record_started();
-                    has_waited = true;
-                })
-                .await;
+            let handled = match turn.function(worker, &delivery.callers) {
+                Some(function) => turn.call(worker, function, delivery),
+                None => {
+                    let before_wait = || {
+                        self.send_ready_replies(slot, earlier, ready, context);
+                        context.counters.record_started();
+                        has_waited = true;
+                    };
+                    turn.run(worker, delivery, before_wait).await
+                }
+            };
             if has_waited {
                 context.now = self.lease_guard.now();
             }
@@ -188,15 +195,14 @@ impl PartitionWorker {
             context.counters.record_started();
             let message = run.message;
             let turn = Turn::new(&self.watched, message);
-            let gate = turn.gate_without_caller(run.key.as_ref().map(|key| &key[..]));
-            let has_key = run.key.is_some();
-            if has_key {
-                worker.set_key(run.key.take().map(|key| *key));
-            }
-            let handled = turn.run_cast(worker, run.take_body(), gate, || ()).await;
-            if has_key {
-                worker.set_key(None);
-            }
+            let mut count = 1;
+            let handled = match turn.function(worker, &CallChain::EMPTY) {
+                Some(function) => {
+                    self.call_casts(worker, slot, run, function, steps.shared_len_max(), &mut count)
+                }
+                None => run_cast(turn, worker, run.take_cast()).await,
+            };
+            context.counters.record_answered_in_run(count - 1);
 
             context.now = self.lease_guard.now();
             let failure = handled.unwrap_or_else(|why| Some(Box::new(context.handle_interrupted(why))));
@@ -211,16 +217,49 @@ impl PartitionWorker {
             }
             context.counters.record_ended(Ending::Answered);
             context.counters.accept_one();
-            if steps.count(context.now) {
+            if steps.count(count, context.now) {
                 context.share_thread(&self.lease_guard).await;
             }
+        }
+    }
+
+    /// Runs up to `len_max` consecutive casts of one function, and counts them in `count`. Returns the result of the last one,
+    /// which the caller completes like a single cast.
+    ///
+    /// The others skip the precise clock. So the run stops as soon as the coarse clock ticks, or the worker may have to stop.
+    #[inline]
+    fn call_casts(
+        &self,
+        worker: &mut Box<dyn RunningWorker>,
+        slot: &WorkerSlot,
+        run: &mut Delivery,
+        function: FunctionIndex,
+        len_max: u32,
+        count: &mut u32,
+    ) -> Result<Option<Box<CallError>>, Interrupted> {
+        let message = run.message;
+        let turn = Turn::new(&self.watched, message);
+        let horizon = self.lease_guard.horizon();
+        loop {
+            let failure = turn.call_cast(worker, function, run.take_cast())?;
+            let continues = failure.is_none()
+                && *count < len_max
+                && self.lease_guard.is_still_open(horizon)
+                && slot.is_open()
+                && !self.stop_signal.is_stopping()
+                && run.continue_run(|next| next == message);
+            if !continues {
+                return Ok(failure);
+            }
+            *count += 1;
         }
     }
 
     /// Returns an error if the message must not be handled.
     #[inline(always)]
     fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
-        if let Err(refusal) = slot.admit(&self.lease_guard, delivery, context.instant(), context.now) {
+        let has_expired = self.lease_guard.has_passed(delivery.deadline);
+        if let Err(refusal) = slot.admit(&self.lease_guard, delivery, has_expired, context.now) {
             Turn::new(&self.watched, delivery.message).note_refusal(&refusal);
             return Err(refusal);
         }
@@ -353,24 +392,63 @@ impl PartitionWorker {
     }
 }
 
+/// Runs a cast of a run whose handler may wait.
+async fn run_cast(
+    turn: Turn<'_>,
+    worker: &mut Box<dyn RunningWorker>,
+    CastInput { encoded, plain, key }: CastInput<'_>,
+) -> Result<Option<Box<CallError>>, Interrupted> {
+    let gate = turn.gate_without_caller(key.as_ref().map(|key| &key[..]));
+    let has_key = key.is_some();
+    if has_key {
+        worker.set_key(key.map(|key| *key));
+    }
+
+    let handled = turn.run_cast(worker, encoded, plain, gate, || ()).await;
+    if has_key {
+        worker.set_key(None);
+    }
+    handled
+}
+
 impl Handlers for Box<dyn RunningWorker> {
     #[inline]
-    fn begin(&mut self, delivery: &mut Delivery, body: Bytes) -> BoxFuture<'_, Reply> {
-        let message = delivery.message;
-        let Some(key) = delivery.key.take() else {
-            return call_chain::answering(&delivery.callers, move || self.handle(message, body));
+    fn begin<'a>(&'a mut self, request: Request<'_>, input: Input<'a>) -> BoxFuture<'a, Reply> {
+        let message = request.message;
+        let Some(key) = request.key else {
+            return call_chain::answering(request.callers, move || self.handle_input(message, input, false));
         };
         Box::pin(async move {
             self.set_key(Some(*key));
-            let reply = self.handle(message, body).await;
+            let reply = self.handle_input(message, input, false).await;
             self.set_key(None);
             reply
         })
     }
 
     #[inline]
-    fn begin_cast(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply> {
-        self.handle_cast(message, body)
+    fn begin_cast<'a>(&'a mut self, message: MessageId, input: Input<'a>) -> BoxFuture<'a, Reply> {
+        self.handle_input(message, input, true)
+    }
+
+    #[inline]
+    fn function(&self, message: MessageId) -> Option<FunctionIndex> {
+        self.function_of(message)
+    }
+
+    #[inline]
+    fn call(
+        &mut self,
+        function: FunctionIndex,
+        input: Input<'_>,
+        key: Option<Box<Bytes>>,
+        is_cast: bool,
+    ) -> Reply {
+        let Some(key) = key else { return self.call_function(function, input, is_cast) };
+        self.set_key(Some(*key));
+        let reply = self.call_function(function, input, is_cast);
+        self.set_key(None);
+        reply
     }
 
     fn take_kept(&mut self) -> Option<Arc<KeptReply>> {
@@ -429,8 +507,7 @@ struct BatchContext {
     has_finished: bool,
     /// The reason why the instance can't continue. The callers of the remaining messages send them again.
     failure: Option<Interrupted>,
-    start_instant: Instant,
-    start: Moment,
+
     now: Moment,
 }
 
@@ -442,13 +519,12 @@ impl BatchContext {
             is_started: matches!(state.life, Life::Running { .. }),
             has_finished: state.has_finished,
             failure: None,
-            start_instant: Instant::now(),
-            start: now,
+
             now,
         }
     }
 
-    /// Lets other tasks run now and then, as if each step were a message in ractor's mailbox.
+    /// Lets other tasks run now and then, as if each step were a batch of its own.
     async fn share_thread(&mut self, lease_guard: &LeaseGuard) {
         let waits = !coop::has_budget_remaining();
         coop::consume_budget().await;
@@ -468,10 +544,5 @@ impl BatchContext {
     fn reply(&mut self, delivery: &mut Delivery, reply: Reply) {
         self.counters.record_ended(Ending::of(&reply));
         delivery.reply_in_place(reply);
-    }
-
-    /// The same time on the clock that deadlines use.
-    fn instant(&self) -> Instant {
-        self.start_instant + self.now.since(self.start)
     }
 }

@@ -79,7 +79,10 @@ impl PartitionWorker {
             delivery.count_with(counters.detach_request());
             // A state that is refused for good would never be merged.
             let may_retry = self.stop_signal.is_stopping() || delivery.message == self.merge_message;
-            match (slot.admit(&self.lease_guard, &delivery, Instant::now(), now), &state.log) {
+            match (
+                slot.admit(&self.lease_guard, &delivery, Instant::now() >= delivery.deadline, now),
+                &state.log,
+            ) {
                 (Err(why), _) => delivery.reply(Err(why)),
                 (Ok(()), _) if may_retry => delivery.reply(Err(CallError::NotReady)),
                 (Ok(()), Some(log)) if delivery.is_session_request() => log.handle_session_request(delivery),

@@ -24,6 +24,7 @@ use super::receiving::{deliver_one, is_for_slot};
 use crate::call_chain;
 use crate::caller::CallId;
 use crate::caller::changes;
+use crate::calls::body::Body;
 use crate::calls::delivery::{self, AttemptOutcome, Delivery};
 use crate::calls::local_reply::{LocalReply, SharedTimer};
 use crate::partitions::worker_table::WorkerSlot;
@@ -129,7 +130,7 @@ impl Router {
         extras: Option<CallHeader>,
         deadline: Deadline,
     ) -> PendingReply {
-        let mut delivery = Delivery::unsent(header.message, body, deadline.instant());
+        let mut delivery = Delivery::unsent(header.message, Body::Encoded(body), deadline.instant());
         delivery.identity = header.identity;
         delivery.call_id = id;
         delivery.arrived_at = Some(deadline.begun_at());

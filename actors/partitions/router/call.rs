@@ -172,6 +172,16 @@ fn note_fault(call: &Call<'_>, counted: &CountedCall<'_>, error: &CallError) -> 
     true
 }
 
+/// The first attempt of a call that has to continue with [`Router::resume_call`].
+pub(super) struct FailedAttempt {
+    pub(super) error: CallError,
+    /// The retry waits for a routing table that is newer than this, or for its backoff.
+    pub(super) version: Version,
+    pub(super) deadline: Deadline,
+    /// See [`RunningCall::is_change`].
+    pub(super) is_change: bool,
+}
+
 /// Outcome of a try, and the version of the routing table that it used.
 pub(super) type EndedAttempt = (Version, AttemptOutcome);
 
@@ -279,6 +289,19 @@ impl Router {
         if let Ok(route) = self.shared.routing_table.load().primary_of(partition) {
             self.shared.call_ids.report_dropped(self.shared.call_ids.id_of(number), Some(route.primary));
         }
+    }
+
+    /// Continues a call whose [first attempt on this node](super::local_worker) has failed.
+    pub(super) async fn resume_call(
+        &self,
+        call: &Call<'_>,
+        counted: CountedCall<'_>,
+        attempt: FailedAttempt,
+    ) -> Reply {
+        let FailedAttempt { error, version, deadline, is_change } = attempt;
+        let progress = self.continue_call(call, deadline, None, version, AttemptOutcome::Reply(Err(error)));
+        RunningCall { router: self, call, deadline, progress, counted: Some(counted.into_entry()), is_change }
+            .await
     }
 
     /// Sends the first try, unless the call has to wait for something.

@@ -36,11 +36,12 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
 use self::batch::{BATCH_LEN_MAX, BATCHES_KIB_MAX};
-use self::cast_queue::CastQueue;
+use self::cast_queue::{CastQueue, QueuedCast};
 use self::run::{FailedTry, RUN_LEN_MAX};
 use super::{Call, CallOptions, Router, Target};
 use crate::call_chain;
 use crate::caller::changes;
+use crate::calls::body::{Body, PlainBody};
 use crate::calls::cast_bursts::release_in_long_burst;
 use crate::calls::drop_reason::DropReason;
 use crate::overload::queue_budget::{Entry, QueueBudget, queued_size};
@@ -131,6 +132,12 @@ impl Casts {
         self.bytes.load(Ordering::Relaxed) == 0
     }
 
+    /// Returns whether casts for this worker are queued, which a call must not overtake.
+    #[inline]
+    pub(super) fn has_queued(&self, partition: PartitionId, kind: usize) -> bool {
+        !self.is_empty() && self.lines.lock().contains_key(&LineId { partition, kind: Some(kind) })
+    }
+
     pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
         self.all_read_batches.store(snapshot.all_have(Feature::Batches), Ordering::Relaxed);
         self.all_read_runs.store(snapshot.all_have(Feature::CastRuns), Ordering::Relaxed);
@@ -150,10 +157,10 @@ impl Casts {
 
     /// Returns the number of casts that the line has accepted since it began. `None`: there is no room.
     #[inline]
-    fn accept(&self, id: LineId, cast: Cast) -> Option<u64> {
+    fn accept(&self, id: LineId, cast: QueuedCast) -> Option<u64> {
         let mut lines = self.lines.lock();
         let line = lines.entry(id).or_default();
-        if line.is_full() || !self.budget.admits(Entry::Send, line.bytes(), cast.size()) {
+        if line.is_full() || !self.budget.admits(Entry::Send, line.bytes(), cast.size) {
             // No task would end a line without a first cast.
             if line.is_new() {
                 lines.remove(&id);
@@ -161,15 +168,15 @@ impl Casts {
             return None;
         }
 
-        self.budget.record(line.bytes(), line.bytes() + cast.size());
-        self.bytes.store(self.bytes.load(Ordering::Relaxed) + cast.size(), Ordering::Relaxed);
+        self.budget.record(line.bytes(), line.bytes() + cast.size);
+        self.bytes.store(self.bytes.load(Ordering::Relaxed) + cast.size, Ordering::Relaxed);
         Some(line.push(cast))
     }
 
     /// Returns the first cast of the line. Without one, the line ends.
     fn first_or_end(&self, id: LineId) -> Option<Cast> {
         let mut lines = self.lines.lock();
-        let first = lines.get(&id)?.casts().front().cloned();
+        let first = lines.get_mut(&id)?.encoded().next().cloned();
         if first.is_none() {
             lines.remove(&id);
         }
@@ -177,7 +184,7 @@ impl Casts {
     }
 
     fn first(&self, id: LineId) -> Option<Cast> {
-        self.lines.lock().get(&id)?.casts().front().cloned()
+        self.lines.lock().get_mut(&id)?.encoded().next().cloned()
     }
 
     fn remove_first(&self, id: LineId, count: usize) {
@@ -218,6 +225,21 @@ impl Router {
     /// # Errors
     /// There is no room, or the node has stopped. Nothing was sent.
     pub fn cast(&self, cast: Cast) -> Result<(), CallError> {
+        self.accept_cast(cast, None)
+    }
+
+    /// As [`Self::cast`], with a body that may be plain. It replaces the body of `cast`.
+    ///
+    /// # Errors
+    /// As [`Self::cast`].
+    #[inline]
+    pub fn cast_body(&self, cast: Cast, body: Body) -> Result<(), CallError> {
+        let (body, plain) = body.into_parts();
+        self.accept_cast(Cast { body, ..cast }, plain)
+    }
+
+    #[inline(always)]
+    fn accept_cast(&self, cast: Cast, plain: Option<PlainBody>) -> Result<(), CallError> {
         let casts = &self.shared.casts;
         let id = self.line_of(cast.partition, cast.message);
         if casts.is_stopped() {
@@ -226,7 +248,7 @@ impl Router {
 
         let method = cast.message;
         let is_idempotent = cast.is_idempotent;
-        let Some(accepted) = casts.accept(id, cast) else {
+        let Some(accepted) = casts.accept(id, QueuedCast::new(cast, plain)) else {
             self.record_overflow(id, method, is_idempotent);
             return Err(CallError::Overloaded);
         };
@@ -258,7 +280,7 @@ impl Router {
     /// Returns each worker for which casts of this node wait, with their number.
     pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
         let lines = self.shared.casts.lines.lock();
-        lines.iter().map(|(id, line)| (self.receiver_of(*id), line.casts().len())).collect()
+        lines.iter().map(|(id, line)| (self.receiver_of(*id), line.len())).collect()
     }
 
     /// Drops the remaining casts, because this node stops.

@@ -1,5 +1,7 @@
 //! Starts children, looks them up, and sends messages to the holders of names.
 
+mod local;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -254,12 +256,7 @@ impl NameClient {
             };
             let callers = callers_of(shard.as_ref().unwrap_or(to.name))?;
             changes::add_call(options.is_repeatable());
-            let result = match self.names().call_for(callers, to, id, body, options).await {
-                Ok(Ok(body)) => Ok(Ok(body)),
-                Ok(Err(failure)) => self.explain(to, failure),
-                Err(NameFailure::Call(failure)) => self.explain(to, failure.into()),
-                Err(failure) => Err(call_error(failure)),
-            };
+            let result = self.explain_result(to, self.names().call_for(callers, to, id, body, options).await);
             note_result(shard.as_ref().unwrap_or(to.name), &result, options.is_repeatable());
             self.partitions.runtime().router().durations().record_ended(outcome(&result), deadline);
             result
@@ -269,6 +266,16 @@ impl NameClient {
             return boxed_in_place(call);
         }
         call_chain::traced(Step::Call, &child_label(to.name), None, call(), outcome)
+    }
+
+    #[inline]
+    fn explain_result(&self, to: Recipient<'_>, result: Result<Reply, NameFailure>) -> Result<Reply> {
+        match result {
+            Ok(Ok(body)) => Ok(Ok(body)),
+            Ok(Err(failure)) => self.explain(to, failure),
+            Err(NameFailure::Call(failure)) => self.explain(to, failure.into()),
+            Err(failure) => Err(call_error(failure)),
+        }
     }
 
     /// Adds the state and the cause to the failure of a call whose child doesn't run.

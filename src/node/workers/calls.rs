@@ -39,7 +39,7 @@ pub struct WithPosition<R> {
 /// The part of a node that calls workers with typed messages. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct WorkerClient {
-    partitions: PartitionClient,
+    pub(super) partitions: PartitionClient,
     sender: Arc<MessageSender>,
 }
 
@@ -220,10 +220,14 @@ impl EncodedMessage {
             let encoding = sender.runtime().encoding();
             (encoding, sender.message_address(name, encoding))
         };
-        let body = encode_message(message, encoding)
-            .map_err(|why| Error::invalid(format!("the message {name:?} {why}")))?;
+        let body = encode_message(message, encoding).map_err(|error| error.for_message(name))?;
         let keyed = has_key.then(|| KeyedContent::for_worker(message, encoding)).transpose()?;
         Ok(Self { id, body, message_type, encoding, forms: Forms::of(keyed, moved) })
+    }
+
+    /// Wraps a body with field names, whose id all members know.
+    pub(super) const fn named(id: MessageId, body: Bytes, message_type: MessageType) -> Self {
+        Self { id, body, message_type, encoding: Encoding::Named, forms: None }
     }
 
     /// Returns a copy for a call that has no idempotency key.
@@ -308,6 +312,12 @@ impl EncodedReply {
 }
 
 impl ReplyBody {
+    /// Wraps a reply with field names.
+    #[inline]
+    pub(super) const fn named(bytes: Bytes, message_name: &'static str) -> Self {
+        Self { bytes, encoding: Encoding::Named, message_name }
+    }
+
     /// Returns the body of a reply to the message with this name, or the call's error.
     #[inline]
     pub(crate) fn new(reply: Reply, encoding: Encoding, message_name: &'static str) -> Result<Self> {

@@ -117,9 +117,13 @@ impl MessageSender {
         if self.sends_paths() {
             return self.path_address(name, encoding);
         }
-        let id =
-            self.names.ids.get(&MessageId::of(name)).copied().unwrap_or_else(|| MessageId::movable(name));
-        Address { id: id.in_encoding(encoding), moved: None }
+        Address { id: self.movable_id(name).in_encoding(encoding), moved: None }
+    }
+
+    /// Returns the id of a message type in a cluster without old members. Inlined, so that the compiler can hash a constant name.
+    #[inline(always)]
+    pub(super) fn movable_id(&self, name: &'static str) -> MessageId {
+        self.names.ids.get(&MessageId::of(name)).copied().unwrap_or_else(|| MessageId::movable(name))
     }
 
     /// Sends a request with a message of a worker, or with an entity's envelope. Returns the reply with its encoding.

@@ -8,15 +8,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Activity;
 
 use super::Turn;
 use crate::caller::changes::HandlerChanges;
+use crate::calls::body::{Input, PlainBody};
 use crate::calls::cast_run::failure_of;
 use crate::calls::delivery::Delivery;
 use crate::calls::kept_reply::KeptReply;
+use crate::calls::worker::FunctionIndex;
 use crate::overload::gate::Gate;
 use crate::supervision::Interrupted;
 use crate::usage::Limit;
@@ -24,14 +27,49 @@ use crate::{call_chain, caller};
 
 /// The application's code in a worker, a child or a shard.
 pub(crate) trait Handlers: Send {
-    /// Begins the handler of a message with this body. A query may run at once.
-    fn begin(&mut self, delivery: &mut Delivery, body: Bytes) -> BoxFuture<'_, Reply>;
+    /// Begins the handler of a delivery. A query may run immediately.
+    fn begin<'a>(&'a mut self, request: Request<'_>, input: Input<'a>) -> BoxFuture<'a, Reply>;
 
     /// The same for a cast without a delivery.
-    fn begin_cast(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply>;
+    fn begin_cast<'a>(&'a mut self, message: MessageId, input: Input<'a>) -> BoxFuture<'a, Reply>;
+
+    /// Returns the handler of a message if it never waits.
+    fn function(&self, message: MessageId) -> Option<FunctionIndex>;
+
+    /// Runs such a handler. Only a worker's message may have a key.
+    fn call(
+        &mut self,
+        function: FunctionIndex,
+        input: Input<'_>,
+        key: Option<Box<Bytes>>,
+        is_cast: bool,
+    ) -> Reply;
 
     /// Removes the reply that the last handler has kept for later.
     fn take_kept(&mut self) -> Option<Arc<KeptReply>>;
+}
+
+/// The parts of a delivery that its handler needs, apart from the body.
+pub(crate) struct Request<'a> {
+    pub(crate) message: MessageId,
+    pub(crate) key: Option<Box<Bytes>>,
+    pub(crate) callers: &'a CallChain,
+    pub(crate) is_cast: bool,
+}
+
+/// The body of a cast whose handler begins, and its key.
+pub(crate) struct CastInput<'a> {
+    pub(crate) encoded: Bytes,
+    pub(crate) plain: Option<&'a mut PlainBody>,
+    pub(crate) key: Option<Box<Bytes>>,
+}
+
+impl Delivery {
+    /// Begins the present cast of a run.
+    #[inline]
+    pub(crate) fn take_cast(&mut self) -> CastInput<'_> {
+        CastInput { encoded: self.take_body(), plain: self.plain.as_mut(), key: self.key.take() }
+    }
 }
 
 /// Whether a reply may leave. An actor checks that after its handler, because the process may have frozen there.
@@ -43,6 +81,49 @@ pub(crate) enum Permission {
 }
 
 impl Turn<'_> {
+    /// Returns the handler if it can run as a function now, which costs much less than [`Self::run`].
+    #[inline]
+    pub(crate) fn function(self, handlers: &impl Handlers, callers: &CallChain) -> Option<FunctionIndex> {
+        let function = handlers.function(self.method)?;
+        (callers.trace().is_none() && self.watched.allows_function(self.method)).then_some(function)
+    }
+
+    /// Runs the handler that [`Self::function`] has returned.
+    #[inline(always)]
+    pub(crate) fn call(
+        self,
+        handlers: &mut impl Handlers,
+        function: FunctionIndex,
+        delivery: &mut Delivery,
+    ) -> Result<Reply, Interrupted> {
+        let caller = delivery.caller();
+        let arrived_at = caller.and(delivery.arrived_at);
+        let input = Input::new(delivery.take_body(), delivery.plain.as_mut());
+        let handler = || handlers.call(function, input, delivery.key.take(), delivery.is_cast);
+
+        let mut changes = HandlerChanges::default();
+        let handled = self.watched.run_function(self.method, arrived_at, || {
+            caller::sync_scope(caller, &mut changes, || {
+                call_chain::function_called_by(&delivery.callers, handler)
+            })
+        });
+        delivery.outside = changes.outside();
+        handled
+    }
+
+    /// The same for a cast that travels with others. Returns the handler's error.
+    #[inline(always)]
+    pub(crate) fn call_cast(
+        self,
+        handlers: &mut impl Handlers,
+        function: FunctionIndex,
+        CastInput { encoded, plain, key }: CastInput<'_>,
+    ) -> Result<Option<Box<CallError>>, Interrupted> {
+        let handler = || failure_of(handlers.call(function, Input::new(encoded, plain), key, true));
+        let failure = self.watched.run_function(self.method, None, handler)?;
+        Ok(self.unless_kept(handlers, failure))
+    }
+
     /// Runs the handler. If it has to wait, `before_wait` passes on what the actor holds back for its batch.
     pub(crate) async fn run(
         self,
@@ -56,14 +137,21 @@ impl Turn<'_> {
         let arrived_at = caller.and(delivery.arrived_at);
         let gate = self.gate(delivery);
         let body = delivery.take_body();
-        let content = self.content_of(&body);
+        let content = self.content_of(&body, delivery.plain.as_mut());
 
         let mut changes = HandlerChanges::default();
         let handled = {
             // A query runs at once, so its beginning belongs in the watched future too.
             let handler = pin!(async {
-                let handler = handlers.begin(delivery, body);
-                call_chain::called_by(&delivery.callers, handler).await
+                let callers = &delivery.callers;
+                let request = Request {
+                    message: delivery.message,
+                    key: delivery.key.take(),
+                    callers,
+                    is_cast: delivery.is_cast,
+                };
+                let handler = handlers.begin(request, Input::new(body, delivery.plain.as_mut()));
+                call_chain::called_by(callers, handler).await
             });
             let handler = caller::scope(caller, &mut changes, handler);
             let mut run = self
@@ -88,24 +176,34 @@ impl Turn<'_> {
     pub(crate) async fn run_cast(
         self,
         handlers: &mut impl Handlers,
-        body: Bytes,
+        encoded: Bytes,
+        mut plain: Option<&mut PlainBody>,
         gate: Option<Box<Gate>>,
         before_wait: impl FnMut(),
     ) -> Result<Option<Box<CallError>>, Interrupted> {
-        let content = self.content_of(&body);
+        let content = self.content_of(&encoded, plain.as_deref_mut());
+        let input = Input::new(encoded, plain);
         let failure = {
-            let handler = pin!(async { failure_of(handlers.begin_cast(self.method, body).await) });
+            let handler = pin!(async { failure_of(handlers.begin_cast(self.method, input).await) });
             let mut run =
                 self.watched.run(Activity::Message(self.method), handler).content(content).behind(gate);
             announcing_wait(&mut run, before_wait).await?
         };
 
-        if let Some(failure) = &failure
-            && let Some(kept) = self.handle_failure(handlers, failure)
-        {
-            return Ok(failure_of(kept.end_cast()));
+        Ok(self.unless_kept(handlers, failure))
+    }
+
+    /// Returns the error of a cast. If the handler has kept its reply for later, that reply decides instead.
+    #[inline]
+    fn unless_kept(
+        self,
+        handlers: &mut dyn Handlers,
+        failure: Option<Box<CallError>>,
+    ) -> Option<Box<CallError>> {
+        match self.handle_failure(handlers, failure.as_deref()?) {
+            Some(kept) => failure_of(kept.end_cast()),
+            None => failure,
         }
-        Ok(failure)
     }
 
     /// The handler has returned an error. Returns the reply that it has kept for later, in which case the error is void.
@@ -124,8 +222,12 @@ impl Turn<'_> {
 
     /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
     #[inline]
-    fn content_of(self, body: &[u8]) -> u64 {
-        if self.watched.overseer().crashes().is_alert() { fingerprint(body) } else { 0 }
+    fn content_of(self, encoded: &[u8], plain: Option<&mut PlainBody>) -> u64 {
+        if !self.watched.overseer().crashes().is_alert() {
+            return 0;
+        }
+        // All nodes must compute the same fingerprint, also those that receive the message encoded.
+        plain.map_or_else(|| fingerprint(encoded), |plain| fingerprint(&plain.message.encode()))
     }
 }
 

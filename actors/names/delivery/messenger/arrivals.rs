@@ -17,6 +17,7 @@ use super::cast_batch::{CastBatch, Source, Stub};
 use super::direct_casts::DirectCast;
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, HOLD_MAX, LinkRequest, Offered, REPEAT_FOR, Step};
+use crate::calls::body::Body;
 use crate::calls::delivery::{AttemptOutcome, Delivery, has_fields};
 use crate::calls::mailbox::Mailbox;
 use crate::cluster::LeaseGuard;
@@ -186,8 +187,12 @@ impl Arrivals {
             let mut fill = |batch: &mut CastBatch| {
                 for Offered { number, message, body, .. } in offers.drain(..count) {
                     // The sender keeps what a repetition needs.
-                    let cast =
-                        DirectCast { message: MessageId(message), body, is_idempotent: false, shard: None };
+                    let cast = DirectCast {
+                        message: MessageId(message),
+                        body: Body::Encoded(body),
+                        is_idempotent: false,
+                        shard: None,
+                    };
                     batch.push(Stub::Number(number), cast);
                 }
             };

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tumen_core::names::queue::SendPermit;
 use tumen_core::overload::CastPace;
 use tumen_core::partitions::request::{CallError, MessageId};
@@ -11,6 +10,7 @@ use tumen_core::partitions::request::{CallError, MessageId};
 use super::Ending;
 use super::arrivals::Inbound;
 use super::direct_casts::{DirectCast, Origin};
+use crate::calls::body::Body;
 use crate::calls::mailbox::Mailbox;
 use crate::names::delivery::queue::NameQueue;
 use crate::overload::queue_budget::{SHORT_QUEUE, queued_size};
@@ -78,8 +78,10 @@ impl CastBatch {
         matches!(&self.source, Source::Link(own) if Arc::ptr_eq(own, link))
     }
 
-    pub(crate) const fn has_next(&self) -> bool {
-        self.begun < self.casts.len()
+    /// Returns the type of the next cast that has not begun.
+    #[inline]
+    pub(crate) fn next_message(&self) -> Option<MessageId> {
+        self.casts.get(self.begun).map(|(_, cast)| cast.message)
     }
 
     /// Expected duration of the casts that have not begun.
@@ -87,9 +89,9 @@ impl CastBatch {
         self.casts[self.begun..].iter().map(|(_, cast)| pace.cost(cast.message)).sum()
     }
 
-    /// Returns the next cast for its handler. [`Self::end`] must follow.
+    /// Returns the body of the next cast for its handler. [`Self::end`] must follow.
     #[inline]
-    pub(crate) fn begin_next(&mut self) -> (MessageId, Bytes) {
+    pub(crate) fn begin_next(&mut self) -> Body {
         self.unfreed_size += queued_size(self.casts[self.begun].1.body.len());
         self.begun += 1;
         self.is_handling = true;
@@ -98,8 +100,7 @@ impl CastBatch {
         }
 
         let (_, cast) = &mut self.casts[self.begun - 1];
-        let body = if cast.is_idempotent { cast.body.clone() } else { std::mem::take(&mut cast.body) };
-        (cast.message, body)
+        if cast.is_idempotent { cast.body.copy() } else { cast.body.take() }
     }
 
     /// Frees the places of the casts that have begun, and the permits of those that have ended. Call it before a wait.
@@ -125,10 +126,10 @@ impl CastBatch {
     fn end_at(&mut self, at: usize, result: Result<(), CallError>) {
         let (stub, cast) = &mut self.casts[at];
         match (&self.source, result) {
-            (Source::Here(_), Ok(())) => cast.body = Bytes::new(),
+            (Source::Here(_), Ok(())) => drop(cast.body.take()),
             (Source::Here(origin), Err(failure)) => {
                 if let Some(permit) = stub.take_permit() {
-                    origin.fail(permit, cast.take(), Ending::of(Err(failure)));
+                    origin.fail(permit, cast.take_encoded(), Ending::of(Err(failure)));
                 }
             }
             (Source::Link(link), result) => {

@@ -45,7 +45,12 @@ impl Messenger {
     }
 
     #[inline]
-    fn count_in(&self, queue: &NameQueue, node: Option<&NodeName>, deadline: Deadline) -> CountedCall<'_> {
+    pub(super) fn count_in(
+        &self,
+        queue: &NameQueue,
+        node: Option<&NodeName>,
+        deadline: Deadline,
+    ) -> CountedCall<'_> {
         let receiver = self.receiver_in(queue);
         self.shared.outcomes.begin(node, receiver.role, receiver.kind.as_bytes(), deadline)
     }

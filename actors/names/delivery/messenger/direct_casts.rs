@@ -14,18 +14,20 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
 use super::cast_batch::{CastBatch, Source, Stub};
 use super::dropped::CastReceipt;
 use super::{Ending, Messenger, MessengerParts, Recipient};
+use crate::calls::body::Body;
 use crate::calls::cast_bursts::release_in_long_burst;
 use crate::calls::inbox::Undelivered;
-use crate::names::children::child::{Arrival, ChildMsg};
+use crate::calls::mailbox::Mailbox;
+use crate::names::children::child::{Arrival, ChildInbox, ChildMsg};
 use crate::names::delivery::queue::{InFlight, NameMessage, NameQueue, Sender, ShardChoice};
 use crate::overload::queue_budget::queued_size;
 use crate::partitions::router::CallOptions;
 use crate::transport::Deadline;
 
-/// One such cast.
-pub(super) struct DirectCast {
+/// One such cast. Only a cast for a child on this node can have a plain [`Body`].
+pub(super) struct DirectCast<B = Body> {
     pub(super) message: MessageId,
-    pub(super) body: Bytes,
+    pub(super) body: B,
     pub(super) is_idempotent: bool,
     pub(super) shard: Option<ShardChoice>,
 }
@@ -48,9 +50,9 @@ struct Running<'a> {
 }
 
 /// The rest of a cast to a child of this node, which has to wait until no lock is held.
-struct Delivered {
-    _refused: Undelivered<ChildMsg>,
-    batch_len: usize,
+pub(super) struct Delivered {
+    _undelivered: Undelivered<ChildMsg>,
+    pub(super) batch_len: usize,
 }
 
 impl Messenger {
@@ -93,9 +95,14 @@ impl Messenger {
     }
 
     #[inline]
-    fn cast_here(&self, child: Running<'_>, cast: &mut DirectCast, within: Duration) -> Option<Delivered> {
+    fn cast_here(
+        &self,
+        child: Running<'_>,
+        cast: &mut DirectCast<Bytes>,
+        within: Duration,
+    ) -> Option<Delivered> {
         let MessengerParts { actors, lease_guard, .. }: &MessengerParts = &self.shared;
-        if !lease_guard.is_open() {
+        if !lease_guard.admits_messages() {
             return None;
         }
 
@@ -108,25 +115,43 @@ impl Messenger {
                 return None;
             };
 
-            let mut batch_len = 1;
-            let refused = inbox.put_with(|last| match last {
-                Some(Arrival::Casts(last)) if last.is_from_queue(child.queue) => {
-                    batch_len = last.push(Stub::Permit(permit), cast.take());
-                    None
-                }
-                _ => {
-                    let origin = Origin::new(self, child.queue, within, true);
-                    let mut batch = CastBatch::new(Source::Here(origin), mailbox);
-                    batch.push(Stub::Permit(permit), cast.take());
-                    Some(Arrival::Casts(batch))
-                }
-            });
-            Some(Delivered { _refused: refused, batch_len })
+            Some(self.put_cast(child.queue, inbox, mailbox, permit, cast.take().into(), within))
         })
     }
 
+    /// Puts a cast that has its permit and its place into the inbox of a child.
+    #[inline(always)]
+    pub(super) fn put_cast(
+        &self,
+        queue: &Arc<NameQueue>,
+        inbox: &ChildInbox,
+        mailbox: &Arc<Mailbox>,
+        permit: SendPermit,
+        cast: DirectCast,
+        within: Duration,
+    ) -> Delivered {
+        let mut batch_len = 1;
+        let undelivered = inbox.put_with(|last| match last {
+            Some(Arrival::Casts(last)) if last.is_from_queue(queue) => {
+                batch_len = last.push(Stub::Permit(permit), cast);
+                None
+            }
+            _ => {
+                let mut batch = CastBatch::new(Source::Here(Origin::new(self, queue, within, true)), mailbox);
+                batch.push(Stub::Permit(permit), cast);
+                Some(Arrival::Casts(batch))
+            }
+        });
+        Delivered { _undelivered: undelivered, batch_len }
+    }
+
     #[inline]
-    fn cast_over_link(&self, child: Running<'_>, cast: &mut DirectCast, within: Duration) -> Option<()> {
+    fn cast_over_link(
+        &self,
+        child: Running<'_>,
+        cast: &mut DirectCast<Bytes>,
+        within: Duration,
+    ) -> Option<()> {
         self.shared.links.send_directly(child.holder, cast.body.len(), || {
             let permit = child.queue.enter_cast(child.number, child.holder)?;
             Some((Origin::new(self, child.queue, within, cast.is_idempotent), permit, cast.take()))
@@ -134,11 +159,26 @@ impl Messenger {
     }
 }
 
-impl DirectCast {
+impl DirectCast<Bytes> {
     /// Moves the cast out, and leaves one without a body.
     #[inline]
-    pub(super) fn take(&mut self) -> Self {
+    fn take(&mut self) -> Self {
         Self { body: std::mem::take(&mut self.body), ..*self }
+    }
+}
+
+impl DirectCast {
+    /// Moves the cast out in its encoded form, and leaves one without a body.
+    pub(super) fn take_encoded(&mut self) -> DirectCast<Bytes> {
+        let Self { message, is_idempotent, shard, .. } = *self;
+        DirectCast { message, body: self.body.take().into_bytes(), is_idempotent, shard }
+    }
+}
+
+impl From<DirectCast<Bytes>> for DirectCast {
+    #[inline]
+    fn from(DirectCast { message, body, is_idempotent, shard }: DirectCast<Bytes>) -> Self {
+        Self { message, body: Body::Encoded(body), is_idempotent, shard }
     }
 }
 
@@ -151,7 +191,7 @@ impl Origin {
 
     /// Lets the messenger queue a cast again, or count it as dropped.
     #[cold]
-    pub(super) fn fail(&self, permit: SendPermit, cast: DirectCast, ending: Ending) {
+    pub(super) fn fail(&self, permit: SendPermit, cast: DirectCast<Bytes>, ending: Ending) {
         let in_flight = InFlight::of_cast(Arc::clone(&self.queue), permit);
         let overseer = self.messenger.shared.lease_guard.overseer().clone();
         let receipt = CastReceipt::accepted(overseer, self.messenger.receiver_of(&self.queue));

@@ -75,7 +75,7 @@ pub(super) struct Link {
 
 enum Pending {
     Parcel(Parcel, OnEnd),
-    Direct(Origin, SendPermit, DirectCast),
+    Direct(Origin, SendPermit, DirectCast<Bytes>),
 }
 
 impl Pending {
@@ -167,7 +167,7 @@ impl Links {
         &self,
         to: &ActorAddress,
         bytes: usize,
-        take: impl FnOnce() -> Option<(Origin, SendPermit, DirectCast)>,
+        take: impl FnOnce() -> Option<(Origin, SendPermit, DirectCast<Bytes>)>,
     ) -> Option<()> {
         let members = self.members.read();
         let link = members.get(&to.node)?.link.as_ref()?;

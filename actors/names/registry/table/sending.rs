@@ -1,13 +1,15 @@
 //! The table as the senders of messages read it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
+use tumen_core::ids::NodeBoot;
 use tumen_core::names::children::shards::{self, Record};
 use tumen_core::names::{ActorAddress, FencingToken, Name, directory_of};
 
 use super::{NameEntry, NameTable, ShardState};
 use crate::names::children::child::actor_name;
-use crate::names::delivery::queue::NameQueue;
+use crate::names::delivery::queue::{LocalRoute, NameQueue};
 
 /// An instance that can answer, with the number of its claim.
 type Instance = (FencingToken, ActorAddress);
@@ -45,6 +47,45 @@ impl NameTable {
             queue.receiver(|| actor_name(&queue.name, spec));
             send(entry.number, holder, queue)
         })?
+    }
+
+    /// Returns the queue of a name. `None`: the name is not registered.
+    pub(crate) fn queue_of(&self, name: &Name) -> Option<Arc<NameQueue>> {
+        self.read(directory_of(name), |shard| {
+            let entry = shard.entries.get(name).filter(|entry| !entry.is_guard())?;
+            Some(Arc::clone(entry.queue(name)))
+        })?
+    }
+
+    /// Changes whenever a member may have stopped serving or become silent, which invalidates all routes.
+    #[inline]
+    pub(crate) fn members_version(&self) -> u64 {
+        self.shared.members_version.load(Ordering::Acquire)
+    }
+
+    /// Binds a name's queue to the route that `find` returns for the child that runs on `me`.
+    #[cold]
+    pub(crate) fn bind_route(
+        &self,
+        queue: &Arc<NameQueue>,
+        me: &NodeBoot,
+        find: impl FnOnce(FencingToken, &ActorAddress) -> Option<LocalRoute>,
+    ) {
+        self.read(directory_of(&queue.name), |shard| {
+            // The name may have been freed and registered again, with another queue.
+            let entry = shard.entries.get(&queue.name)?;
+            entry.used_queue().filter(|own| Arc::ptr_eq(own, queue))?;
+            let Some(child) = entry.child().filter(|_| entry.holder_node() == Some(me)) else {
+                queue.bind(None);
+                return None;
+            };
+
+            // These conditions can change while the entry stays the same, so a negative result is not recorded.
+            let holder = entry.reachable_child().filter(|holder| !self.is_silent(&holder.node))?;
+            queue.receiver(|| actor_name(&queue.name, &child.spec));
+            queue.bind(Some(find(entry.number, holder)?));
+            Some(())
+        });
     }
 
     /// Returns the record of a set of shards.

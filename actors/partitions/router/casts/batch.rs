@@ -47,7 +47,7 @@ impl Router {
         }
 
         let mut batch = Batch { casts: Vec::new(), room: Vec::new() };
-        for cast in casts.lines.lock().get(&id)?.casts().iter().take(len_max) {
+        for cast in casts.lines.lock().get_mut(&id)?.encoded().take(len_max) {
             if !self.changes_replicated_worker(cast.message) || !cast.cause.is_empty() {
                 break;
             }

@@ -10,6 +10,7 @@ use tumen_core::overload::{CastPace, SLOW_FROM};
 use tumen_core::partitions::request::MessageId;
 
 use super::Cast;
+use crate::calls::body::PlainBody;
 use crate::partitions::worker_table::MAILBOX_LEN_MAX;
 use crate::watch;
 
@@ -21,7 +22,7 @@ const TRACED_BEHIND_MAX: usize = 256;
 #[derive(Default)]
 pub(super) struct CastQueue {
     /// A cast stays here until it has ended.
-    casts: VecDeque<Cast>,
+    casts: VecDeque<QueuedCast>,
     bytes: usize,
     accepted: u64,
     /// The number of casts that have ended. Created for the first call that waits.
@@ -33,6 +34,33 @@ pub(super) struct CastQueue {
     behind_until: SortedMap<MessageId, u64>,
 }
 
+/// A cast in its queue.
+pub(super) struct QueuedCast {
+    /// Its body is empty while the message is plain.
+    pub(super) cast: Cast,
+    /// A plain message. It is taken out while it is in a run for a worker on this node.
+    pub(super) plain: Option<PlainBody>,
+    /// The bytes that it counts against the limits.
+    pub(super) size: usize,
+}
+
+impl QueuedCast {
+    #[inline]
+    pub(super) fn new(cast: Cast, plain: Option<PlainBody>) -> Self {
+        let size = cast.size() + plain.as_ref().map_or(0, |plain| plain.len);
+        Self { cast, plain, size }
+    }
+
+    /// Returns the cast with its encoded body, for any way other than a run on this node.
+    #[inline]
+    fn encoded(&mut self) -> &Cast {
+        if let Some(mut plain) = self.plain.take() {
+            self.cast.body = plain.message.encode();
+        }
+        &self.cast
+    }
+}
+
 /// The last time that casts ended while others waited.
 struct LastEnd {
     at: Instant,
@@ -42,14 +70,13 @@ struct LastEnd {
 impl CastQueue {
     /// Returns the number of casts that the line has accepted since it began.
     #[inline]
-    pub(super) fn push(&mut self, cast: Cast) -> u64 {
-        self.bytes += cast.size();
+    pub(super) fn push(&mut self, queued: QueuedCast) -> u64 {
+        self.bytes += queued.size;
         self.accepted += 1;
-
-        let leaves_trace = !cast.cause.is_empty() && self.casts.len() >= TRACED_BEHIND_MAX;
-        self.casts.push_back(cast);
-        if leaves_trace && let Some(cast) = self.casts.back_mut() {
-            cast.cause = CallChain::EMPTY;
+        let leaves_trace = !queued.cast.cause.is_empty() && self.casts.len() >= TRACED_BEHIND_MAX;
+        self.casts.push_back(queued);
+        if leaves_trace && let Some(queued) = self.casts.back_mut() {
+            queued.cast.cause = CallChain::EMPTY;
         }
         self.accepted
     }
@@ -62,7 +89,7 @@ impl CastQueue {
         }
         self.measure(count);
 
-        let bytes: usize = self.casts.drain(..count).map(|cast| cast.size()).sum();
+        let bytes: usize = self.casts.drain(..count).map(|queued| queued.size).sum();
         self.bytes -= bytes;
         if let Some(ended) = &self.ended {
             ended.send_replace(self.accepted - self.casts.len() as u64);
@@ -85,8 +112,8 @@ impl CastQueue {
         // A slow cast ends its run, and those before it may have been quick.
         let is_known_for_all = each < SLOW_FROM && self.pace.has_costs();
         let first = if is_known_for_all { 0 } else { count - 1 };
-        for cast in self.casts.range(first..count) {
-            self.pace.handle_ended(cast.message, each);
+        for queued in self.casts.range(first..count) {
+            self.pace.handle_ended(queued.cast.message, each);
         }
     }
 
@@ -96,9 +123,20 @@ impl CastQueue {
         (self.ended.get_or_insert_with(|| watch::Sender::new(ended)).subscribe(), self.accepted)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.casts.len()
+    }
+
+    /// Returns the casts in their order. Each plain one is encoded when the iterator reaches it.
     #[inline]
-    pub(super) const fn casts(&self) -> &VecDeque<Cast> {
-        &self.casts
+    pub(super) fn encoded(&mut self) -> impl ExactSizeIterator<Item = &Cast> {
+        self.casts.iter_mut().map(QueuedCast::encoded)
+    }
+
+    /// Returns the casts in their order, for a run on this node.
+    #[inline]
+    pub(super) fn queued(&mut self) -> impl ExactSizeIterator<Item = &mut QueuedCast> {
+        self.casts.iter_mut()
     }
 
     #[inline]
@@ -128,8 +166,8 @@ impl CastQueue {
 
         // The first cast may be about to end.
         let mut work = Duration::ZERO;
-        self.casts.iter().skip(1).any(|cast| {
-            work += self.pace.cost(cast.message);
+        self.casts.iter().skip(1).any(|queued| {
+            work += self.pace.cost(queued.cast.message);
             work > time
         })
     }

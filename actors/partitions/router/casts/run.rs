@@ -8,7 +8,7 @@ use tumen_core::ids::Version;
 use tumen_core::partitions::request::CallError;
 
 use super::{ANSWER_WITHIN, Cast, LineId, is_passing};
-use crate::calls::cast_run::{CAST_RUN, CastRun, RunReport};
+use crate::calls::cast_run::{CAST_RUN, CastRun, RunCast, RunEnd, RunReport};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::drop_reason::DropReason;
 use crate::calls::worker::{DuplicateHandling, WorkerKind};
@@ -31,6 +31,15 @@ struct Run {
     /// The others.
     packed: Vec<u8>,
     len: usize,
+}
+
+/// The next step for the casts to a worker on this node.
+enum NextLocalRun {
+    /// The first cast of a run, and the others.
+    Ready(RunCast, CastRun),
+    QueueEmpty,
+    /// The first cast has a trace, so it travels alone.
+    Traced,
 }
 
 /// The failure of a line's first cast in a run.
@@ -68,28 +77,62 @@ impl Router {
             return false;
         }
 
-        let Some(Run { first, packed, len }) = self.next_run(id, RUN_LEN_MAX, |_, _| true) else {
-            return true;
+        let (first, rest) = match self.next_local_run(id) {
+            NextLocalRun::Ready(first, rest) => (first, rest),
+            NextLocalRun::QueueEmpty => return true,
+            NextLocalRun::Traced => return false,
         };
-        if !first.cause.is_empty() {
-            return false;
-        }
 
         let deadline = Deadline::after(ANSWER_WITHIN);
         let router = self.clone();
-        let on_answer = move |outcome: AttemptOutcome| {
-            let report = read_report(outcome, len)
-                .unwrap_or_else(|failure| RunReport { succeeded: 0, last: Err(failure) });
+        let on_end = move |RunEnd { report, returned }| {
+            if let Some(line) = router.shared.casts.lines.lock().get_mut(&id) {
+                line.queued()
+                    .skip(report.succeeded)
+                    .zip(returned)
+                    .for_each(|(queued, plain)| queued.plain = plain);
+            }
             match router.end_run(id, report, version, deadline) {
                 None => router.continue_line(id),
                 failed => router.spawn_line(id, failed),
             }
         };
-
-        let delivery =
-            Delivery::with_callback(first.message, first.body, deadline.instant(), Box::new(on_answer));
-        deliver_one(&slot, kind, delivery.into_run(first.key, packed.into()));
+        deliver_one(&slot, kind, Delivery::local_run(first, rest, deadline.instant(), Box::new(on_end)));
         true
+    }
+
+    /// Packs the first casts of a queue, and moves their plain messages into the run. An empty queue is removed.
+    fn next_local_run(&self, id: LineId) -> NextLocalRun {
+        let mut lines = self.shared.casts.lines.lock();
+        let Some(line) = lines.get_mut(&id).filter(|line| line.len() > 0) else {
+            lines.remove(&id);
+            return NextLocalRun::QueueEmpty;
+        };
+
+        let casts = line.queued().take(RUN_LEN_MAX);
+        let mut packed = Vec::with_capacity(casts.len() * PACKED_LEN_USUAL);
+        let mut plain = Vec::with_capacity(casts.len());
+        let mut first = None;
+        let mut size = 0;
+        for queued in casts {
+            let Cast { message, key, body, cause, .. } = &queued.cast;
+            size += if first.is_some() { queued.size } else { 0 };
+            if size > RUN_BYTES_MAX || !cause.is_empty() {
+                break;
+            }
+            // The first cast may be large, so it is not copied.
+            if first.is_none() {
+                first = Some(RunCast::new(*message, key.clone(), body.clone(), queued.plain.take()));
+                continue;
+            }
+            CastRun::pack(&mut packed, *message, key, body);
+            plain.push(queued.plain.take());
+        }
+
+        match first {
+            Some(first) => NextLocalRun::Ready(first, CastRun::with_plain(packed.into(), plain)),
+            None => NextLocalRun::Traced,
+        }
     }
 
     /// Sends the next casts of a line to their primary, if several may travel together. Returns whether any has ended.
@@ -161,8 +204,9 @@ impl Router {
     /// Packs the first casts of a line. Without one, the line ends.
     fn next_run(&self, id: LineId, len_max: usize, may_follow: impl Fn(&Cast, &Cast) -> bool) -> Option<Run> {
         let mut lines = self.shared.casts.lines.lock();
-        let mut casts = lines.get(&id)?.casts().iter();
+        let mut casts = lines.get_mut(&id)?.encoded();
         let Some(first) = casts.next() else {
+            drop(casts);
             lines.remove(&id);
             return None;
         };

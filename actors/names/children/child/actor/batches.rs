@@ -6,16 +6,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::task::coop;
-use tokio::time::Instant;
+
 use tumen_core::Moment;
+use tumen_core::call_chain::CallChain;
 use tumen_core::overload::{CastPace, SLOW_FROM};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::{Arrival, ChildActor, ChildInbox, ChildState, Crash, Next};
+use crate::calls::body::Input;
 use crate::calls::cast_bursts::CastSteps;
 use crate::calls::delivery::Delivery;
-use crate::calls::delivery::turns::{Handlers, Permission, Turn};
+use crate::calls::delivery::turns::{CastInput, Handlers, Permission, Request, Turn};
 use crate::calls::kept_reply::KeptReply;
+use crate::calls::worker::FunctionIndex;
 use crate::names::children::child::ChildHost;
 use crate::names::delivery::mailbox;
 use crate::names::delivery::messenger::CastBatch;
@@ -118,7 +121,7 @@ impl ChildActor {
     ) -> Result<Next, Crash> {
         let mut lease = Lease::default();
         let mut steps = CastSteps::default();
-        while casts.has_next() {
+        while let Some(message) = casts.next_message() {
             if state.deferred.is_some() || !self.may_run(&mut lease) {
                 casts.free_places();
                 Box::pin(self.prepare(state, true)).await?;
@@ -133,10 +136,20 @@ impl ChildActor {
                 continue;
             }
 
-            let (message, body) = casts.begin_next();
             let turn = Turn::new(&self.control.watched, message);
-            let gate = turn.gate_without_caller(None);
-            let failure = match turn.run_cast(&mut state.host, body, gate, || casts.free_places()).await {
+            let mut count = 1;
+            let handled = match turn.function(&state.host, &CallChain::EMPTY) {
+                Some(function) => {
+                    self.call_casts(state, casts, message, function, steps.shared_len_max(), &mut count)
+                }
+                None => {
+                    let gate = turn.gate_without_caller(None);
+                    let (encoded, mut plain) = casts.begin_next().into_parts();
+                    turn.run_cast(&mut state.host, encoded, plain.as_mut(), gate, || casts.free_places())
+                        .await
+                }
+            };
+            let failure = match handled {
                 Ok(failure) => failure,
                 Err(why @ Interrupted::Failed(_)) => Some(Box::new(why.call_error())),
                 Err(why) => {
@@ -150,7 +163,7 @@ impl ChildActor {
 
             let begun_at = lease.read_at;
             self.read_lease(&mut lease);
-            let ends_step = steps.count(lease.read_at);
+            let ends_step = steps.count(count, lease.read_at);
             let result = failure.map_or(Ok(()), |failure| Err(*failure));
             casts.end(lease.permission().apply(result));
 
@@ -167,6 +180,43 @@ impl ChildActor {
         }
         casts.free_places();
         Ok(Next::Continue)
+    }
+
+    /// Runs up to `len_max` consecutive casts of one function, and counts them in `count`. Returns the result of the last one,
+    /// which the caller completes like a single cast.
+    ///
+    /// The others skip the precise clock and the turn of timers and tasks. So the run stops as soon as either could matter.
+    #[inline]
+    fn call_casts(
+        &self,
+        state: &mut ChildState,
+        casts: &mut CastBatch,
+        message: MessageId,
+        function: FunctionIndex,
+        len_max: u32,
+        count: &mut u32,
+    ) -> Result<Option<Box<CallError>>, Interrupted> {
+        let turn = Turn::new(&self.control.watched, message);
+        let horizon = self.lease_guard.horizon();
+        loop {
+            let (encoded, mut plain) = casts.begin_next().into_parts();
+            let input = CastInput { encoded, plain: plain.as_mut(), key: None };
+            let failure = turn.call_cast(&mut state.host, function, input)?;
+
+            let continues = failure.is_none()
+                && *count < len_max
+                && casts.next_message() == Some(message)
+                && self.lease_guard.is_still_open(horizon)
+                && self.control.may_begin_handler()
+                && !state.host.has_exit_request()
+                && !self.tasks.has_news();
+            if !continues {
+                return Ok(failure);
+            }
+
+            casts.end(Ok(()));
+            *count += 1;
+        }
     }
 
     /// A cast has taken this long. `work` adds up the casts that wait, for the admission of calls.
@@ -200,7 +250,11 @@ impl ChildActor {
 
         let begun_at = lease.read_at;
         lease.is_confirmed = false;
-        let reply = match turn.run(&mut state.host, delivery, || ()).await {
+        let handled = match turn.function(&state.host, &delivery.callers) {
+            Some(function) => turn.call(&mut state.host, function, delivery),
+            None => turn.run(&mut state.host, delivery, || ()).await,
+        };
+        let reply = match handled {
             Ok(reply) => reply,
             Err(why @ (Interrupted::Failed(_) | Interrupted::Refused)) => Err(why.call_error()),
             Err(why) => {
@@ -233,7 +287,7 @@ impl ChildActor {
         if delivery.is_cast() {
             return Ok(());
         }
-        if Instant::now() >= delivery.deadline {
+        if self.lease_guard.has_passed(delivery.deadline) {
             let refusal = CallError::Timeout { maybe_applied: false };
             Turn::new(&self.control.watched, delivery.message).note_refusal(&refusal);
             return Err(refusal);
@@ -295,16 +349,29 @@ impl ChildActor {
 
 impl Handlers for Box<dyn ChildHost> {
     #[inline]
-    fn begin(&mut self, delivery: &mut Delivery, body: Bytes) -> BoxFuture<'_, Reply> {
-        if delivery.is_cast() {
-            return self.handle_cast(delivery.message, body);
-        }
-        self.handle(delivery.message, body)
+    fn begin<'a>(&'a mut self, request: Request<'_>, input: Input<'a>) -> BoxFuture<'a, Reply> {
+        self.handle_input(request.message, input, request.is_cast)
     }
 
     #[inline]
-    fn begin_cast(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply> {
-        self.handle_cast(message, body)
+    fn begin_cast<'a>(&'a mut self, message: MessageId, input: Input<'a>) -> BoxFuture<'a, Reply> {
+        self.handle_input(message, input, true)
+    }
+
+    #[inline]
+    fn function(&self, message: MessageId) -> Option<FunctionIndex> {
+        self.function_of(message)
+    }
+
+    #[inline]
+    fn call(
+        &mut self,
+        function: FunctionIndex,
+        input: Input<'_>,
+        _: Option<Box<Bytes>>,
+        is_cast: bool,
+    ) -> Reply {
+        self.call_function(function, input, is_cast)
     }
 
     fn take_kept(&mut self) -> Option<Arc<KeptReply>> {

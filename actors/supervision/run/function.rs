@@ -1,0 +1,65 @@
+//! Runs a handler that never waits. Such a function needs no timer, no waker and no check of the lease between polls, so this
+//! is the part of a [`Run`] that applies to a first poll that completes.
+
+use std::future::ready;
+
+use tokio::time::Instant;
+use tumen_core::partitions::request::MessageId;
+use tumen_core::supervision::Activity;
+
+use super::{Interrupted, Run, catch_panic};
+use crate::supervision::Watched;
+use crate::supervision::failure::Panic;
+use crate::usage::Receiver;
+
+impl Watched {
+    /// Returns whether [`Self::run_function`] may run this method now. Otherwise the handler needs a [`Run`], because it may
+    /// have to wait for a permit or a thread, the node is looking for the cause of a crash, or a test injects faults.
+    #[inline]
+    pub(crate) fn allows_function(&self, method: MessageId) -> bool {
+        let overseer = self.overseer();
+        #[cfg(feature = "testing")]
+        if overseer.explorer().is_some() {
+            return false;
+        }
+
+        !overseer.threads().are_full()
+            && !overseer.crashes().is_alert()
+            && !overseer.has_injector()
+            && overseer.limits().of_method(method).is_none()
+    }
+
+    /// Runs the handler of a message. The caller has checked the lease and [`Self::allows_function`].
+    #[inline(always)]
+    pub(crate) fn run_function<T>(
+        &self,
+        method: MessageId,
+        arrived_at: Option<Instant>,
+        function: impl FnOnce() -> T,
+    ) -> Result<T, Interrupted> {
+        // A replacement precedes the next lease, so it is read after the lease.
+        if self.is_replaced() {
+            return Err(Interrupted::Replaced);
+        }
+
+        let activity = Activity::Message(method);
+        let usage = self.overseer().usage();
+        let sample = usage.sample(activity);
+        let result = self.instance().polls.record(activity, None, || catch_panic(function));
+        if let Some(sample) = sample {
+            usage.record(
+                Receiver { actor: Some(self.actor()), entity: None, method: activity },
+                sample,
+                arrived_at,
+            );
+        }
+        result.map_err(|panic| self.record_panic(activity, panic))
+    }
+
+    #[cold]
+    fn record_panic(&self, activity: Activity, Panic(text): Panic) -> Interrupted {
+        let interrupted = Interrupted::Panicked(text);
+        Run::new(self, activity, ready(())).guard.record(&interrupted);
+        interrupted
+    }
+}
