@@ -1,4 +1,5 @@
-//! The address of an actor that stays valid over restarts.
+//! A stable address for one of tumen's own actors. An `ActorRef` becomes useless when its actor restarts, but a port
+//! always points to the current instance.
 
 use std::fmt;
 use std::sync::Arc;

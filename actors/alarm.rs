@@ -1,4 +1,5 @@
-//! Sends an actor a message at a given time, or when a future of its own can continue.
+//! Wakes an actor by sending it a message, either at a given time or when a future that the actor polls is ready to
+//! continue.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub(crate) struct Alarm {
     sender: Arc<Sender>,
     waker: Waker,
     sleep: Option<Pin<Box<Sleep>>>,
-    /// A second wait, and its end in the time of the [`upkeep`].
+    /// A second sleep, which runs on the [`upkeep`] clock, with its due time on that clock.
     upkeep: Option<(Instant, AbortOnDropHandle<()>)>,
 }
 
@@ -40,7 +41,7 @@ impl Wake for Sender {
 
 impl Alarm {
     pub(crate) fn new<M: ractor::Message>(actor: ActorRef<M>, message: fn() -> M) -> Self {
-        // An actor that has ended needs no message.
+        // If the actor has exited, the message is simply dropped.
         let send = Box::new(move || drop(actor.cast(message())));
         let sender = Arc::new(Sender { is_sent: AtomicBool::new(false), send });
         Self { waker: Arc::clone(&sender).into(), sender, sleep: None, upkeep: None }
@@ -51,14 +52,15 @@ impl Alarm {
         Context::from_waker(&self.waker)
     }
 
-    /// The actor has received the message. It must set the alarm again if it needs another one.
+    /// Call this when the actor receives the alarm's message. The actor must set the alarm again if it needs another
+    /// message.
     pub(crate) fn handle_received(&mut self) {
         self.sender.is_sent.swap(false, Ordering::AcqRel);
         self.sleep = None;
         self.upkeep = None;
     }
 
-    /// Sends the message now, behind those that are in the mailbox.
+    /// Sends the message now. It queues behind the messages that are already in the mailbox.
     pub(crate) fn wake(&self) {
         self.waker.wake_by_ref();
     }
@@ -72,7 +74,7 @@ impl Alarm {
         self.set_for_work(due, lease_guard);
     }
 
-    /// The same for work that an operator's hold doesn't concern.
+    /// Like `set_for_timer`, for work that continues while an operator has paused timers.
     pub(crate) fn set_for_work(&mut self, due: Option<Instant>, lease_guard: &LeaseGuard) {
         let Some(due) = due else { return };
         if lease_guard.allows_timers_at(lease_guard.now()) || due > Instant::now() + LEASE_CHECK_EVERY {
@@ -84,13 +86,14 @@ impl Alarm {
         }
     }
 
-    /// Sends the message after this time of the [`upkeep`], or earlier.
+    /// Sends the message after `wait` has passed on the [`upkeep`] clock, or earlier.
     pub(crate) fn set_for_upkeep(&mut self, wait: Duration) {
         let at = upkeep::now() + wait;
         if self.upkeep.as_ref().is_some_and(|(planned, _)| *planned <= at) {
             return;
         }
-        // This sleep wakes its task before it has ended, which must not send the message.
+        // This sleep wakes its task before it is due. It runs in a separate task, so that those early wakeups don't
+        // send the message.
         let waker = self.waker.clone();
         let waking = task::spawn(async move {
             upkeep::sleep_until(at).await;
@@ -111,8 +114,8 @@ impl Alarm {
     }
 }
 
-/// Returns whether a timer with this due time runs now. Timers pause while their node has no lease, during
-/// a restore, and while an operator holds them.
+/// Returns whether a timer with this due time may run now. Timers don't run while the node has no lease, during a
+/// restore, or while an operator has paused them.
 pub(crate) fn is_timer_due(due: Option<Instant>, lease_guard: &LeaseGuard) -> bool {
     due.is_some_and(|due| due <= Instant::now())
         && lease_guard.allows_timers_at(lease_guard.now())

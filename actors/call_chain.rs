@@ -1,5 +1,6 @@
-//! The call chain of the handler that is running, with its trace. Calls read it, so that no handler has to pass it on. A
-//! task that a handler spawns has only the trace.
+//! Stores the running handler's call chain (the actors that are waiting for it) and trace in a task-local. Outgoing
+//! calls read them from there, so handlers don't have to pass them on. A task that a handler spawns inherits only the
+//! trace.
 
 mod causes;
 
@@ -21,7 +22,8 @@ use crate::trace::{self, Outcome, Step};
 tokio::task_local! {
     /// The actor whose handler is running, if any, and the chain of the call that it handles.
     static HANDLER: (Option<ActorLabel>, CallChain);
-    /// Set where the application's code has named the client, and may pass on that client's idempotency keys.
+    /// Set while application code has specified the client itself. Such code may pass on that client's idempotency
+    /// keys.
     static NAMED_BY_CODE: ();
     /// The actor whose task, linked actor or stop hook is running.
     static PART_OF: ActorLabel;
@@ -43,7 +45,7 @@ pub fn current() -> CallChain {
     chain.unwrap_or_default()
 }
 
-/// Runs `work`, which is no handler of `actor`, but for which its stop waits.
+/// Runs `work` on behalf of `actor`. The work is not a handler, but stopping the actor waits for it.
 pub(crate) fn as_part_of<F: Future>(actor: ActorLabel, work: F) -> impl Future<Output = F::Output> {
     PART_OF.scope(actor, work)
 }
@@ -69,7 +71,7 @@ pub fn for_client<F: Future>(identity: Arc<str>, work: F) -> impl Future<Output 
     HANDLER.scope((None, current().with_identity(identity)), work)
 }
 
-/// As [`for_client`], and the idempotency keys of these calls belong to the client.
+/// Like [`for_client`], but also scopes the idempotency keys of these calls to the client.
 pub async fn for_client_with_keys<F: Future>(identity: Arc<str>, work: F) -> F::Output {
     NAMED_BY_CODE.scope((), for_client(identity, work)).await
 }
@@ -79,12 +81,13 @@ pub(crate) fn has_client_keys() -> bool {
     NAMED_BY_CODE.try_with(|()| ()).is_ok()
 }
 
-/// Returns the trace and the identity, for a call that takes no part in the search for cycles.
+/// Returns a chain with only the trace and the client's identity, for a call that is exempt from cycle detection.
 pub fn without_actors() -> CallChain {
     identity().map_or_else(cause, |identity| cause().with_identity(identity))
 }
 
-/// Runs a query, which makes no calls and so needs only the identity. Without one this costs nothing.
+/// Runs a query. A query makes no calls, so only the client's identity is put in scope. Without an identity, this costs
+/// nothing.
 #[inline]
 pub(crate) fn answering<T>(callers: &CallChain, query: impl FnOnce() -> T) -> T {
     if callers.identity().is_none() {
@@ -93,7 +96,7 @@ pub(crate) fn answering<T>(callers: &CallChain, query: impl FnOnce() -> T) -> T 
     HANDLER.sync_scope((None, callers.clone()), query)
 }
 
-/// Runs a handler of `actor` for which `callers` wait.
+/// Runs a handler of `actor`. `callers` are the actors that are waiting for the handler.
 pub(crate) fn scope<F: Future>(
     actor: ActorLabel,
     mut callers: CallChain,
@@ -108,7 +111,7 @@ pub(crate) fn scope<F: Future>(
     HANDLER.scope((Some(actor), callers), handler).instrument(span)
 }
 
-/// Runs a handler of the present scope's actor for which `callers` wait. Without callers this costs nothing.
+/// Like `scope`, for the actor that is already in scope. If `callers` is empty, this costs nothing.
 #[inline]
 pub(crate) fn called_by<'a>(callers: &CallChain, handler: BoxFuture<'a, Reply>) -> BoxFuture<'a, Reply> {
     if callers.is_empty() {
@@ -129,7 +132,8 @@ pub(crate) fn called_by<'a>(callers: &CallChain, handler: BoxFuture<'a, Reply>) 
     }))
 }
 
-/// Runs `work` in a new span whose context its calls carry. Its parent is `remote`, or else the present span.
+/// Runs `work` in a new span, whose context is passed to the calls that `work` makes. The span's parent is `remote`, or
+/// else the current span.
 pub fn traced<'a, T: 'a>(
     step: Step,
     name: &str,

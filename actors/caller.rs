@@ -1,7 +1,7 @@
-//! The caller of the handler that is running: its deadline, and whether it still waits.
+//! Lets a running handler find out its caller's deadline, and whether the caller is still waiting.
 //!
-//! Each call of the application has a [`CallId`]. A caller that drops its call sends that id to the receiver's node, whose
-//! [`Callers`] keep it. So a call that ends normally leaves no record anywhere.
+//! Each application call has a [`CallId`]. A caller that drops its call sends the id to the receiver's node, which
+//! records it in [`Callers`]. A call that completes normally therefore leaves no record anywhere.
 
 pub mod changes;
 
@@ -25,9 +25,10 @@ use tumen_core::partitions::request::MessageId;
 use self::changes::HandlerChanges;
 use crate::striped::{STRIPES, Striped, own_stripe};
 
-/// Number of dropped calls that a node remembers. An older one counts as gone only at its deadline.
+/// Number of dropped calls that a node remembers. Once a call is forgotten, its caller counts as gone only after the
+/// deadline.
 const GONE_MAX: usize = 65_536;
-/// The same for lost nodes.
+/// Number of lost nodes that a node remembers.
 const LOST_MAX: usize = 256;
 
 thread_local! {
@@ -37,7 +38,7 @@ thread_local! {
 /// Identifies one call in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CallId {
-    /// That of the caller's node.
+    /// The boot of the caller's node.
     pub(crate) boot: Boot,
     pub(crate) number: NonZeroU64,
 }
@@ -45,15 +46,15 @@ pub(crate) struct CallId {
 /// The caller of one handler.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller {
-    /// It waits no longer than this.
+    /// The caller stops waiting at this time.
     pub deadline: Instant,
-    /// True if the method has chosen to end with its caller.
+    /// True if the method has opted in to being cancelled when its caller is gone.
     pub ends_handler: bool,
-    /// `None`: its node reports no dropped calls.
+    /// `None` if the caller's node doesn't report dropped calls.
     pub(crate) id: Option<CallId>,
 }
 
-/// The calls to this node that their callers have dropped, and the handlers that wait for such news.
+/// Tracks which calls to this node were dropped by their callers, and which handlers want to be notified of that.
 #[derive(Debug, Default)]
 pub struct Callers {
     /// Number of ids that each stripe has created.
@@ -61,7 +62,7 @@ pub struct Callers {
     all_read_ids: AtomicBool,
     /// The members with `Feature::TaggedFields`.
     readers_of_fields: ArcSwap<BTreeSet<Boot>>,
-    /// The methods that end with their callers.
+    /// The methods whose handlers are cancelled when the caller is gone.
     ending_methods: OnceLock<BTreeSet<MessageId>>,
     gone: Mutex<Gone>,
 }
@@ -72,11 +73,11 @@ struct Gone {
     oldest_first: VecDeque<CallId>,
     /// All callers of these nodes have gone. The newest comes first.
     lost: VecDeque<Boot>,
-    /// Dropping a channel ends its wait.
+    /// Dropping a sender wakes the handler that waits on the channel.
     waits: BTreeMap<WaitKey, oneshot::Sender<()>>,
 }
 
-/// A call, and the number of one wait for it.
+/// Identifies one waiter: the call's id, and a number that distinguishes several waiters for the same call.
 type WaitKey = (CallId, NonZeroU64);
 
 /// Removes a wait when its future is dropped.
@@ -85,7 +86,7 @@ struct Wait<'a> {
     key: WaitKey,
 }
 
-/// Restores the former caller, also after a panic.
+/// Restores the previous caller when dropped, even after a panic.
 struct Restore(Option<Caller>);
 
 /// Returns the caller of the handler that is running. Casts, timers, hooks and tasks have none.
@@ -94,7 +95,7 @@ pub fn current() -> Option<Caller> {
     CURRENT.get()
 }
 
-/// Runs a handler for this caller, and notes its changes.
+/// Runs a handler with this caller in scope, and records the changes that the handler makes outside its actor.
 #[inline]
 pub(crate) fn scope<F: Future + Unpin>(
     caller: Option<Caller>,
@@ -109,12 +110,12 @@ pub(crate) fn scope<F: Future + Unpin>(
 }
 
 impl Callers {
-    /// Sets, once, the methods that end with their callers.
+    /// Sets the methods whose handlers are cancelled when the caller is gone. Only the first call has an effect.
     pub fn set_ending_methods(&self, methods: &[MessageId]) {
         self.ending_methods.get_or_init(|| methods.iter().copied().collect());
     }
 
-    /// Returns whether this caller is known to wait no longer.
+    /// Returns whether this caller is known to have stopped waiting.
     pub fn is_gone(&self, caller: Caller) -> bool {
         Instant::now() >= caller.deadline || caller.id.is_some_and(|id| self.gone.lock().contains(id))
     }
@@ -168,12 +169,12 @@ impl Callers {
         self.readers_of_fields.store(Arc::new(readers.map(|member| member.info.boot()).collect()));
     }
 
-    /// The caller has dropped this call, which may still be on its way here.
+    /// Records that the caller has dropped this call. The call itself may not have arrived yet.
     pub(crate) fn handle_dropped(&self, id: CallId) {
         self.gone.lock().insert(id);
     }
 
-    /// The callers of a lost node have gone, until the node returns.
+    /// Marks all callers on a lost node as gone, until the node returns.
     pub(crate) fn handle_lost(&self, boot: Boot) {
         let mut gone = self.gone.lock();
         gone.lost.truncate(LOST_MAX - 1);
@@ -183,7 +184,8 @@ impl Callers {
         lost.into_iter().for_each(|id| gone.insert(id));
     }
 
-    /// A lost node that was only frozen or cut off returns under the same boot id, and makes new calls.
+    /// Removes the mark from lost nodes that are back. A node that was only frozen or partitioned returns with the same
+    /// boot id, and makes new calls.
     pub(crate) fn forget_returned(&self, snapshot: &Snapshot) {
         let serves = |boot| snapshot.members.iter().any(|it| it.id().boot == boot && it.status.may_serve());
         self.gone.lock().lost.retain(|boot| !serves(*boot));

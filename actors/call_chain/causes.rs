@@ -1,5 +1,5 @@
-//! Carries a trace into work for which its caller doesn't wait: casts, tasks and timers. Their *cause* is a chain with only
-//! the trace. Without one it is empty, and nothing is allocated or wrapped.
+//! Propagates a trace into work that nobody waits for: casts, tasks and timers. The *cause* of such work is a call
+//! chain that contains only the trace. Without a trace the cause is empty, and nothing is allocated or wrapped.
 
 use futures_util::future::BoxFuture;
 use tracing::Instrument;
@@ -14,7 +14,8 @@ tokio::task_local! {
     static IN_TIMER: ();
 }
 
-/// Returns the cause of work that is ordered now. A trace that nobody records is none, so that its casts stay fast.
+/// Returns the cause for work that is being requested now. A trace that is not recorded yields an empty cause, so that
+/// casts stay fast.
 #[inline]
 pub fn cause() -> CallChain {
     match current_trace() {
@@ -28,7 +29,7 @@ pub fn within<F: Future>(cause: CallChain, work: F) -> impl Future<Output = F::O
     HANDLER.scope((None, cause), work)
 }
 
-/// Runs `work` in a span with this name below its cause, if it has one.
+/// Runs `work` in a new span called `name`, as a child of `cause`. If `cause` is empty, no span is created.
 pub fn caused_by<'a, T: 'a>(cause: &CallChain, name: &str, work: BoxFuture<'a, T>) -> BoxFuture<'a, T> {
     if cause.is_empty() {
         return work;
@@ -40,7 +41,8 @@ pub fn caused_by<'a, T: 'a>(cause: &CallChain, name: &str, work: BoxFuture<'a, T
     Box::pin(within(cause.with_trace(context), work).instrument(span))
 }
 
-/// Returns the cause of a timer that is set now. A timer passes none to another, or a loop would never leave its trace.
+/// Returns the cause for a timer that is being set now. A timer doesn't pass its cause on to another timer, because a
+/// timer loop would otherwise stay in one trace forever.
 pub fn cause_of_timer() -> CallChain {
     if IN_TIMER.try_with(|()| ()).is_ok() { CallChain::EMPTY } else { cause() }
 }

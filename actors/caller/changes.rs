@@ -1,6 +1,8 @@
-//! What the running handler has done outside its actor. No failure undoes that, so its error must not say "nothing changed".
+//! Tracks what the running handler has done outside its own actor. A failure can't roll that back, so the handler's
+//! error must not claim that nothing changed.
 //!
-//! A call counts from its beginning, because the handler may drop it. It stops counting if it fails without a change.
+//! A call counts as a change from the moment it begins, because the handler may drop the call. It stops counting if it
+//! fails without changing anything.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -20,11 +22,13 @@ pub enum Outside {
     /// It has only computed and read.
     #[default]
     Nothing,
-    /// Things that tumen can't see, such as a write to a database. With a rejection it declares that it has done none.
+    /// The handler may have done things that tumen can't see, such as writing to a database. By returning a rejection,
+    /// the handler declares that it did not.
     Unseen,
-    /// A handler that it has called may have done such things. Its own rejection says nothing about those.
+    /// Another handler, which this handler called, may have done things that tumen can't see. This handler's rejection
+    /// doesn't rule that out.
     UnseenByOthers,
-    /// Changes that a second run doesn't make again, such as a call with an idempotency key.
+    /// Changes that are not duplicated if the handler runs again, such as a call with an idempotency key.
     Repeatable,
     /// Any other change.
     Unrepeatable,
@@ -34,19 +38,20 @@ pub enum Outside {
 struct Tally {
     repeatable: u32,
     unrepeatable: u32,
-    /// One of the first three variants.
+    /// `Nothing`, `Unseen` or `UnseenByOthers`.
     unseen: Outside,
 }
 
-/// The record of one handler, between its polls.
+/// Stores one handler's tally between the handler's polls.
 #[derive(Default)]
 pub(crate) struct HandlerChanges {
     tally: Tally,
-    /// The API's errors have no room for an actor, so its name waits here.
+    /// The handler's last failed call. The API's errors have no field for the actor that failed, so the actor's name is
+    /// kept here.
     failed_call: Option<Box<Source>>,
 }
 
-/// Takes the record back from the thread, also after a panic.
+/// When dropped, moves the tally from the thread-local back to the handler, even after a panic.
 pub(super) struct Entered<'a> {
     changes: &'a mut HandlerChanges,
     former: Option<Tally>,
@@ -69,13 +74,13 @@ pub(crate) fn count() -> u32 {
     TALLY.get().map_or(0, Tally::count)
 }
 
-/// The running handler, if any, begins something that may make a change.
+/// Records that the running handler, if any, begins an operation that may change something.
 #[inline]
 pub fn add() {
     add_call(false);
 }
 
-/// The same for a call. `is_repeatable`: a repetition of it changes nothing further.
+/// Like `add`, for a call. `is_repeatable` means that making the call again changes nothing further.
 #[inline]
 pub fn add_call(is_repeatable: bool) {
     update(|tally| {
@@ -92,19 +97,21 @@ pub fn withdraw_call(is_repeatable: bool) {
     });
 }
 
-/// The running handler, if any, is `async`, so it can use other systems and other tasks.
+/// Records that the running handler, if any, is `async`, and so may use other systems and other tasks.
 #[inline]
 pub fn note_async() {
     update(|tally| tally.unseen = tally.unseen.max(Outside::Unseen));
 }
 
-/// A call of the running handler, if any, has failed. `is_unseen`: the handler of that call may have acted unseen.
+/// Records that a call from the running handler, if any, has failed. `is_unseen` means that the called handler may have
+/// done things that tumen can't see.
 pub fn note_failed_call(code: &str, is_unseen: bool, actor: impl FnOnce() -> Option<String>) {
     if has_any().is_none() {
         return;
     }
 
-    // The macros tell which methods are `async`. A hand-written handler shows it by its call.
+    // This is at least `Unseen`, as for any `async` handler. The macros report which methods are `async`, but a
+    // hand-written handler reveals it only by making a call.
     let unseen = if is_unseen { Outside::UnseenByOthers } else { Outside::Unseen };
     update(|tally| tally.unseen = tally.unseen.max(unseen));
     FAILED_CALL.set(Some(Box::new(Source { code: code.to_owned(), actor: actor() })));
@@ -140,7 +147,7 @@ fn update(change: impl FnOnce(&mut Tally)) {
 }
 
 impl Outside {
-    /// Makes the error of a handler include this.
+    /// Marks a handler's error with the changes that the handler may have made.
     #[cold]
     pub(crate) fn add_to(self, error: CallError) -> CallError {
         let is_rejection = matches!(&error, CallError::Rejected(failure) if failure.refusal().is_none());

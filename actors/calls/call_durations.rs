@@ -10,15 +10,15 @@ use crate::histogram::{BUCKETS, Histogram, HistogramCounts};
 pub use crate::trace::Outcome;
 use crate::transport::Deadline;
 
-/// Calls whose deadlines are this close to that of a measured one belong to its burst.
+/// A call belongs to the current burst if its deadline is this close to the deadline of the last measured call.
 const BURST: Duration = Duration::from_micros(500);
-/// In a burst, one of this many successful calls is measured and stands for all of them.
+/// During a burst, only one in this many successful calls is measured, and is counted for all of them.
 const SAMPLE_EVERY: u64 = 16;
 
 thread_local! {
     /// First and last deadline of the present burst.
     static BURST_DEADLINES: Cell<Option<(Instant, Instant)>> = const { Cell::new(None) };
-    /// Number of calls in bursts that no sample stands for yet.
+    /// Number of calls in bursts since the last sample.
     static UNCOUNTED: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -43,8 +43,9 @@ impl CallDurations {
         self.0[outcome as usize].record_times(duration, times);
     }
 
-    /// Counts a call that ends now. A burst is sampled, because the clock is a large part of a call's cost. A call that is
-    /// much slower than those that end around it began earlier, so it is always measured.
+    /// Records the latency of a call that has just completed. Bursts are sampled, because reading the clock is a large
+    /// part of a call's cost. A call that is much slower than its neighbours began earlier and falls outside the burst,
+    /// so it is always measured.
     pub fn record_ended(&self, outcome: Outcome, deadline: Deadline) {
         let at = deadline.instant();
         let mut times = 1;
@@ -61,7 +62,7 @@ impl CallDurations {
         self.0[outcome as usize].record_times(deadline.elapsed(), times);
     }
 
-    /// Contents so far.
+    /// Returns the current counts of each outcome's histogram.
     pub fn read(&self) -> impl Iterator<Item = (Outcome, HistogramCounts)> {
         Outcome::ALL.into_iter().zip(self.0.iter().map(Histogram::read))
     }

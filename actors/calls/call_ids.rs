@@ -1,4 +1,5 @@
-//! The [id of a call](crate::caller) between nodes: in front of its message, and alone once its caller has dropped it.
+//! Sends the [id of a call](crate::caller) between nodes. The id precedes the call's message, and is sent again on its
+//! own if the caller drops the call.
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -19,9 +20,10 @@ use crate::transport::{IncomingRequest, SendError, Service, Transport};
 /// Type of a message that contains another one with the id of its call. The value is arbitrary, but must never change.
 pub(crate) const WITH_ID: MessageId = MessageId(0x7475_6d65_6e2e_6964);
 
-/// Deadline of the report of a dropped call. If that is lost, the caller counts as gone at its own deadline.
+/// Timeout for reporting a dropped call. If the report is lost, the caller counts as gone once the call's deadline
+/// passes.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
-/// Pause before a report is offered to a full lane again.
+/// Delay before a report is retried while the lane is full.
 const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// Gives the calls of one node their ids, and reports those that are dropped.
@@ -31,7 +33,7 @@ pub(crate) struct CallIds {
     transport: Transport,
 }
 
-/// Reports its call as dropped, unless [`Self::finish`] comes first.
+/// Reports its call as dropped when it goes out of scope, unless [`Self::finish`] was called.
 pub(crate) struct OpenCall<'a> {
     ids: &'a CallIds,
     receiver: Option<&'a NodeBoot>,
@@ -43,7 +45,7 @@ impl CallIds {
         Self { boot: me.boot, overseer: overseer.clone(), transport: transport.clone() }
     }
 
-    /// Receives the reports of other nodes from now on.
+    /// Starts receiving other nodes' reports of dropped calls.
     pub(crate) fn serve(&self) {
         let overseer = self.overseer.clone();
         let serve = move |batch: &mut Vec<IncomingRequest>| {
@@ -57,7 +59,7 @@ impl CallIds {
         self.transport.serve(Service::Callers, Arc::new(serve));
     }
 
-    /// Begins a call to this node, or to one that is not known yet.
+    /// Begins a call to `receiver`. `None` means that the receiving node is not known yet.
     #[inline]
     pub(crate) fn open<'a>(&'a self, receiver: Option<&'a NodeBoot>) -> OpenCall<'a> {
         OpenCall { ids: self, receiver, id: self.id_of(self.overseer.callers().next_number()) }
@@ -68,7 +70,8 @@ impl CallIds {
         CallId { boot: self.boot, number }
     }
 
-    /// Appends a message, with its id if all nodes read that. `header` appends what precedes a message of the given type.
+    /// Appends a message, preceded by the call's id if all nodes can read ids. `header` appends whatever precedes a
+    /// message of the given type.
     #[inline]
     pub(crate) fn encode(
         &self,
@@ -119,7 +122,7 @@ impl CallIds {
     }
 }
 
-/// Repeats the report while its lane is full, because thousands of calls may be dropped together.
+/// Sends the report, and retries while the lane is full, because thousands of calls may be dropped together.
 async fn send_report(transport: &Transport, to: &NodeBoot, id: CallId) {
     let report = [id.boot.0, id.number.get()].map(u64::to_le_bytes);
     let encode = |into: &mut BytesMut| into.extend_from_slice(report.as_flattened());
@@ -131,7 +134,7 @@ async fn send_report(transport: &Transport, to: &NodeBoot, id: CallId) {
 }
 
 impl OpenCall<'_> {
-    /// The call has its result.
+    /// Marks the call as completed, so that it is not reported as dropped.
     #[inline]
     pub(crate) const fn finish(self) {
         std::mem::forget(self);
@@ -150,7 +153,8 @@ pub(crate) fn unwrap(body: &mut Bytes) -> Option<(CallId, MessageId)> {
     Some((decode(body)?, MessageId(body.try_get_u64_le().ok()?)))
 }
 
-/// In a rollback, an older node may receive an id or a header before the sender's snapshot shows that node. The call is then repeated.
+/// Makes a call retryable if the receiver couldn't read its id or header. During a rollback, a node with an older
+/// version may receive these before the sender's snapshot lists that node.
 pub(crate) fn retry_if_unread(failure: CallError) -> CallError {
     if matches!(Refusal::unknown_type(&failure), Some(WITH_ID | WITH_HEADER)) {
         CallError::NotReady

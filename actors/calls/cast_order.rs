@@ -1,6 +1,7 @@
 //! Keeps the casts of a batch in order on their worker.
 //!
-//! They travel as separate calls, and any of them may be refused. So each runs only if the one before it has succeeded.
+//! The casts travel as separate calls, and the worker may reject any of them. So each cast runs only if the previous
+//! one has succeeded.
 
 use std::time::Duration;
 
@@ -11,18 +12,19 @@ use tumen_core::{Moment, SortedMap};
 /// Type of a message that contains a [`BatchPlace`], and then a cast with its details. The value must never change.
 pub(crate) const IN_BATCH: MessageId = MessageId(0x7475_6d65_6e2e_6962);
 
-/// Time after which a worker refuses the rest of a batch or a run, so that slow casts don't hold up its other messages.
+/// After this time, a worker rejects the rest of a batch or run, so that slow casts don't delay the worker's other
+/// messages.
 pub(crate) const BATCH_WITHIN: Duration = Duration::from_millis(10);
 
-/// The place of a cast in its batch.
+/// The position of a cast in its batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchPlace {
-    /// A random number.
+    /// A random number that identifies the batch.
     pub(crate) batch: u64,
     pub(crate) index: u32,
 }
 
-/// The batches that one worker has begun lately.
+/// Tracks the progress of the batches that one worker has begun recently.
 #[derive(Default)]
 pub(crate) struct CastOrder {
     batches: SortedMap<u64, Progress>,
@@ -60,7 +62,7 @@ impl CastOrder {
         self.batches.get(&batch).is_some_and(|progress| progress.succeeded == index && has_time(progress))
     }
 
-    /// The handler has succeeded, and its reply is logged or sent.
+    /// Lets the batch's next cast run. Call this once the handler has succeeded, and its reply is logged or sent.
     pub(crate) fn handle_succeeded(&mut self, place: BatchPlace) {
         if let Some(progress) = self.batches.get_mut(&place.batch) {
             progress.succeeded += 1;

@@ -1,7 +1,7 @@
-//! A run: casts to a plain worker that travel as one message, with one answer.
+//! A *run* is a group of casts to an unreplicated worker that travel as one message and get one response.
 //!
-//! The worker sees the first cast, and takes the next one only after a success. So the answer is the number of those
-//! successes and the reply to the cast that followed them. No later cast has run.
+//! The worker handles the casts in order, and stops at the first one that doesn't succeed. The response contains the
+//! number of casts that succeeded, and the reply to the cast that followed them. No later cast has run.
 
 use bytes::{Buf, Bytes};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -25,10 +25,10 @@ pub(super) struct RunCast {
     pub(super) body: Bytes,
 }
 
-/// The answer to a run.
+/// The response to a run.
 pub(crate) struct RunReport {
     pub(crate) succeeded: usize,
-    /// The reply to the cast after those, without its body.
+    /// The reply to the last cast that the worker looked at, without its body.
     pub(crate) last: Reply,
 }
 
@@ -73,14 +73,15 @@ impl CastRun {
     }
 }
 
-/// Reduces the reply to a cast to one word. Copies of a whole reply stall the processor for longer than a short handler runs.
+/// Reduces a cast's reply to a pointer-sized value. Copying a whole `Reply` would stall the CPU for longer than a short
+/// handler runs.
 #[inline]
 pub(crate) fn failure_of(reply: Reply) -> Option<Box<CallError>> {
     reply.err().map(Box::new)
 }
 
 impl RunReport {
-    /// Decodes the answer to a run of `len` casts. `None`: it is malformed.
+    /// Decodes the response to a run of `len` casts. Returns `None` if it is malformed.
     pub(crate) fn decode(bytes: &[u8], len: usize) -> Option<Self> {
         let (succeeded, failure): (u32, Option<_>) = codec::decode(bytes, bytes.len()).ok()?;
         let succeeded = succeeded as usize;

@@ -1,4 +1,5 @@
-//! This node's knowledge of how its cluster names kinds in logs and state snapshots. [`tumen_core::cluster::deploys::kinds`] decides.
+//! What this node knows about the ids by which its cluster refers to kinds in logs and state snapshots. The logic is in
+//! [`tumen_core::cluster::deploys::kinds`].
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ pub struct ClusterKinds {
 #[derive(Debug)]
 struct Inner {
     known: Arc<KnownKinds>,
-    /// Reason why this node can't use its replicas, by the newest snapshot.
+    /// Why this node can't use its replicas, according to the newest snapshot.
     problem: Option<UnknownNumbering>,
     unregistered: BTreeSet<Kind>,
 }
@@ -39,8 +40,8 @@ impl ClusterKinds {
         Arc::clone(&self.inner.lock().known)
     }
 
-    /// The numbering with which this node reads its replicas. `None`: it doesn't know it yet, or has a
-    /// [`problem`](Self::problem).
+    /// The table of kind ids with which this node reads its replicas. `None` if the table is not known yet, or if there
+    /// is a [`problem`](Self::problem).
     pub fn numbering(&self) -> Option<Numbering> {
         let inner = self.inner.lock();
         if inner.problem.is_some() {
@@ -54,7 +55,7 @@ impl ClusterKinds {
         self.inner.lock().problem.clone()
     }
 
-    /// Kinds that this program lacks, and of which a replica on this node has had data since the start.
+    /// Kinds that this program doesn't register, but for which a local replica has had data since the node started.
     pub fn unregistered(&self) -> BTreeSet<Kind> {
         self.inner.lock().unregistered.clone()
     }
@@ -64,17 +65,17 @@ impl ClusterKinds {
         Arc::make_mut(&mut self.inner.lock().known).handle_peer_up(peer);
     }
 
-    /// The session with a node ended.
+    /// The session with a node closed.
     pub fn handle_peer_down(&self, peer: &NodeBoot) {
         Arc::make_mut(&mut self.inner.lock().known).handle_peer_down(peer);
     }
 
-    /// This snapshot was stored beside the replicas on this node.
+    /// Handles the snapshot that was stored together with this node's replicas.
     pub(crate) fn handle_stored(&self, snapshot: Arc<Snapshot>) {
         Arc::make_mut(&mut self.inner.lock().known).handle_stored(snapshot);
     }
 
-    /// Adopts the numbering of a new snapshot.
+    /// Adopts the kind ids of a new snapshot.
     pub(crate) fn handle_snapshot(&self, snapshot: &Snapshot) {
         let mut inner = self.inner.lock();
         let problem = Arc::make_mut(&mut inner.known).handle_snapshot(snapshot, &self.me).err();
@@ -94,7 +95,7 @@ impl ClusterKinds {
         inner.unregistered.clear();
     }
 
-    /// A replica keeps data of a kind that this program lacks.
+    /// Records that a replica has data of a kind that this program doesn't register.
     pub(crate) fn record_unregistered(&self, kind: &Kind) {
         if self.inner.lock().unregistered.insert(kind.clone()) {
             tracing::info!(%kind, "kind is not registered in this program, its data is kept until it returns");

@@ -1,4 +1,5 @@
-//! One message on its way to a worker, and the answer to its sender.
+//! A `Delivery` carries one message to an actor, together with the channel for the response. It ensures that the sender
+//! always gets a response, even if the message is dropped.
 //!
 //! ```text
 //!  Delivery ─▶ mailbox ─▶ begin ─▶ handler ─▶ reply ─▶ AttemptOutcome: to a channel here, or into the connection's buffer
@@ -42,10 +43,10 @@ use crate::overload::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad,
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
 
-/// A cast has no deadline. This one, 30 years away, is within the range of every system's clock.
+/// Stands in for the deadline of a cast, which has none. 30 years is within the range of every system's clock.
 const CAST_WITHIN: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
-/// The answer to one try of a call.
+/// The response to one attempt of a call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttemptOutcome {
     /// The worker's reply, or the reason why no handler ran.
@@ -57,18 +58,18 @@ pub enum AttemptOutcome {
         /// Position of that entry.
         position: LogPosition,
     },
-    /// An earlier try is still running, or its reply isn't committed yet. A later try receives the reply.
+    /// An earlier attempt is still running, or its reply isn't committed yet. A later attempt receives the reply.
     Running,
-    /// The outcome of the call is final, or can never be known. A further try would return the same.
+    /// The outcome of the call is final, or can never be known. Another attempt would return the same error.
     Final(CallError),
-    /// The client session of the call has ended.
+    /// The call's client session has expired.
     SessionExpired,
     /// A failover has lost the client session of the call, and the effects of all its requests.
     SessionLost,
 }
 
 impl AttemptOutcome {
-    /// Creates the answer for a replicated worker's reply that depends on the log up to `position`.
+    /// Creates the response for a replicated worker's reply that depends on the log up to `position`.
     pub fn with_position(reply: Reply, position: LogPosition) -> Self {
         match reply {
             Ok(body) => Self::ReplyWithPosition { body, position },
@@ -76,7 +77,7 @@ impl AttemptOutcome {
         }
     }
 
-    /// Creates the answer for a request that must not run. `None`: it must run.
+    /// Creates the response for a request that must not run. Returns `None` if the request should run.
     pub fn from_verdict(verdict: RequestVerdict) -> Option<Self> {
         Some(match verdict {
             RequestVerdict::Run => return None,
@@ -93,7 +94,7 @@ impl AttemptOutcome {
         })
     }
 
-    /// Outcome of the try, for the request counts.
+    /// Classifies the attempt for the request counters.
     pub const fn ending(&self) -> Ending {
         match self {
             Self::Reply(reply) => Ending::of(reply),
@@ -126,53 +127,55 @@ impl AttemptOutcome {
     }
 }
 
-/// One message for one worker, with the channel for its answer. If it is dropped before its handler begins, it answers
-/// [`CallError::NotReady`], because nothing changed. If it is dropped later, it answers that the outcome is unknown.
+/// One message for one worker, with the channel for the response. If a delivery is dropped before its handler begins,
+/// it responds with [`CallError::NotReady`], because nothing changed. If it is dropped later, it responds that the
+/// outcome is unknown.
 #[derive(Debug)]
 pub struct Delivery {
     /// The message's type.
     pub message: MessageId,
     /// The message.
     pub body: Bytes,
-    /// After this time no caller waits for the answer.
+    /// After this time, the caller no longer waits for the response.
     pub deadline: Instant,
-    /// The time at which a call was made on this node, or has reached it.
+    /// When the call was made, or when it arrived if it comes from another node.
     pub(crate) arrived_at: Option<Instant>,
-    /// Identity by which a replicated worker recognises a repetition.
+    /// Lets a replicated worker recognise a retry of this request.
     pub identity: Option<RequestIdentity>,
-    /// The handlers that wait for the answer.
+    /// The handlers that are waiting for the response.
     pub callers: CallChain,
-    /// The note of its idempotency key, until the request begins.
+    /// The note about the call's idempotency key. It is taken when the request begins.
     pub(crate) key_note: Option<Box<KeyNote>>,
-    /// The key of the call, if it was sent. Boxed, because few messages have one.
+    /// The call's routing key, if the sender included it. Boxed, because few messages have one.
     pub(crate) key: Option<Box<Bytes>>,
     /// Set for a cast that travels in a batch.
     pub(crate) batch_place: Option<Box<BatchPlace>>,
     /// The casts that follow this one in its run.
     run: Option<Box<CastRun>>,
-    /// True if the runtime refused the message. An idempotency key stays unused then, unless [`Self::outside`] forbids a second run.
+    /// True if the runtime rejected the message. The idempotency key then stays unused, unless [`Self::outside`]
+    /// forbids running the handler again.
     pub(crate) is_refused: bool,
-    /// What its handler may have done elsewhere.
+    /// What the message's handler may have done outside its actor.
     pub(crate) outside: Outside,
-    /// True if it comes from another node that reads failures as tagged fields.
+    /// True if the message comes from another node that reads failures as tagged fields.
     pub(crate) reads_fields: bool,
-    /// Its place in the mailbox of a child or a hosted actor, until its handler begins.
+    /// The message's slot in the mailbox of a child or a hosted actor. Freed when the handler begins.
     pub(crate) place: Option<MailboxPlace>,
-    /// Its room in the queue of a worker or an entity, until its handler begins.
+    /// The bytes that the message is charged in the queue of a worker or an entity. Freed when the handler begins.
     pub(crate) charge: Option<Box<Charge>>,
-    /// Set while it counts in the backlog of an actor with slow handlers.
+    /// Set while the message counts towards the backlog of an actor with slow handlers.
     pub(crate) turn: Option<Box<Place>>,
-    /// Set while its handler runs, if the calls of its method have lately timed out on this node.
+    /// Set while the handler runs, if calls to this method have recently timed out on this node.
     watch: Option<Box<Watch>>,
-    /// By this id its caller reports that it has gone.
+    /// The id under which the caller reports that it has dropped the call.
     pub(crate) call_id: Option<CallId>,
-    /// The choice of its method, from its turn on.
+    /// True if the handler is cancelled when the caller is gone. Set when the message's turn begins.
     ends_with_caller: bool,
     is_cast: bool,
     is_from_task: bool,
     reply_target: Option<ReplyTarget>,
     is_begun: bool,
-    /// Counts the end of this message, unless its batch does.
+    /// Where the message's outcome is counted. `None` if the message's batch counts it.
     counters: Option<Arc<PartitionCounters>>,
 }
 
@@ -192,10 +195,10 @@ impl fmt::Debug for ReplyTarget {
     }
 }
 
-/// Receives the answer to a message. It runs where the message is answered, so it must be fast and must not block.
+/// Receives the response to a message. It runs on the task that responds, so it must be fast and must not block.
 pub(crate) type ReplyCallback = Box<dyn FnOnce(AttemptOutcome) + Send + Sync>;
 
-/// A request and its reply, which leaves when the log allows it.
+/// A request and its reply. The reply is withheld until the log allows it to be sent.
 pub(crate) struct Answer {
     pub(crate) delivery: Delivery,
     pub(crate) reply: Reply,
@@ -249,7 +252,7 @@ impl Delivery {
         Self::new(message, body, deadline, identity, ReplyTarget::Local(to))
     }
 
-    /// Creates a message from this node whose answer goes to a function instead of a waiting caller.
+    /// Creates a local message whose response is passed to a callback instead of a waiting caller.
     pub(crate) fn with_callback(
         message: MessageId,
         body: Bytes,
@@ -294,16 +297,19 @@ impl Delivery {
         std::mem::take(&mut self.body)
     }
 
-    /// Returns whether its bytes count behind this many messages. A small message in a short queue saves that work.
+    /// Returns whether the message must be charged to the queue's memory budget when `ahead` messages are in front of
+    /// it. Small messages in short queues skip the accounting.
     #[inline]
     pub(crate) fn needs_room(&self, ahead: usize) -> bool {
         let size = queued_size(self.body.len());
         size >= PAGE || size.saturating_mul(ahead) >= SHORT_QUEUE
     }
 
-    /// Counts its bytes in the queue of a worker or an entity. `false`: the node has no room for it.
+    /// Charges the message's bytes to the queue of a worker or an entity. Returns `false` if the node has no capacity
+    /// for the message.
     pub(crate) fn take_room(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
-        // The queue of its sender has accepted such a message, and passes on only a few at a time.
+        // A cast or a task's message was already accepted by its sender's queue, which forwards only a few messages at
+        // a time.
         let entry = if self.is_cast || self.is_from_task { Entry::Move } else { Entry::Receive };
         self.charge = load.charge(budget, entry, queued_size(self.body.len())).map(Box::new);
         self.charge.is_some()
@@ -337,7 +343,7 @@ impl Delivery {
         Ok(())
     }
 
-    /// Adopts the header of its call.
+    /// Copies the fields of the call's header into the delivery.
     pub(crate) fn set_header(&mut self, CallHeader { chain, key, is_cast, key_note }: CallHeader) {
         self.callers = chain;
         self.set_key(key);
@@ -345,7 +351,8 @@ impl Delivery {
         self.key_note = key_note.map(Box::new);
     }
 
-    /// Unpacks a run of casts, or the cast of a batch. A malformed one keeps a type that no actor handles.
+    /// Unpacks a run of casts, or one cast of a batch. A malformed message keeps its wrapper type, which no actor
+    /// handles.
     #[inline]
     pub(crate) fn unwrap_casts(&mut self) {
         if self.message == CAST_RUN {
@@ -377,7 +384,8 @@ impl Delivery {
         self.run.is_some()
     }
 
-    /// This cast has succeeded: becomes the next one of its run, if there is one whose type `is_wanted` accepts.
+    /// After a cast has succeeded, turns this delivery into the run's next cast. Returns `false` if there is none, or
+    /// if `is_wanted` doesn't accept its type.
     #[inline]
     pub(crate) fn continue_run(&mut self, is_wanted: impl FnOnce(MessageId) -> bool) -> bool {
         let Some(run) = &mut self.run else { return false };
@@ -400,14 +408,14 @@ impl Delivery {
         self.key = (!key.is_empty()).then(|| Box::new(key));
     }
 
-    /// Moves a delivery out of its batch, and leaves one without a caller.
+    /// Moves the delivery out of its batch, and leaves a placeholder without a caller behind.
     pub(crate) fn detach(&mut self) -> Self {
         let empty =
             Self::with_callback(self.message, Bytes::new(), self.deadline, Box::new(drop::<AttemptOutcome>));
         std::mem::replace(self, empty)
     }
 
-    /// Returns whether the caller is known to wait no longer.
+    /// Returns whether the caller is known to have stopped waiting.
     pub(crate) fn is_abandoned(&self) -> bool {
         Instant::now() >= self.deadline
             || matches!(&self.reply_target, Some(ReplyTarget::Local(to)) if to.is_closed())
@@ -422,12 +430,13 @@ impl Delivery {
         }
     }
 
-    /// Returns whether it comes from a handler, or from a task of its receiver. A stop may be waiting for these.
+    /// Returns whether the message comes from a handler, or from one of the receiver's own tasks. A stop may be waiting
+    /// for such messages.
     pub(crate) fn is_from_actor(&self) -> bool {
         self.is_from_task || !self.callers.actors().is_empty()
     }
 
-    /// Returns whether this is a cast. A child that returns one must handle no later message.
+    /// Returns whether this is a cast. A child that returns a cast to its sender must not handle any later message.
     pub const fn is_cast(&self) -> bool {
         self.is_cast
     }
@@ -439,7 +448,7 @@ impl Delivery {
         self.message == *SESSION
     }
 
-    /// Sets where the end of this message is counted.
+    /// Sets the counters that record this message's outcome.
     pub fn count_with(&mut self, counters: Arc<PartitionCounters>) {
         self.counters = Some(counters);
     }
@@ -455,7 +464,7 @@ impl Delivery {
         self.send_outcome_in_place(AttemptOutcome::Reply(reply));
     }
 
-    /// Sends an answer.
+    /// Sends the response.
     pub fn send_outcome(mut self, outcome: AttemptOutcome) {
         self.send_outcome_in_place(outcome);
     }
@@ -473,7 +482,7 @@ impl Delivery {
         self.send_once(outcome);
     }
 
-    /// Makes the error of a call include what its handler has changed elsewhere.
+    /// Marks the call's error with the changes that the handler has made outside its actor.
     #[cold]
     pub(crate) fn add_changes_to(&self, error: &mut CallError) {
         if self.outside != Outside::Nothing && !self.is_cast {
@@ -539,17 +548,17 @@ impl Drop for Delivery {
     }
 }
 
-/// First byte of each encoded answer.
+/// The first byte of an encoded response is one of these tags.
 const REPLIED: u8 = 0;
 const FAILED: u8 = 1;
 const RUNNING: u8 = 2;
 const FINAL: u8 = 3;
 const EXPIRED: u8 = 4;
 const REPLIED_WITH_POSITION: u8 = 5;
-/// Second byte after [`EXPIRED`]. A node that doesn't know it reads the answer as an expired session.
+/// Optional second byte after [`EXPIRED`]. A node that doesn't know this byte reads the response as an expired session.
 const LOST: u8 = 1;
 
-/// Encodes an answer directly into the connection's buffer.
+/// Encodes a response directly into the connection's buffer.
 pub(crate) fn send_remote(to: Responder, outcome: &AttemptOutcome) {
     to.send_with(|buffer| {
         let mut failed = |tag, failure: &CallError| {
@@ -576,7 +585,7 @@ pub(crate) fn send_remote(to: Responder, outcome: &AttemptOutcome) {
     });
 }
 
-/// Decodes an answer of [`send_remote`].
+/// Decodes a response that [`send_remote`] has encoded.
 #[inline]
 pub(crate) fn decode(mut bytes: Bytes) -> AttemptOutcome {
     let failure = |bytes: &[u8]| codec::decode_body(bytes).ok();

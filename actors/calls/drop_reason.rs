@@ -8,7 +8,7 @@ use crate::supervision::{Count, Overseer};
 /// Reason why an accepted cast was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DropReason {
-    /// The receiver has ended, and has no successor.
+    /// The receiver has exited, and has no successor.
     ReceiverEnded,
     /// The receiver's node is lost or unreachable. The cast may have been handled.
     NodeLost,
@@ -16,20 +16,20 @@ pub(crate) enum DropReason {
     SenderStopped,
     /// The receiver can't read the message, or its handler returned an error.
     Rejected,
-    /// The handler panicked, or exceeded its limit.
+    /// The handler panicked, or exceeded its time limit.
     HandlerFailed,
-    /// The handler was killed, or ended without a lease.
+    /// The handler was killed, or finished while its node had no lease.
     Interrupted,
-    /// Later messages had reached the next instance when the cast returned.
+    /// The cast was returned after later messages had already reached the next instance.
     Overtaken,
-    /// A node without `Feature::Supervision` had no room.
+    /// The mailbox was full on a node without `Feature::Supervision`.
     MailboxFull,
-    /// Such a node did not handle it within the call deadline.
+    /// A node without `Feature::Supervision` did not handle the cast within the call timeout.
     Expired,
 }
 
 impl DropReason {
-    /// The reason that an answer of the receiver's node stands for.
+    /// Maps an error from the receiver's node to a reason.
     pub(crate) const fn of(failure: &CallError) -> Self {
         match failure {
             CallError::Stale { .. }

@@ -55,7 +55,7 @@ pub enum MergeError {
     /// The other state is damaged, or another program wrote it.
     #[error("the other state cannot be read: {0}")]
     UnreadableState(String),
-    /// A change doesn't read back.
+    /// An encoded change can't be decoded again.
     #[error("a change of the merge cannot be decoded: {0}")]
     UnreadableChange(tumen_core::encoding::Error),
     /// A change can't be encoded or committed.

@@ -1,4 +1,5 @@
-//! The entities and letters of a table, as the parts of a backup. Running partitions and offline readers both export them.
+//! Exports a table's entities and sent messages as the parts of a backup. Running partitions and offline readers share
+//! this code.
 
 use std::collections::BTreeMap;
 
@@ -11,17 +12,17 @@ use tumen_core::wire::{StableHasher, stable_hash};
 
 use crate::table::{Scanned, Table, TableError};
 
-/// Length of the items in one part, without its last item.
+/// Size limit for the items in one part, in bytes. The last item may exceed it.
 pub(crate) const PART_LEN: usize = 256 << 10;
 
 pub(crate) type Parts = Box<dyn Iterator<Item = Reply> + Send>;
 
-/// The parts of a copy, which are read from its table when their page is due.
+/// Splits an export into pages. The parts are read from the table only when their page is requested.
 pub(crate) struct Pages {
     parts: std::iter::Peekable<Parts>,
-    /// The last page, for a repeated request.
+    /// The last page, kept in case the request is retried.
     last: Vec<Bytes>,
-    /// Number of parts before it.
+    /// Number of parts before the last page.
     last_from: u64,
     /// True after a part could not be read.
     is_broken: bool,
@@ -37,8 +38,8 @@ impl Pages {
         }
     }
 
-    /// Returns about `len_max` bytes of the parts from this one on, and whether more follow. `None`: that is neither the last
-    /// page nor the next one.
+    /// Returns about `len_max` bytes of parts from the requested part on, and whether more follow. Returns `None`
+    /// unless the request is for the last page or the next one.
     pub(crate) fn read(
         &mut self,
         from: u64,
@@ -50,7 +51,7 @@ impl Pages {
             while len < len_max
                 && let Some(part) = self.parts.next()
             {
-                // The parts before an error are used up, so a repeated request would get a page without them.
+                // The parts before the error are already consumed, so a retry would get a page without them.
                 let part = part.inspect_err(|_| self.is_broken = true)?;
                 len += part.len();
                 page.push(part);
@@ -63,7 +64,7 @@ impl Pages {
     }
 }
 
-/// The parts of an entity: its record, and the items that this table has for it. If it has any, they get this mark.
+/// Returns the parts of one entity: its record, and its items in this table. The items, if any, get the given mark.
 pub(crate) fn parts_of(
     table: &Table,
     record: &EntityRecord,
@@ -103,8 +104,8 @@ pub(crate) fn parts_of(
     std::iter::once(Ok(Bytes::from_owner(record))).chain(items)
 }
 
-/// The mark for the items of an entity. It is their hash, so unchanged data gives unchanged bytes. A restore that finds this
-/// mark may then keep the stored items, because they are the same (B4).
+/// Computes the mark for an entity's items. The mark is a hash of the items, so unchanged data exports as unchanged
+/// bytes. A restore that finds the same mark can keep the stored items (B4).
 fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
     let mut hasher = StableHasher::new();
     for collection in record.collections() {
@@ -118,17 +119,17 @@ fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
     Ok(hasher.finish().max(1))
 }
 
-/// Returns a stored letter with its id, if it has one.
+/// Returns a stored message together with its id, if it has one.
 pub(crate) fn with_id(table: &Table, tray: Tray, number: Number, letter: Bytes) -> Bytes {
-    // An id that can't be read is no reason to hold the letter back.
+    // If the id is unreadable, the message is still exported.
     match table.item(tray.id_collection(), &tray.id_key(number)) {
         Ok(Some(id)) => Letter::with_id(letter, id.value()),
         Ok(None) | Err(_) => letter,
     }
 }
 
-/// All parts of a partition's table that no longer changes. Letters in its outbox become letters in their receivers'
-/// inboxes, unless those have `accepted` them.
+/// Returns all parts of a partition's table, which must no longer change. Messages in the outbox are exported as
+/// messages in their receivers' inboxes, unless the receivers have already `accepted` them.
 pub(crate) fn all_parts(
     copy: Table,
     partition: u32,

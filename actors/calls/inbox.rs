@@ -21,19 +21,21 @@ use tumen_core::Moment;
 
 use crate::task;
 
-/// No message joins a batch of this length. The actor's timers and orders run between batches.
+/// Maximum number of messages in a batch. The actor's timers and commands run between batches.
 const BATCH_LEN_MAX: usize = 64;
 
-/// Number of waiting casts from which their sender measures its burst. It reads the clock again at each doubling.
+/// Once this many casts are waiting, the sender starts timing its burst. It reads the clock again each time the number
+/// doubles.
 const BURST_FROM: u64 = 16;
-/// A shorter burst is handled on its sender's thread afterwards. That is quicker than passing each cast to another core.
+/// A shorter burst is handled afterwards on the sender's thread, which is faster than passing each cast to another
+/// core.
 const RELEASE_AFTER: Duration = Duration::from_micros(200);
 
 thread_local! {
     static BURST_SINCE: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Limits of the casts that count as one message against a task's budget.
+/// Limits for one *step*: a group of casts that uses one unit of tokio's cooperative budget.
 const STEP_LEN_MAX: u32 = 8;
 const STEP_WITHIN: Duration = Duration::from_micros(5);
 
@@ -52,13 +54,15 @@ pub struct Ticket<T>(Option<Arc<Batches<T>>>);
 /// A view of the batches that still wait.
 pub(crate) struct Waiting<T>(Arc<Batches<T>>);
 
-/// The ticket that an ended actor has refused. Dropping it drops a batch, whose messages answer their senders: hold no lock then.
+/// A ticket that could not be sent because the actor has exited. Dropping it drops a batch, whose messages then respond
+/// to their senders, so don't drop it while holding a lock.
 #[must_use = "drop it where no lock is held"]
 pub(crate) struct Refused<M> {
     _error: Option<MessagingErr<M>>,
 }
 
-/// Counts quick casts together against the budget of their actor's task. Each end of that budget costs system calls.
+/// Groups fast casts into steps, each of which uses one unit of the task's cooperative budget. Exhausting that budget
+/// costs system calls.
 #[derive(Default)]
 pub(crate) struct CastSteps {
     len: u32,
@@ -66,7 +70,7 @@ pub(crate) struct CastSteps {
 }
 
 impl CastSteps {
-    /// Counts a cast that has ended now. Returns whether it completes a step.
+    /// Counts a cast that has just finished. Returns whether it completes a step.
     #[inline]
     pub(crate) fn count(&mut self, now: Moment) -> bool {
         self.len += 1;
@@ -78,7 +82,8 @@ impl CastSteps {
     }
 }
 
-/// This many casts wait for an actor. [Releases](release_receiver) it if their sender has kept its thread for long.
+/// [Releases](release_receiver) the actor to another thread if the sender has occupied this thread for a long time.
+/// `waiting` is the number of casts that wait for the actor.
 #[inline]
 pub(crate) fn release_in_long_burst(runtime: &Handle, waiting: u64) {
     if waiting < BURST_FROM || !waiting.is_power_of_two() {
@@ -91,8 +96,9 @@ pub(crate) fn release_in_long_burst(runtime: &Handle, waiting: u64) {
     }
 }
 
-/// Lets another thread run the actor that this task has woken. tokio keeps the task that was woken last for the present thread,
-/// where it would wait until a sender's loop ends. A new task takes that place.
+/// Lets another thread run the actor that this task has just woken. tokio keeps the most recently woken task in the
+/// current thread's LIFO slot, where it would wait until the sender's loop finishes. Spawning a new task pushes the
+/// actor out of that slot.
 pub(crate) fn release_receiver(runtime: &Handle) {
     task::spawn_on(runtime, async {});
 }
@@ -120,7 +126,7 @@ impl<T, M: ractor::Message> Inbox<T, M> {
         self.push(&mut self.batches.lock(), item)
     }
 
-    /// Adds the item that `make` returns. `make` receives the last item that waits, and may add to that one instead.
+    /// Adds the item that `make` returns. `make` receives the last waiting item, and may extend that item instead.
     #[inline]
     pub(crate) fn put_with(&self, make: impl FnOnce(Option<&mut T>) -> Option<T>) -> Refused<M> {
         let mut batches = self.batches.lock();
@@ -130,7 +136,7 @@ impl<T, M: ractor::Message> Inbox<T, M> {
         }
     }
 
-    /// Items are large, so this makes room first and then copies the item once.
+    /// Items are large, so this reserves capacity first and then copies the item only once.
     #[inline(always)]
     fn push(&self, batches: &mut VecDeque<Vec<T>>, item: T) -> Refused<M> {
         let refused = self.make_room(batches);
@@ -142,7 +148,7 @@ impl<T, M: ractor::Message> Inbox<T, M> {
         match batches.back_mut() {
             Some(last) if last.len() < BATCH_LEN_MAX => {
                 if last.len() == last.capacity() {
-                    // A batch should not be copied at each doubling.
+                    // Grow in one step, so that the batch isn't copied at each doubling.
                     last.reserve(BATCH_LEN_MAX / 4);
                 }
                 Refused { _error: None }
@@ -153,7 +159,8 @@ impl<T, M: ractor::Message> Inbox<T, M> {
 
     fn begin_batch(&self, batches: &mut VecDeque<Vec<T>>, items: Vec<T>) -> Refused<M> {
         batches.push_back(items);
-        // Under the lock: whoever joins this batch and then stops the actor must find the ticket in the mailbox.
+        // Send the ticket under the lock. A sender that joins this batch and then stops the actor relies on the ticket
+        // being in the mailbox already.
         let ticket = Ticket(Some(Arc::clone(&self.batches)));
         Refused { _error: self.actor.cast((self.wrap)(ticket)).err() }
     }

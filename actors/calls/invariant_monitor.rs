@@ -38,9 +38,9 @@ enum Observation {
     Serving(Fence, NodeBoot),
     /// Request counts of partitions so far.
     RequestCounts(Vec<(PartitionId, Counts)>),
-    /// All workers of a partition ended here, and none of its requests waits.
+    /// All workers of a partition have exited on this node, and none of the partition's requests is waiting.
     WorkersEnded(PartitionId, Counts),
-    /// The running children were checked. The text describes one that its directory doesn't have.
+    /// The running children were checked. The text describes a child that its directory doesn't know.
     Instances(Option<String>),
     /// This node left its cluster.
     LeftCluster,
@@ -93,12 +93,12 @@ impl InvariantMonitor {
         self.send(Observation::RequestCounts(counts));
     }
 
-    /// Reports that all workers of a partition ended here and that every waiting caller received an answer.
+    /// Reports that all workers of a partition have exited on this node, and that every waiting caller got a response.
     pub(crate) fn record_workers_ended(&self, partition: PartitionId, counts: Counts) {
         self.send(Observation::WorkersEnded(partition, counts));
     }
 
-    /// Reports a check of the running children. `stray` describes one that its directory doesn't have.
+    /// Reports a check of the running children. `stray` describes a child that its directory doesn't know.
     pub(crate) fn record_instances(&self, stray: Option<String>) {
         self.send(Observation::Instances(stray));
     }

@@ -1,4 +1,4 @@
-//! Calls that are answered after their handler has returned.
+//! Deferred replies: a handler can keep its reply, return, and let other code respond to the call later.
 //!
 //! ```text
 //!  Handling ─ the handler returns ─▶ Waiting ─ send: not replaced? leased? ─▶ Over
@@ -23,8 +23,8 @@ use crate::cluster::LeaseGuard;
 use crate::supervision::{KeptCall, Watched};
 use crate::task;
 
-/// Number of callers that can wait for the later replies of one actor. It is half of the messages that a node may have on
-/// their way to one child, so that those that lead to the replies still pass.
+/// Maximum number of callers that can wait for one actor's kept replies. This is half the number of messages that a
+/// node may have in flight to one child, so the messages that trigger the replies can still get through.
 pub const KEPT_REPLIES_MAX: usize = 8192;
 
 /// The kept replies of one instance. Dropping it fails their calls.
@@ -34,11 +34,11 @@ pub struct KeptReplies {
     ended: CancellationToken,
 }
 
-/// One kept reply, shared by its holder and the runtime.
+/// One kept reply. It is shared between the runtime and the *holder*, the application code that will send the reply.
 #[derive(Debug)]
 pub struct KeptReply {
     stage: Mutex<Stage>,
-    /// Cancelled when the call or the instance has ended.
+    /// Cancelled when the call has completed or the instance has exited.
     over: CancellationToken,
 }
 
@@ -80,7 +80,7 @@ impl Drop for KeptReplies {
 }
 
 impl KeptReply {
-    /// Answers the call. Returns false if the caller certainly doesn't receive this reply.
+    /// Sends the reply. Returns false if the caller certainly won't receive it.
     pub fn send(&self, reply: Reply) -> bool {
         let mut stage = self.stage.lock();
         let is_over = self.over.is_cancelled();
@@ -95,14 +95,15 @@ impl KeptReply {
         self.take_call().is_some_and(|call| call.answer(reply))
     }
 
-    /// Fails the call, unless it has its reply.
+    /// Fails the call, unless a reply was already sent.
     pub fn close(&self) {
         if let Some(call) = self.take_call() {
             call.fail();
         }
     }
 
-    /// The handler has returned a result of its own. Returns the reply that was sent before, which takes precedence.
+    /// Cancels the kept reply, because the handler has returned a result itself. If the holder has already sent a
+    /// reply, that reply is returned and takes precedence.
     pub fn withdraw(&self) -> Option<Reply> {
         self.over.cancel();
         match std::mem::replace(&mut *self.stage.lock(), Stage::Over) {
@@ -116,17 +117,17 @@ impl KeptReply {
         self.over.is_cancelled() || matches!(&*self.stage.lock(), Stage::Waiting(call) if call.is_abandoned())
     }
 
-    /// Waits until the call or the instance has ended.
+    /// Waits until the call has completed or the instance has exited.
     pub async fn ended(&self) {
         self.over.cancelled().await;
     }
 
-    /// The handler of a cast has returned. No caller waits for a later reply.
+    /// Called when the handler of a cast returns. No caller is waiting for a later reply.
     pub(crate) fn end_cast(&self) -> Reply {
         self.withdraw().unwrap_or(Ok(Bytes::new()))
     }
 
-    /// The handler has returned, and left this call to the holder.
+    /// Takes over the call after the handler has returned without replying. The holder replies later.
     pub(crate) fn attach(self: Arc<Self>, delivery: Delivery, watched: &Watched, lease_guard: &LeaseGuard) {
         if delivery.is_cast() {
             return delivery.reply(self.end_cast());
@@ -154,7 +155,8 @@ impl KeptReply {
         }
         drop(stage);
 
-        // The holder may never look at the reply again, or outlive the instance.
+        // The holder may never use the reply again, or may outlive the instance, so a task watches for the deadline and
+        // for the caller leaving.
         let overseer = watched.overseer().clone();
         task::spawn(async move {
             let reported = OptionFuture::from(caller.map(|caller| overseer.callers().gone(caller)));
@@ -193,7 +195,8 @@ impl WaitingCall {
         self.delivery.is_abandoned() || self.delivery.caller().is_some_and(|caller| callers.is_gone(caller))
     }
 
-    /// The lease is read first: an instance is marked as replaced before its node's next lease is valid.
+    /// Sends the reply if the instance may still reply. The lease is checked before `is_replaced`, because an instance
+    /// is marked as replaced before the node's next lease becomes valid.
     fn answer(self, reply: Reply) -> bool {
         let may_reply = self.lease_guard.is_open()
             && !self.watched.is_replaced()
@@ -203,7 +206,7 @@ impl WaitingCall {
         may_reply
     }
 
-    /// After a move, the caller's node repeats an idempotent call with the next instance.
+    /// Fails the call. After a move, the caller's node retries an idempotent call on the next instance.
     fn fail(self) {
         let actor = self.watched.actor();
         let is_stopping = self.watched.stop_signal().is_stopping();

@@ -1,5 +1,6 @@
-//! The wait for the answer of an actor on this node. Nearly all such calls end within microseconds, so they share one timer
-//! at first. It wakes the few that still wait, and each of those then sets a timer for its own deadline.
+//! Waits for the response from an actor on this node without setting a timer for each call. Nearly all local calls
+//! complete within microseconds, so at first they share one timer. That timer wakes the few calls that are still
+//! waiting, and each of them then sets a timer for its own deadline.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,31 +22,31 @@ use crate::transport::Deadline;
 
 /// Longest time for which a call relies on the shared timer.
 const SHARED_FOR: Duration = Duration::from_millis(100);
-/// A call with less time has its own timer from the start.
+/// A call with a shorter timeout uses its own timer from the start.
 const SHARES_FROM: Duration = SHARED_FOR.saturating_mul(5);
 
 /// The timer that the new calls of a thread share.
 pub(crate) struct SharedTimer {
     callers: Arc<Striped<Mutex<Callers>>>,
-    /// That of the control threads, which no handler blocks.
+    /// The runtime of the control threads, which handlers can't block.
     runtime: Handle,
 }
 
 #[derive(Default)]
 struct Callers {
     wakers: Slab<Waker>,
-    /// Number of times that the timer has ended.
+    /// Number of times that the timer has fired.
     round: u64,
     is_set: bool,
 }
 
-/// Wakes the callers of one stripe when it is dropped, so also if its runtime ends.
+/// Wakes the callers of one stripe when dropped, so they are also woken if the timer's runtime shuts down.
 struct WakeCallers {
     callers: Arc<Striped<Mutex<Callers>>>,
     stripe: usize,
 }
 
-/// The answer to one try of a call to this node.
+/// The response to one attempt of a call to this node.
 pub(crate) struct LocalReply {
     outcome: oneshot::Receiver<AttemptOutcome>,
     timer: Timer,
@@ -53,13 +54,13 @@ pub(crate) struct LocalReply {
 
 enum Timer {
     Unset,
-    /// If the call is dropped, its place stays until the end of the round.
+    /// Waiting on the shared timer. If the call is dropped, its slot stays occupied until the timer fires.
     Shared {
         round: u64,
         place: usize,
         stripe: u8,
     },
-    /// A timer is large and would enlarge the future of every call.
+    /// Boxed, because a timer is large and would enlarge the future of every call.
     Own(Pin<Box<Sleep>>),
 }
 

@@ -1,5 +1,5 @@
-//! The limit of the messages that wait for a child or a hosted actor. Each message carries its [`MailboxPlace`], so the count is right
-//! wherever the message waits and however it ends.
+//! Limits the number of messages that wait for a child or a hosted actor. Each message carries a [`MailboxPlace`]
+//! guard, so the count stays correct wherever the message waits and however it is disposed of.
 
 use std::sync::{Arc, OnceLock};
 
@@ -25,7 +25,7 @@ pub(crate) struct Mailbox {
     backlog: OnceLock<Arc<Backlog>>,
 }
 
-/// The place of one message in a mailbox. Dropping it frees the place.
+/// One message's slot in a mailbox. Dropping it frees the slot.
 #[derive(Debug)]
 pub(crate) struct MailboxPlace {
     pub(crate) mailbox: Arc<Mailbox>,
@@ -34,7 +34,7 @@ pub(crate) struct MailboxPlace {
 }
 
 impl Mailbox {
-    /// Shows the length in the metrics of this actor, and an overload in its health.
+    /// Reports the mailbox's length in this actor's metrics, and any overload in the actor's health.
     pub(crate) fn report_to(self: &Arc<Self>, watched: &Watched) {
         *self.owner.lock() = Some(watched.actor().clone());
         self.backlog.get_or_init(|| Arc::clone(watched.backlog()));
@@ -42,7 +42,7 @@ impl Mailbox {
         watched.set_mailbox(move || mailbox.load.messages());
     }
 
-    /// Takes a place for a call with this deadline, or for a cast. `None`: the mailbox is full.
+    /// Reserves a slot for a call with this deadline, or for a cast. Returns `None` if the mailbox is full.
     pub(crate) fn reserve(
         self: Arc<Self>,
         deadline: Option<Instant>,
@@ -67,29 +67,30 @@ impl Mailbox {
             .is_some()
     }
 
-    /// Frees the places of such casts. `size` is the sum of their [`queued_size`].
+    /// Frees the slots of casts that were counted with `grow`. `size` is the sum of their [`queued_size`].
     #[inline]
     pub(crate) fn shrink(&self, count: usize, size: usize) {
         self.load.remove(count, size);
     }
 
-    /// The backlog of the actor, if it is watched.
+    /// The actor's backlog, if the actor is supervised.
     #[inline]
     pub(crate) fn backlog(&self) -> Option<&Arc<Backlog>> {
         self.backlog.get()
     }
 
-    /// The actor, if it is watched.
+    /// The actor's name, if the actor is supervised.
     pub(crate) fn owner(&self) -> Option<ActorName> {
         self.owner.lock().clone()
     }
 
-    /// Returns whether the actor may refuse a call because it would be late.
+    /// Returns whether the actor may shed a call that would finish too late.
     pub(crate) fn sheds(&self, overseer: &Overseer) -> bool {
         self.owner.lock().as_ref().is_some_and(|owner| overseer.sheds(&owner.kind))
     }
 
-    /// Returns true if this call becomes the sample. Otherwise it checks whether the sample has expired.
+    /// Returns true if this call's deadline becomes the sampled one. Otherwise, checks whether the sampled deadline has
+    /// passed.
     fn sample(&self, deadline: Instant, overseer: &Overseer) -> bool {
         let mut sampled = self.sampled_deadline.lock();
         let Some(earlier) = *sampled else {

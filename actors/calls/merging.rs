@@ -1,5 +1,5 @@
-//! Merging of states: one kind of worker had a state in each of two clusters, and both become one in the cluster that
-//! remains. This file has the message that requests a merge, and the counts of the results.
+//! When two clusters merge, a kind of worker may have a state in each. The two states are merged into one in the
+//! surviving cluster. This file has the message that requests a merge, and the counters for the results.
 //!
 //! ```text
 //!  replica here ─ left its cluster ─▶ Replication::export_states ─▶ Router::transfer_states ─▶ next cluster's primary
@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tumen_core::partitions::request::MessageId;
 
-/// Name of the message that asks a worker to merge a state. No worker may register a handler for this name, and the
-/// node forwards no such message from outside.
+/// Name of the message that tells a worker to merge a state. No worker may register a handler for this name, and the
+/// node never forwards such a message from outside.
 pub const NAME: &str = "tumen.merge";
 
 /// The message's type id.

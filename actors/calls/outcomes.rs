@@ -1,6 +1,8 @@
-//! Counts how this node's calls end, by receiving node and kind. [`tumen_core::cluster::health::outcomes`] judges the counts.
+//! Counts the outcomes of this node's calls, by receiving node and kind. [`tumen_core::cluster::health::outcomes`]
+//! evaluates the counts.
 //!
-//! A successful call adds twice to one counter of its thread. It takes no lock, and the number of the round stands for the clock.
+//! A successful call makes two atomic additions to one per-thread counter. It takes no lock, and uses the number of the
+//! current evaluation round instead of reading the clock.
 
 use std::fmt::Display;
 use std::hash::BuildHasher;
@@ -22,37 +24,40 @@ use tumen_core::supervision::{KEYS_MAX, Role, shortened};
 use crate::striped::{STRIPES, Striped, own_stripe};
 use crate::transport::Deadline;
 
-/// Number of receivers that are kept apart. Each takes 2 KiB from its first call on.
+/// Number of slots in the table, and so of receivers that are counted separately. Each slot takes 2 KiB after its first
+/// call.
 const PLACES: usize = 2048;
-/// Number of places that one receiver may use. If all are taken, it counts as [`OTHERS`].
+/// Number of slots that are probed for one receiver. If all are taken, the receiver is counted under [`OTHERS`].
 const PROBES: usize = 8;
-/// The place after the others.
+/// The extra slot for receivers that have no slot of their own.
 const OTHERS: usize = PLACES;
-/// The key of a free place.
+/// The key of a free slot.
 const FREE: u64 = 0;
 
-/// Number of rounds for which a failed key is remembered. A caller that waits for each timeout meets few keys.
+/// Number of rounds for which a failed key is remembered. It is long because a caller that waits for each timeout tries
+/// only a few keys.
 const KEY_ROUNDS: u32 = 120;
 
-/// Calls that can become late use the counter of the round in which they began. They end before it is used again.
+/// Size of a ring of counters. A call that can become late uses the counter of the round in which it began, and
+/// completes before that counter is reused.
 const RING: u32 = 15;
 /// The counter of all other calls.
 const NEVER_LATE: u32 = RING;
-/// A counter has the open calls in its lower half, and the answered ones in its upper half.
+/// A counter has the number of open calls in its lower 32 bits, and the number of completed calls in its upper 32 bits.
 const ONE_ANSWERED: u64 = 1 << 32;
 
 /// The outcomes of the calls that the application makes on one node.
 pub struct CallOutcomes {
     round: AtomicU32,
     places: Box<[Place]>,
-    /// The places in use. A key changes only under this lock.
+    /// The slots in use. A slot's key changes only under this lock.
     tenants: Mutex<Vec<Tenant>>,
     verdict: Mutex<Verdict>,
 }
 
 #[derive(Default)]
 struct Place {
-    /// Hash of its receiver.
+    /// Hash of the slot's receiver.
     key: AtomicU64,
     counters: OnceLock<Box<Counters>>,
 }
@@ -70,16 +75,16 @@ struct Counters {
 struct FailedKeys {
     /// Up to [`KEYS_MAX`] ids, each with the round of its last failure. The latest comes last.
     ids: Vec<(String, u32)>,
-    /// The last failure, for people.
+    /// A readable description of the last failure.
     example: String,
 }
 
 /// The keys of one receiver for which calls have failed in the last minute.
 #[derive(Clone, Debug)]
 pub struct FailingKeys {
-    /// Their number, up to [`KEYS_MAX`].
+    /// The number of such keys, up to [`KEYS_MAX`].
     pub count: usize,
-    /// One of them with its error, for people.
+    /// A readable description of one such key and its error.
     pub example: String,
 }
 
@@ -96,7 +101,7 @@ pub(crate) struct CountedCall<'a> {
     entry: CallEntry,
 }
 
-/// A [`CountedCall`] for a future that has the other parts already, and must stay small.
+/// The compact part of a [`CountedCall`], for a future that already has the other fields and must stay small.
 #[derive(Clone, Copy)]
 pub(crate) struct CallEntry {
     round: u32,
@@ -172,7 +177,8 @@ impl CallOutcomes {
         CountedCall { outcomes: self, deadline, entry }
     }
 
-    /// Passes the counts since the last round to `outcomes`, and frees the places of receivers that nobody calls any more.
+    /// Passes the counts since the last round to `outcomes`, and frees the slots of receivers that nobody calls any
+    /// more.
     pub(crate) fn end_round(&self, outcomes: &mut Outcomes) -> Verdict {
         let round = self.round.fetch_add(1, Relaxed) + 1;
         let mut tallies = Vec::new();
@@ -185,7 +191,8 @@ impl CallOutcomes {
                 return true;
             }
 
-            // A call that has just found this place counts for its next receiver. One call changes no verdict.
+            // A call that has just found this slot may be counted for the slot's next receiver. That is harmless,
+            // because one call can't change a verdict.
             place.key.store(FREE, Relaxed);
             if let Some(counters) = place.counters.get() {
                 counters.failed_keys.lock().ids.clear();
@@ -198,7 +205,7 @@ impl CallOutcomes {
         verdict
     }
 
-    /// Returns the first of the places for `key` that holds `wanted`.
+    /// Probes the slots for `key`, and returns the first one that contains `wanted`.
     #[inline]
     fn find(&self, key: u64, wanted: u64) -> Option<usize> {
         let first = key as usize % (PLACES - PROBES);
@@ -207,7 +214,7 @@ impl CallOutcomes {
 
     #[cold]
     fn take_place(&self, key: u64, node: Option<&NodeName>, role: Role, kind: &[u8]) -> usize {
-        // Each call to a receiver without a place comes here, so it must not need the lock.
+        // Every call to a receiver without a slot gets here, so this check must not take the lock.
         if self.find(key, FREE).is_none() {
             return OTHERS;
         }
@@ -227,7 +234,7 @@ impl CallOutcomes {
 }
 
 impl Counters {
-    /// Returns the counts before `round`, and resets them. `None`: no call has ended, and none is open.
+    /// Returns the counts before `round`, and resets them. Returns `None` if no call has completed and none is open.
     fn take(&self, round: u32) -> Option<Tally> {
         let mut tally = Tally {
             failed: self.failed.swap(0, Relaxed),
@@ -256,7 +263,7 @@ impl Counters {
 }
 
 impl CountedCall<'_> {
-    /// The call has its result. [`is_fault`] decides whether an error is a failure.
+    /// Records that the call has completed. [`is_fault`] decides whether an error counts as a failure.
     #[inline]
     pub(crate) fn end(self, has_failed: bool) {
         if has_failed {
@@ -274,7 +281,7 @@ impl CountedCall<'_> {
     /// Notes the key for which the call has failed: that of an entity, a worker or a shard, or the name of a child.
     #[cold]
     pub(crate) fn note_key(&self, id: &str, error: &dyn Display) {
-        // Under overload many threads fail at once, and a sample of their keys is enough.
+        // Under overload, many threads fail concurrently, and a sample of their keys is enough.
         let Some(mut failed) = self.counters().failed_keys.try_lock() else { return };
         let round = self.outcomes.round.load(Relaxed);
         let is_known = failed.ids.iter().any(|(other, at)| other == id && *at == round);
@@ -291,13 +298,14 @@ impl CountedCall<'_> {
         failed.example = format!("{:?}: {}", shortened(id), shortened(&error.to_string()));
     }
 
-    /// The call stays open. The result must be passed to [`CallOutcomes::resume`] once.
+    /// Converts this into its compact form. The call stays open, so the result must be passed to
+    /// [`CallOutcomes::resume`] exactly once.
     #[inline]
     pub(crate) fn into_entry(self) -> CallEntry {
         ManuallyDrop::new(self).entry
     }
 
-    /// The call continues with a step that counts it again.
+    /// Stops counting the call, because its next step counts it again.
     pub(crate) fn pass_on(self) {
         self.counter().fetch_sub(1, Relaxed);
         std::mem::forget(self);

@@ -1,4 +1,4 @@
-//! Request counts of each partition on this node, updated as requests end.
+//! Request counters for each partition on this node, updated as requests complete.
 //!
 //! ```text
 //!  batch ─ accepted ─▶ open ─┬─ answered immediately ─▶ counted by the batch, all together
@@ -57,7 +57,7 @@ impl RequestCounters {
 }
 
 impl PartitionCounters {
-    /// Counts the end of a request that was accepted before.
+    /// Counts the outcome of a request that was accepted earlier.
     pub fn record_ended(&self, ending: Ending) {
         // `Release`: a reader that sees the end also sees that the request was accepted. Otherwise it could count more
         // endings than requests and report a violation.
@@ -70,7 +70,7 @@ impl PartitionCounters {
         self.record_ended(Ending::Expired);
     }
 
-    /// Number of requests so far, and how they ended.
+    /// Number of requests so far, and their outcomes.
     pub fn counts(&self) -> Counts {
         let ended = self.ended.each_ref().map(|count| count.load(Ordering::Acquire));
         Counts::counted(self.sent.load(Ordering::Relaxed), ended, self.unknown.load(Ordering::Relaxed))
@@ -97,8 +97,8 @@ impl PartitionCounters {
     }
 }
 
-/// Counts of the messages that a worker took together. When it is dropped, a message that was begun counts as lost, and
-/// the other open ones as never handled.
+/// Counts the messages that a worker took as one batch. When this is dropped, a message whose handler has started
+/// counts as lost, and the other open messages count as never handled.
 #[derive(Debug)]
 pub struct BatchCounters {
     counters: Arc<PartitionCounters>,
@@ -127,14 +127,14 @@ impl BatchCounters {
         self.is_handling = true;
     }
 
-    /// Records that a message has ended.
+    /// Records the outcome of a message.
     pub const fn record_ended(&mut self, ending: Ending) {
         self.is_handling = false;
         self.open = self.open.saturating_sub(1);
         self.ended[ending.index()] += 1;
     }
 
-    /// Removes one message from the batch. The caller counts its end with the returned counters.
+    /// Removes one message from the batch. The caller must record the message's outcome in the returned counters.
     pub fn detach_request(&mut self) -> Arc<PartitionCounters> {
         self.open = self.open.saturating_sub(1);
         Arc::clone(&self.counters)

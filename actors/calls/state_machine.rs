@@ -25,8 +25,8 @@ use crate::table::Table;
 
 /// A replicated worker's state on one replica of a partition. On the primary it becomes a [`RunningWorker`].
 pub trait StateMachine: Any + Send {
-    /// Applies a change that another run of the same worker committed. The error says why the bytes are unreadable: the
-    /// replica is damaged, or the nodes run different programs.
+    /// Applies a change that another instance of the same worker committed. An error means that the bytes are
+    /// unreadable: the replica is damaged, or the nodes run different programs.
     fn apply(&mut self, change: &[u8]) -> Result<(), MachineError>;
 
     /// Applies all changes of one log entry. After an error none of them is applied. Only a machine that overrides this
@@ -56,7 +56,8 @@ pub trait StateMachine: Any + Send {
         Ok(StoredState { format: None, bytes: self.snapshot()? })
     }
 
-    /// As [`Self::write_state`], without data of another version that this program only keeps. Replicas compare these bytes.
+    /// Like [`Self::write_state`], but omits data from another version that this program only preserves. Replicas
+    /// compare these bytes.
     fn write_known_state(&self, encoding: Encoding) -> Result<StoredState, MachineError> {
         self.write_state(encoding)
     }
@@ -69,14 +70,15 @@ pub trait StateMachine: Any + Send {
         }
     }
 
-    /// An earlier state and all changes since, if [`Self::write_state`] would lack data of another version. State snapshots
-    /// then have these instead.
+    /// Returns an earlier state and all changes since, if [`Self::write_state`] would lose data that another version
+    /// wrote. State snapshots then contain these instead.
     fn replay(&self) -> Option<(&StoredState, &[Change])> {
         None
     }
 
-    /// Offers the replica's table. A machine whose state is a part of it returns that part. The replica then applies its
-    /// changes itself, and the primary's worker is a new machine with the table at the end of the log instead of a fork.
+    /// Offers the replica's table to the machine. A machine that keeps its state in a part of the table returns that
+    /// part. The replica then applies the machine's changes to the table directly. The primary's worker is then not a
+    /// fork, but a new machine that sees the table as of the end of the log.
     fn attach_to_table(&mut self, table: &Table) -> Option<Part> {
         let _ = table;
         None
@@ -94,7 +96,7 @@ pub trait StateMachine: Any + Send {
         let _ = position;
     }
 
-    /// Answers a message that only reads. Refuses all others.
+    /// Handles a read-only message. Rejects all other messages.
     fn query(&self, message: MessageId, body: Bytes) -> Reply;
 
     /// Turns this machine into the primary's worker, which handles messages and commits its changes to `changes`.
@@ -102,7 +104,7 @@ pub trait StateMachine: Any + Send {
     -> Box<dyn RunningWorker>;
 }
 
-/// Says whether the program could read all that another node wrote.
+/// Whether the program could read everything that another node wrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Completeness {
     /// It read everything.
@@ -145,15 +147,16 @@ pub trait DurableLog: Send + Sync + 'static {
         Encoding::Positional
     }
 
-    /// Checks that the partition may grow.
+    /// Checks that there is capacity for the partition to grow.
     ///
     /// # Errors
-    /// One of its replicas is on a full node.
+    ///
+    /// One of the partition's replicas is on a node that has run out of capacity.
     fn check_room(&self) -> Result<(), CallError> {
         Ok(())
     }
 
-    /// True after the cluster's switch of formats.
+    /// Returns true once the cluster has switched to the data format with tables.
     fn has_tables(&self) -> bool {
         false
     }
@@ -183,7 +186,7 @@ impl ChangeBuffer {
         self.log.encoding()
     }
 
-    /// True after the cluster's switch of formats.
+    /// Returns true once the cluster has switched to the data format with tables.
     pub fn has_tables(&self) -> bool {
         self.log.has_tables()
     }
@@ -223,13 +226,13 @@ impl ChangeBuffer {
         })
     }
 
-    /// Begins writes to the table, which take their bytes from `room`.
+    /// Begins a transaction on the table. Its writes are deducted from the byte budget `room`.
     #[inline]
     pub fn begin<'a>(&'a self, room: &'a mut usize) -> Transaction<'a> {
         Transaction::begin(&self.kind, room)
     }
 
-    /// Adds the changes of such a transaction.
+    /// Adds the changes of a transaction from `begin`.
     #[inline]
     pub fn append(&mut self, changes: Changes) -> Result<(), TooManyChanges> {
         self.changes.append(changes)

@@ -50,7 +50,7 @@ pub trait RunningWorker: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a worker at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
-    /// The same for a cast: the body of its reply may be missing.
+    /// Like `handle`, for a cast. The reply's body may be omitted.
     fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
         self.handle(message, body)
     }
@@ -60,12 +60,12 @@ pub trait RunningWorker: Send + 'static {
         drop(key);
     }
 
-    /// Returns the reply that the last handler has kept for later. The error that it has returned is void then.
+    /// Returns the reply that the last handler has kept for later. If there is one, the handler's error is ignored.
     fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
         None
     }
 
-    /// Returns a future that brings the rows of these messages into memory, if some are only in files.
+    /// Returns a future that loads the rows for these messages into memory, if some of the rows are only on disk.
     fn prefetch(&mut self, batch: &[super::delivery::Delivery]) -> Option<BoxFuture<'static, ()>> {
         let _ = batch;
         None
@@ -81,7 +81,7 @@ pub trait RunningWorker: Send + 'static {
         None
     }
 
-    /// Receives the signal that is raised when the worker has to stop, and its tasks. Called before [`Self::promote`].
+    /// Gives the worker its stop signal and its linked tasks. Called before [`Self::promote`].
     fn connect(&mut self, signal: StopSignal, tasks: Tasks) {
         drop(signal);
         drop(tasks);
@@ -101,7 +101,7 @@ pub trait RunningWorker: Send + 'static {
     /// [`StateMachine::snapshot`] of the same kind wrote `state` on another node. The changes are encoded as in the log.
     /// This method changes nothing, and it may take long if the states are large.
     ///
-    /// The error says why `state` can't be merged.
+    /// The error explains why `state` can't be merged.
     ///
     /// [`StateMachine::snapshot`]: super::state_machine::StateMachine::snapshot
     fn changes_to_merge(&self, state: &[u8]) -> Result<Vec<Bytes>, MergeError> {
@@ -120,7 +120,7 @@ pub trait RunningWorker: Send + 'static {
         None
     }
 
-    /// The concurrency limit that the method of the first timer names.
+    /// The concurrency limit that is declared for the first timer's method.
     fn limit_of_next_timer(&self) -> Option<&'static str> {
         None
     }
@@ -135,13 +135,13 @@ pub trait RunningWorker: Send + 'static {
         Box::pin(async { Ok(Bytes::new()) })
     }
 
-    /// The worker stops in good order, because its partition moved or its node stops.
+    /// Called when the worker stops gracefully, because its partition has moved or its node is stopping.
     fn stop(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 }
 
-/// Starts a worker. The error says why it failed; the runtime retries with back-off.
+/// Starts a worker. After an error, the runtime retries with a backoff.
 pub type WorkerStarter =
     Arc<dyn Fn(WorkerInfo) -> BoxFuture<'static, Result<Box<dyn RunningWorker>, Failure>> + Send + Sync>;
 
@@ -159,11 +159,12 @@ pub struct WorkerKind {
     /// True if a state from another cluster can be merged into this one's ([`RunningWorker::changes_to_merge`]). Only replicated kinds
     /// can merge.
     pub can_merge: bool,
-    /// True if casts from other nodes travel in runs, even if they can't be repeated. Only for a plain kind.
+    /// True if casts from other nodes travel in runs, even if they can't be retried. Applies only to unreplicated
+    /// kinds.
     pub streams_casts: bool,
-    /// True if its start may run the application's code.
+    /// True if starting a worker may run the application's code.
     pub has_start: bool,
-    /// Pauses and time limits of its workers.
+    /// Restart delays and time limits for the kind's workers.
     pub supervision: Supervision,
     /// Creates the workers of this kind.
     pub factory: WorkerFactory,
@@ -172,7 +173,7 @@ pub struct WorkerKind {
 /// The two ways to create a worker.
 #[derive(Clone)]
 pub enum WorkerFactory {
-    /// Each primary starts a new worker. Its state is lost when that worker ends.
+    /// Each primary starts a new worker. The state is lost when that worker exits.
     Unreplicated(WorkerStarter),
     /// The worker starts with the state that the partition's replicas hold.
     Replicated(StateMachineFactory),
@@ -231,7 +232,7 @@ pub enum DuplicateHandling {
     AppliedTwice,
     /// Nothing changes, because the message only reads.
     ReadOnly,
-    /// It takes effect once, because its partition recognises the repetition and returns the first reply.
+    /// It takes effect once, because the partition recognises the duplicate and returns the first reply.
     AppliedOnce,
 }
 

@@ -1,11 +1,13 @@
-//! The turn of one message at an entity, a worker, a child or a shard.
+//! Admission control and measurement for one message, shared by entities, workers, children and shards. The handling of
+//! one message is called a *turn*.
 //!
 //! ```text
 //!  enter ─▶ mailbox ─▶ admit ─▶ gate ─▶ run ─▶ measure ─▶ reply
-//!    └─ refused          └─ refused └─ refused
+//!    └─ shed             └─ shed    └─ shed
 //! ```
 //!
-//! The steps are separate, because each sort of actor does its own work between them: it checks its fence, or writes its log.
+//! The steps are separate functions, because each type of actor does its own work between them, such as checking its
+//! fence or writing its log.
 
 mod running;
 
@@ -32,9 +34,9 @@ use crate::usage::Limit;
 /// The actor and the method that handle one message.
 #[derive(Clone, Copy)]
 pub(crate) struct Turn<'a> {
-    /// For an entity, the worker of its partition.
+    /// The supervised instance. For an entity, this is the worker of the entity's partition.
     watched: &'a Watched,
-    /// The type of the application's message, which a call to an entity has in its envelope.
+    /// The type of the application's message. A call to an entity carries this type inside its envelope.
     method: MessageId,
     entity: Option<&'a TurnEntity<'a>>,
 }
@@ -43,7 +45,8 @@ pub(crate) struct Turn<'a> {
 pub(crate) struct TurnEntity<'a> {
     pub(crate) id: &'a str,
     pub(crate) kind: &'a str,
-    /// Empty until it is first needed. `None`: the call is still in the mailbox of the partition's worker.
+    /// The entity's backlog, which is created on first use. `None` while the call is still in the mailbox of the
+    /// partition's worker.
     pub(crate) backlog: Option<&'a OnceLock<Arc<Backlog>>>,
 }
 
@@ -56,7 +59,8 @@ impl Delivery {
         (!self.is_cast && !self.is_from_task).then_some(caller)
     }
 
-    /// Counts a call that a worker or one of its entities has refused before its turn. A sender repeats a cast by itself.
+    /// Counts a call that a worker or one of its entities has shed before the call's turn. Casts are not counted,
+    /// because the sender retries them automatically.
     #[cold]
     pub(crate) fn count_refusal(&self, worker: &Watched) {
         if self.is_cast {
@@ -71,14 +75,15 @@ impl Delivery {
         usage.count_refusal(worker.actor(), None, self.message, Limit::Actor);
     }
 
-    /// Returns whether the message has to [enter](Self::enter) this backlog. The call of a permit's holder always does, because
-    /// the actor may be waiting for that permit.
+    /// Returns whether the message has to [enter](Self::enter) this backlog. A call from a handler that holds a permit
+    /// always has to, because the actor may be waiting for that very permit.
     #[inline]
     pub(crate) fn must_enter(&self, backlog: &Backlog) -> bool {
         backlog.is_measured() || self.callers.holders() > 0
     }
 
-    /// The message arrives. An error refuses it, which only happens if `sheds` returns true.
+    /// Adds an arriving message to the backlog. Returns an error if the message is shed, which happens only if `sheds`
+    /// returns true.
     #[inline]
     pub(crate) fn enter(
         &mut self,
@@ -100,13 +105,13 @@ impl<'a> Turn<'a> {
         Self { watched, method, entity: None }
     }
 
-    /// Makes it the turn of one of the worker's entities.
+    /// Assigns the turn to one of the worker's entities.
     #[inline]
     pub(crate) const fn of_entity(self, entity: &'a TurnEntity<'a>) -> Self {
         Self { entity: Some(entity), ..self }
     }
 
-    /// The message is next. After an error its handler must not run.
+    /// Admits the message when it reaches the front of the queue. If this returns an error, the handler must not run.
     #[inline]
     pub(crate) fn admit(self, delivery: &mut Delivery) -> Result<(), CallError> {
         let overseer = self.watched.overseer();
@@ -127,7 +132,7 @@ impl<'a> Turn<'a> {
         self.check_last_resort(delivery)
     }
 
-    /// Returns an error if the method ends with its caller, and that has gone.
+    /// Returns an error if the caller is gone and the method has opted in to being cancelled in that case.
     fn check_caller(self, delivery: &mut Delivery) -> Result<(), CallError> {
         let callers = self.watched.overseer().callers();
         delivery.ends_with_caller = callers.ends_with_caller(self.method);
@@ -139,7 +144,7 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// Ends the wait in one queue. Returns an error if the handler would end too late.
+    /// Removes the message from the backlog. Returns an error if the handler would finish after the deadline.
     pub(crate) fn leave_queue(self, delivery: &mut Delivery) -> Result<(), CallError> {
         if delivery.turn.is_none() && delivery.caller().is_some() {
             delivery.turn = self.measured_backlog().map(|backlog| {
@@ -150,13 +155,15 @@ impl<'a> Turn<'a> {
 
         let cost = place.begin(&|| self.sheds());
         if cost.inspect_err(|refusal| self.note_refusal(refusal))? >= LONG_FROM {
-            // The task that passes on the last reply would wait for a handler that computes.
+            // The task that forwards the previous reply would otherwise wait on this thread until the long handler is
+            // done.
             release_receiver(&Handle::current());
         }
         Ok(())
     }
 
-    /// Returns an error if the method's calls keep timing out, and the node runs as many of them as it allows.
+    /// Returns an error if calls to this method keep timing out, and the node already runs as many of them as it
+    /// allows.
     fn check_last_resort(self, delivery: &mut Delivery) -> Result<(), CallError> {
         let last_resorts = self.watched.overseer().limits().last_resorts();
         if last_resorts.may_watch(self.method) && delivery.caller().is_some() && self.sheds() {
@@ -166,7 +173,7 @@ impl<'a> Turn<'a> {
         Ok(())
     }
 
-    /// Returns the gate of a handler that needs a permit, or that may be refused on full threads.
+    /// Returns a gate if the handler needs a permit, or may be shed while the threads are saturated.
     #[inline]
     pub(crate) fn gate(self, delivery: &Delivery) -> Option<Box<Gate>> {
         let overseer = self.watched.overseer();
@@ -177,7 +184,7 @@ impl<'a> Turn<'a> {
         self.create_gate(delivery, method)
     }
 
-    /// The same for a cast or a sent message without a delivery. A worker's cast may have a key.
+    /// Like `gate`, for a cast or a sent message that has no `Delivery`. A cast to a worker may have a key.
     #[inline]
     pub(crate) fn gate_without_caller(self, key: Option<&[u8]>) -> Option<Box<Gate>> {
         let method = self.watched.overseer().limits().of_method(self.method)?;
@@ -193,7 +200,7 @@ impl<'a> Turn<'a> {
         Some(Gate::of_call(caller, self.sheds(), claim))
     }
 
-    /// The message is not handled. Records that if the reason is the actor's load.
+    /// Records that the message was rejected, if the reason is the actor's load.
     #[cold]
     pub(crate) fn note_refusal(self, refusal: &CallError) {
         if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
@@ -201,14 +208,14 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// This limit has refused the message.
+    /// Records that `limit` has shed the message.
     #[cold]
     pub(crate) fn record_refusal(self, limit: Limit) {
         let entity = self.entity.map(|entity| entity.id);
         self.watched.overseer().record_refusal(self.watched.actor(), entity, self.method, limit);
     }
 
-    /// Its gate has refused the call.
+    /// Records that the call was shed at its gate.
     #[cold]
     pub(crate) fn handle_refused_at_gate(self, delivery: &mut Delivery) {
         self.record_refusal(Limit::Node);
@@ -217,7 +224,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The handler has ended, after about this time. Handlers that never wait may share one reading of the clock, and report zero.
+    /// Records that the handler has finished after about `took`. Handlers that never wait may share one clock reading,
+    /// and report zero.
     #[inline]
     pub(crate) fn measure(self, delivery: &mut Delivery, took: Duration) {
         if delivery.turn.is_some() || delivery.watch.is_some() || took >= SLOW_FROM {
@@ -242,8 +250,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Tells the last resort whether a handler has ended in time. It leaves alone what is declared, tumen's own methods,
-    /// and what full threads already shed.
+    /// Tells the last-resort limiter whether a handler finished in time. Skips methods with a declared limit, tumen's
+    /// own methods, and delays that saturated threads explain.
     fn record_outcome(self, watch: Option<&Watch>, took: Duration, deadline: Instant) {
         let overseer = self.watched.overseer();
         let limits = overseer.limits();

@@ -1,4 +1,5 @@
-//! Turns panics of the application's state into errors. Replicas run that code on tasks that all partitions share.
+//! Turns panics in the application's state machine into errors. Replicas run that code on tasks that all partitions
+//! share, so a panic must not unwind into those tasks.
 
 use bytes::Bytes;
 use tumen_core::encoding::Encoding;
@@ -14,11 +15,12 @@ use crate::calls::state_machine::{ChangeBuffer, Completeness, StateMachine, Stor
 use crate::supervision::catch_panic;
 use crate::table::Table;
 
-/// A state machine whose methods return an error where those of another one panic.
+/// Wraps a state machine, and returns an error wherever the inner machine panics.
 #[allow(missing_debug_implementations, reason = "the state is the user's")]
 pub struct GuardedMachine {
     machine: Box<dyn StateMachine>,
-    /// The panic of a change. The state may have half of it, so it must not be read, stored or sent.
+    /// Set if applying a change panicked. The change may be half applied, so the state must not be read, stored or
+    /// sent.
     broken_by: Option<MachineError>,
 }
 

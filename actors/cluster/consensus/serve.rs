@@ -1,4 +1,5 @@
-//! Handles the messages of other nodes' Raft nodes.
+//! Handles incoming Raft messages. Replies go to the request that is waiting for them, and requests go to this node's
+//! openraft instance.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +23,15 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
         Ok(Message::Reply { id, reply }) => shared.connections.exchange.handle_reply(from, id, reply),
         Ok(Message::Request { id, store_id, request }) => {
             if matches!(request, Request::Append(_)) {
-                // Before openraft has the request, so that no later vote reports an earlier contact.
+                // Record the contact before openraft sees the request, so that no later vote reports an earlier
+                // contact.
                 shared.connections.record_contact(shared.connections.exchange.port.has_lease_setting(from));
             }
-            // The session may end before the task runs.
+            // Read this now, because the session may close before the task runs.
             let older_lease = shared.connections.exchange.port.older_lease(from);
 
-            // It needs no permit, because the requests that wait for the disk may have all.
+            // A bare heartbeat is acknowledged without a permit, because requests that are waiting for the disk may
+            // hold all permits.
             if older_lease.is_none() && bare_heartbeats::accepts(shared, store_id, &request) {
                 shared.record_leader_message();
                 return shared.connections.exchange.reply(
@@ -74,7 +77,7 @@ async fn serve(
     }
 
     let Some(raft) = shared.raft.load_full() else {
-        // Another node considers this one a voter or a learner. openraft there retries soon.
+        // Another node considers this node a voter or a learner, so start Raft. The sender's openraft retries soon.
         shared.cast(ConsensusMsg::Start { done: None });
         return Err(Refusal::Idle);
     };

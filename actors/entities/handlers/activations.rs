@@ -1,4 +1,5 @@
-//! The active entities of a partition. A message looks its entity up once, and then knows its place.
+//! The table of a partition's active (in-memory) entities. An entity's id is looked up once for each message. After
+//! that, the entity is addressed by its slot, an `ActivationPlace`.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -36,13 +37,13 @@ const ACTIVATION_LEN: u64 = 400;
 #[derive(Default)]
 pub(crate) struct Activations {
     all: Slab<Activation>,
-    /// The places by the hashes of their entities' ids.
+    /// Maps the hash of an entity's id to the entity's slot.
     by_id: HashTable<Indexed>,
     hasher: foldhash::fast::RandomState,
 }
 
 struct Indexed {
-    /// With it, the index is resized without a look at the entities.
+    /// Stored so that the index can be resized without reading the entities.
     hash: u64,
     place: ActivationPlace,
 }
@@ -51,56 +52,58 @@ struct Indexed {
 pub(crate) struct Activation {
     pub(crate) id: Arc<str>,
     pub(crate) kind: Arc<EntityKind>,
-    /// Estimate of its memory, as the node's counter has it, in bytes.
+    /// The estimated memory use that was added to the node's counter for this entity, in bytes.
     len: u64,
     per_node: Arc<PerNode>,
-    /// Its record at the end of the log. Only [`Self::set_stored`] changes it.
+    /// The entity's record as of the end of the log. Only [`Self::set_stored`] changes it.
     pub(crate) stored: Option<EntityRecord>,
-    /// `None` while a handler has the object, and before it is loaded.
+    /// The application's object. `None` before it is loaded, and while a handler owns it.
     pub(crate) entity: Option<Object>,
-    /// The cause of the handler that is about to begin, runs, or is not logged yet.
+    /// What the entity is busy with, from just before a handler begins until the handler's result is logged.
     pub(crate) running: Option<Cause>,
     /// Waiting calls, in order.
     pub(crate) queue: VecDeque<QueuedCall>,
-    /// Empty until one of its calls was slow, or a permit was involved.
+    /// Created once a call to this entity is slow, or involves a permit.
     pub(crate) backlog: OnceLock<Arc<Backlog>>,
-    /// The method of its last call.
+    /// The method of the entity's last call.
     pub(crate) method: MessageId,
     /// Time of the last message.
     pub(crate) used_at: Instant,
     pub(crate) time_slices: TimeSlices,
-    /// Time at which the host looks at it again.
+    /// When the host next checks this entity.
     pub(crate) check_at: Option<Instant>,
     pub(crate) timers: TimerCheckpoint,
     pub(crate) tasks: Option<Box<EntityTasks>>,
-    /// Set if the node stops. The node waits until all entities have dropped this channel after their deactivation.
+    /// Set while the node is stopping. Each entity drops its clone after deactivation, and the node waits until all
+    /// clones are dropped.
     pub(crate) stop: Option<Arc<oneshot::Sender<()>>>,
-    /// The same for those who wait only until the running handler is logged.
+    /// Like `stop`, but dropped as soon as the running handler is logged.
     pub(crate) awaited_by: Vec<Arc<oneshot::Sender<()>>>,
 }
 
 pub(crate) struct QueuedCall {
-    /// It rises within the partition.
+    /// A sequence number that increases within the partition.
     pub(crate) number: u64,
     pub(crate) delivery: Delivery,
 }
 
 pub(crate) enum Cause {
     Call(Box<Delivery>),
-    /// Its record is being read from files.
+    /// The entity's record is being read from disk.
     Loading,
-    /// No handler runs, and none may begin, because the restore with this token is searching for the entity's letters.
+    /// No handler is running and none may start, because the restore with this token is searching for the entity's
+    /// messages.
     Held {
         token: u64,
         until: Instant,
     },
-    /// A call whose handler has ended, or any handler that was abandoned.
+    /// The result is about to be logged, for a call whose handler has finished or for any abandoned handler.
     Logging,
-    /// A letter of its inbox.
+    /// A sent message from the entity's inbox.
     Letter(Box<InboxLetter>),
     Reminder,
     Timer,
-    /// The activation after the failure of a task.
+    /// The entity is being activated again after one of its tasks failed.
     Restart,
     Deactivation,
 }
@@ -162,7 +165,7 @@ impl Activations {
         if let Ok(entry) = self.by_id.find_entry(hash, |it| it.place == place) {
             entry.remove();
         }
-        // This frees the memory of a burst. The distance between the two factors keeps the map from resizing all the time.
+        // Free the memory after a burst. The gap between the factors 8 and 2 keeps the map from resizing constantly.
         if self.by_id.capacity() > 8 * self.by_id.len().max(16) {
             self.by_id.shrink_to(2 * self.by_id.len(), |it| it.hash);
             self.all.shrink_to_fit();
@@ -175,13 +178,13 @@ impl Activations {
         self.by_id.find(hash, |it| it.hash == hash && *self[it.place].id == *id).map(|it| it.place)
     }
 
-    /// Lets the processor load what the handlers of these entities will read.
+    /// Prefetches into the CPU cache what the handlers of these entities will read.
     pub(crate) fn warm_up(&self, ids: &[&[u8]]) {
         let place_of = |id: &&[u8]| {
             let hash = self.hasher.hash_one(id);
             self.by_id.find(hash, |it| it.hash == hash).map(|it| it.place)
         };
-        // Each pass needs what the former one loads. Within a pass the loads overlap.
+        // Each pass depends on what the previous pass loads. Within a pass, the memory loads overlap.
         let places: SmallVec<[ActivationPlace; BATCH_LEN]> = ids.iter().filter_map(place_of).collect();
         places.iter().for_each(|place| will_use(&self[*place]));
         places.iter().for_each(|place| self[*place].warm_up());
@@ -191,7 +194,7 @@ impl Activations {
         Some(&self[self.find(id)?])
     }
 
-    /// The entity at a place that may have become free.
+    /// Returns the entity in this slot, or `None` if the slot has been freed.
     pub(crate) fn at(&self, place: ActivationPlace) -> Option<&Activation> {
         self.all.get(place.0)
     }
@@ -228,7 +231,7 @@ impl IndexMut<ActivationPlace> for Activations {
 }
 
 impl Activation {
-    /// Lets the processor load what it points to.
+    /// Prefetches the entity's heap data into the CPU cache.
     #[inline]
     fn warm_up(&self) {
         will_use(&*self.id);
@@ -241,7 +244,8 @@ impl Activation {
     }
 
     pub(crate) fn set_stored(&mut self, stored: Option<EntityRecord>) {
-        // The object takes about as much as its record. Rounding spares most writes the shared counter.
+        // The object takes about as much memory as its record. Rounding lets most writes skip the update of the shared
+        // counter.
         let len = (ACTIVATION_LEN + 2 * stored.as_ref().map_or(0, |it| it.as_bytes().len()) as u64)
             .next_multiple_of(128);
         if len != self.len {
@@ -251,7 +255,7 @@ impl Activation {
         self.len = len;
     }
 
-    /// Drops the object, the timers and the tasks of a free entity whose record was replaced. Its queue stays.
+    /// Drops the object, timers and tasks of an idle entity whose record was replaced. Queued calls are kept.
     pub(crate) fn reset(&mut self, stored: Option<EntityRecord>) {
         self.entity = None;
         self.timers = TimerCheckpoint::default();

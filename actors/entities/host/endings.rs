@@ -1,4 +1,5 @@
-//! Turns the result of a handler into a log entry, which `batches` logs with the others of its batch.
+//! Turns the result of an entity's handler into a log entry. `batches` then appends the entries of a whole batch to the
+//! log.
 
 use std::sync::atomic::Ordering;
 
@@ -51,7 +52,7 @@ impl EntityHost {
             refusal: None,
             allows_timers,
         };
-        // The caller repeats a stream that a stopping entity has refused.
+        // `NotReady` is not a failure: a stopping entity has rejected a stream, and the caller retries.
         if ended.has_failed && !matches!(reply, Err(CallError::NotReady)) {
             self.record_failure(&ended);
         }
@@ -60,7 +61,8 @@ impl EntityHost {
             Some(Cause::Letter(letter)) => Some((**letter).clone()),
             _ => None,
         };
-        // The letter leaves its inbox in the entry of its handler. Otherwise a failover could deliver it twice (O8).
+        // A sent message is removed from the inbox in the same entry as its handler's changes. Otherwise a failover
+        // could deliver it twice (O8).
         let taken = if ended.has_failed { None } else { letter.as_ref() };
 
         if let Some(update) = update {
@@ -83,7 +85,8 @@ impl EntityHost {
         self.batch.push_ended(ended);
     }
 
-    /// Counts a failed handler. If it left no object, the reason may be a record that can't be read.
+    /// Counts a failed handler. If there is no entity object afterwards, checks whether the cause is an unreadable
+    /// record.
     fn record_failure(&self, ended: &Ended) {
         let activation = &self.active[ended.place];
         activation.kind.counters.failures.fetch_add(1, Ordering::Relaxed);
@@ -107,7 +110,8 @@ impl EntityHost {
             self.partition.watched.record_work(run, &outcome);
         };
 
-        // Until the handler is logged, the stored record and the checkpoint still have what has fired.
+        // The handler isn't logged yet, so the stored record and the checkpoint still contain the reminder or timer
+        // that fired.
         match &activation.running {
             Some(Cause::Letter(letter)) => {
                 record(Work::Message, Letter::decode(&letter.bytes).map(|it| it.name));
@@ -126,7 +130,8 @@ impl EntityHost {
         }
     }
 
-    /// Writes the entity's record, items, index rows and letters into one entry. After an error, `ended` has none of them.
+    /// Writes the entity's record, items, index rows and sent messages into one entry. After an error, `ended` has none
+    /// of them.
     #[inline]
     fn write_update(
         &mut self,
@@ -156,7 +161,8 @@ impl EntityHost {
         }
 
         let mut entry = self.batch.begin_entry(&self.partition.records);
-        // Otherwise a node that is full of letters could handle none of them.
+        // Credit the space that the handled message frees. Otherwise a node that is full of messages could handle none
+        // of them.
         if let Some(letter) = taken {
             entry.take_letter(letter.bytes.len());
         }
@@ -172,7 +178,7 @@ impl EntityHost {
         if let Some(moves) = &moves {
             entry.reserve(moves.growth())?;
         }
-        // The check for room comes last, so that it counts the record, the items and the letters together.
+        // The capacity check comes last, so that it covers the record, the items and the messages together.
         self.partition.check_room(&entry)?;
 
         ended.changes = entry.finish();
@@ -181,7 +187,8 @@ impl EntityHost {
         Ok(())
     }
 
-    /// Decides what becomes of a letter whose handler failed, and counts one that was handled or rejected.
+    /// If the handler of a sent message failed, decides what happens to the message. Counts the message as delivered if
+    /// it was handled or rejected.
     #[inline]
     fn conclude_letter(&mut self, ended: &mut Ended, letter: &InboxLetter, reply: &Reply, ending: Ending) {
         if let Err(why) = reply {
@@ -228,15 +235,16 @@ impl EntityHost {
         }
     }
 
-    /// Frees an entity without logging anything, so that the next primary runs its call, letter or reminder again.
-    /// It has its object only if the handler has not begun.
+    /// Frees an entity without logging anything, so that the next primary runs the call, sent message or reminder
+    /// again. `entity` is `Some` only if the handler never started.
     fn handle_abandoned(&mut self, place: ActivationPlace, reply: Reply, entity: Option<Object>) {
-        // A reminder is still due, and would be abandoned again at once.
+        // Pause the schedule, because a reminder would still be due and would be abandoned again immediately.
         self.schedule.pause(self.partition.now.instant);
         self.active[place].timers.abandon();
 
         if let Some(Cause::Call(delivery)) = self.active[place].running.replace(Cause::Logging) {
-            // Otherwise the session regards the request as running, and its retry in this epoch never begins.
+            // Otherwise the client session would consider the request still running, and a retry in this epoch would
+            // never start.
             self.partition.lock_log().abandon(&delivery);
             delivery.reply(reply);
         }
@@ -255,7 +263,8 @@ impl EntityHost {
     }
 }
 
-/// Returns the moves of a handler that took a letter from its inbox, or sent some. `None`: it did neither.
+/// Returns the changes to inboxes and outboxes for a handler that consumed or sent messages, or `None` if it did
+/// neither.
 #[inline]
 fn plan_moves(taken: Option<&InboxLetter>, added: Vec<(Tray, Bytes)>) -> Option<Box<Moves>> {
     if taken.is_none() && added.is_empty() {

@@ -1,5 +1,5 @@
-//! Runs the handler of a turn under the overseer, and decides what its caller receives. The handler of an entity is part of a
-//! transaction, so `entities/handler.rs` runs that.
+//! Runs the handler of a turn under the watchdog, and decides what the caller receives. An entity's handler is part of
+//! a transaction, so `entities/handlers/run.rs` runs it instead.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -24,17 +24,18 @@ use crate::{call_chain, caller};
 
 /// The application's code in a worker, a child or a shard.
 pub(crate) trait Handlers: Send {
-    /// Begins the handler of a message with this body. A query may run at once.
+    /// Starts the handler for a message with this body. A query may run to completion inside this call.
     fn begin(&mut self, delivery: &mut Delivery, body: Bytes) -> BoxFuture<'_, Reply>;
 
-    /// The same for a cast without a delivery.
+    /// Like `begin`, for a cast that has no `Delivery`.
     fn begin_cast(&mut self, message: MessageId, body: Bytes) -> BoxFuture<'_, Reply>;
 
     /// Removes the reply that the last handler has kept for later.
     fn take_kept(&mut self) -> Option<Arc<KeptReply>>;
 }
 
-/// Whether a reply may leave. An actor checks that after its handler, because the process may have frozen there.
+/// Whether a reply may be sent. An actor checks this after its handler, because the process may have frozen during the
+/// handler.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permission {
     Granted,
@@ -43,7 +44,8 @@ pub(crate) enum Permission {
 }
 
 impl Turn<'_> {
-    /// Runs the handler. If it has to wait, `before_wait` passes on what the actor holds back for its batch.
+    /// Runs the handler. If the handler has to wait, `before_wait` first sends whatever the actor is withholding for
+    /// its batch.
     pub(crate) async fn run(
         self,
         handlers: &mut impl Handlers,
@@ -52,7 +54,7 @@ impl Turn<'_> {
     ) -> Result<Reply, Interrupted> {
         let caller = delivery.caller();
         let deadline = delivery.deadline;
-        // A cast also waits on the node of its sender.
+        // `None` for a cast, because a cast also spends time waiting on the sender's node.
         let arrived_at = caller.and(delivery.arrived_at);
         let gate = self.gate(delivery);
         let body = delivery.take_body();
@@ -60,7 +62,7 @@ impl Turn<'_> {
 
         let mut changes = HandlerChanges::default();
         let handled = {
-            // A query runs at once, so its beginning belongs in the watched future too.
+            // A query runs inside `begin`, so `begin` has to be part of the supervised future too.
             let handler = pin!(async {
                 let handler = handlers.begin(delivery, body);
                 call_chain::called_by(&delivery.callers, handler).await
@@ -84,7 +86,8 @@ impl Turn<'_> {
         handled
     }
 
-    /// The same for a cast that travels with others, and has neither a caller nor a trace. Returns the handler's error.
+    /// Like `run`, for a cast that travels in a group and has neither a caller nor a trace. Returns the handler's
+    /// error.
     pub(crate) async fn run_cast(
         self,
         handlers: &mut impl Handlers,
@@ -108,7 +111,8 @@ impl Turn<'_> {
         Ok(failure)
     }
 
-    /// The handler has returned an error. Returns the reply that it has kept for later, in which case the error is void.
+    /// Handles an error from the handler. If the handler has kept its reply for later, the error is ignored and the
+    /// kept reply is returned.
     #[cold]
     pub(crate) fn handle_failure(
         self,
@@ -122,7 +126,8 @@ impl Turn<'_> {
         kept
     }
 
-    /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
+    /// Returns a hash that distinguishes a message that crashes the process from other messages of its type. It is
+    /// needed only after a crash.
     #[inline]
     fn content_of(self, body: &[u8]) -> u64 {
         if self.watched.overseer().crashes().is_alert() { fingerprint(body) } else { 0 }
