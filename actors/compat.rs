@@ -1,7 +1,8 @@
-//! The spellings and rules of released versions. Only this module knows them.
+//! The encodings and rules of released versions. No other module knows about them.
 //!
-//! It translates at the edge, where a value is sent, received, stored or loaded. `actors/tests/runtime/layers.rs` names the
-//! files that may use it. A new fact gets a tagged field, and no spelling here.
+//! Values are translated at the edge, where they are sent, received, stored or loaded. `actors/tests/runtime/layers.rs`
+//! lists the files that may use this module. To send new information, add a tagged field instead of a new encoding
+//! here.
 
 pub(crate) mod encoding;
 pub(crate) mod indexes;

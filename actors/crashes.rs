@@ -1,6 +1,7 @@
-//! Notes the application's work before it is polled, and refuses work that [ends the process](tumen_core::crashes).
+//! Protects a node from application code that [crashes the whole process](tumen_core::crashes). Work is recorded before
+//! it is polled, so that the next start can identify the culprit. Work that is known to crash the process is rejected.
 //!
-//! Without a recent unclean end and without findings, each function here reads one flag.
+//! Unless there was a recent unclean exit or there are findings, each function here only reads one flag.
 
 mod attempts_file;
 mod findings;
@@ -21,10 +22,10 @@ pub use self::attempts_file::program_id;
 pub(crate) use self::findings::Findings;
 use crate::clock::Clock;
 
-/// Number of polls of calls that are noted between two ticks. A note takes longer than a quick call.
+/// Number of polls of calls that are recorded between two ticks. Recording a poll takes longer than a fast call.
 const CALLS_PER_TICK: u32 = 512;
 
-/// One node's knowledge about code that ends the process. Cheap to clone; all clones share it.
+/// What one node knows about code that crashes the process. Cheap to clone; all clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Crashes {
     shared: Arc<CrashRecords>,
@@ -51,16 +52,16 @@ pub(crate) struct Process {
     pub(crate) file: AttemptsFile,
     pub(crate) clock: Clock,
     pub(crate) has_disk: bool,
-    /// The work that the last run was polling when it ended.
+    /// The work that was being polled when the previous process exited.
     pub(crate) found: Vec<Finding>,
 }
 
 /// Selects the polls that are recorded. All polls of a suspect are recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Noting {
-    /// All, because the runtime repeats it without end.
+    /// Record every poll, because the runtime retries this work forever.
     Always,
-    /// A limited number, because a caller waits, and repeats it only until a deadline.
+    /// Record a limited number of polls, because a caller is waiting, and retries only until its deadline.
     Sampled,
 }
 
@@ -68,19 +69,20 @@ impl Crashes {
     /// Checks that this work may run.
     ///
     /// # Errors
-    /// It ends the process.
+    /// The work is known to crash the process.
     #[inline]
     pub fn check(&self, work: &Work<'_>) -> Result<(), Suspension> {
         if self.has_verdicts() { self.shared.verdicts.load().check(work) } else { Ok(()) }
     }
 
-    /// Returns whether work that can wait has to: it is blocked, or a suspect whose turn has not come.
+    /// Returns whether deferrable work must wait, because it is blocked, or is a suspect whose turn has not come yet.
     #[inline]
     pub fn must_wait(&self, work: &Work<'_>) -> bool {
         self.has_verdicts() && (self.check(work).is_err() || self.holds_suspect(work))
     }
 
-    /// Polls the application's code. If the process ends meanwhile, the next start may find this work.
+    /// Polls the application's code. If the process crashes during the poll, the next start may attribute the crash to
+    /// this work.
     #[inline]
     pub fn attribute<T>(&self, work: &Work<'_>, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
         if !self.is_alert() {
@@ -99,13 +101,13 @@ impl Crashes {
         }
     }
 
-    /// Returns whether any work may have to be noted or refused.
+    /// Returns whether any work may have to be recorded or rejected.
     #[inline]
     pub(crate) fn is_alert(&self) -> bool {
         self.shared.is_noting.load(Ordering::Relaxed) || self.has_verdicts()
     }
 
-    /// As [`Self::attribute`], on a node that is alert.
+    /// Like [`Self::attribute`], for a node on which `is_alert` is true.
     #[cold]
     pub(crate) fn note<T>(&self, work: &Work<'_>, noting: Noting, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
         let is_suspect = self.has_verdicts() && self.shared.verdicts.load().suspects(work);
@@ -135,7 +137,7 @@ impl Crashes {
             && self.ask_caution(|caution, now| caution.holds_interrupted(now, due, led_since))
     }
 
-    /// Forgets the findings about such work: here at once, and on the other nodes soon.
+    /// Forgets the findings about matching work: immediately on this node, and soon on the other nodes.
     pub(crate) fn forget(&self, is_meant: impl Fn(&Work<'_>) -> bool) {
         self.update(|findings| findings.forget(is_meant));
     }
@@ -148,7 +150,7 @@ impl Crashes {
         self.shared.process.get()
     }
 
-    /// This node's last process, or that of a peer, has ended without a stop.
+    /// Called when this node's previous process, or a peer's process, has exited uncleanly.
     pub(crate) fn handle_unclean_end(&self) {
         let Some(Process { clock, .. }) = self.process() else { return };
         let mut caution = self.shared.caution.lock();
@@ -157,7 +159,7 @@ impl Crashes {
         self.shared.is_noting.store(true, Ordering::Relaxed);
     }
 
-    /// Time has passed. `presence` is called only while work may wait for it.
+    /// Handles a timer tick. `presence` is called only while some work may be waiting on it.
     pub(crate) fn handle_tick(&self, now: Moment, presence: impl FnOnce() -> Presence) {
         let presence = self.ask_caution(Caution::is_waiting).then(presence);
         let mut caution = self.shared.caution.lock();
@@ -191,7 +193,7 @@ impl Crashes {
 
     fn takes_note(&self, noting: Noting) -> bool {
         let left = &self.shared.calls_left;
-        // Threads that count at the same time only note a few more.
+        // This decrement is not atomic. Threads that race here only record a few extra polls.
         let count =
             || left.load(Ordering::Relaxed).checked_sub(1).map(|it| left.store(it, Ordering::Relaxed));
         self.shared.is_noting.load(Ordering::Relaxed) && (noting == Noting::Always || count().is_some())

@@ -1,12 +1,12 @@
-//! Creates the cluster's snapshots while this node leads. On other nodes it keeps the list of nodes up to date, to be ready
-//! to lead.
+//! The actor that creates the cluster's snapshots while this node is the leader. On other nodes it only keeps its list
+//! of nodes up to date, so that it is ready to lead.
 //!
 //! ```text
 //!  sessions, leases, Raft, requests ─▶ Coordinator (core) ─▶ replies · release requests · probes · proposals
 //! ```
 //!
-//! This actor does all the waiting. Probes, proposals and timers run beside the mailbox, and their results arrive as
-//! messages.
+//! The decision logic never waits, so this actor does all the I/O. Probes, proposals and timers run as separate tasks,
+//! and their results arrive as messages.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -44,44 +44,46 @@ use crate::task;
 use crate::transport::{Channel, Probe, Transport};
 use crate::upkeep;
 
-/// Deadline for a dial that is to prove a crash. A refusal arrives immediately.
+/// Timeout for a dial that is meant to prove a crash. "Connection refused" arrives immediately.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
 /// Deadline for a proposal. After it the outcome counts as unknown.
 const COMMIT_WITHIN: Duration = Duration::from_secs(2);
-/// Deadline for a request that waits for the snapshots that it caused.
+/// Timeout for a request that waits until the snapshots that it has caused are committed.
 const SETTLE_WITHIN: Duration = Duration::from_secs(20);
 
-/// Deadline for a primary to report the remains of a lost partition.
+/// Timeout for a primary to report what remains of a lost partition.
 const LOST_RELEASE_WITHIN: Duration = Duration::from_secs(5);
 
 /// The coordinator's access to Raft, and to this node's own partitions and lease.
 pub trait CoordinatorEnvironment: Send + Sync + 'static {
     /// Proposes to Raft.
     fn commit(&self, command: Command, within: Duration) -> BoxFuture<'static, ProposalOutcome>;
-    /// Waits until every earlier proposal is applied or has failed for good. `None`: this node does not lead.
+    /// Waits until every earlier proposal is applied or has permanently failed. Returns `None` if this node is not the
+    /// leader.
     fn flush_proposals(&self) -> Option<BoxFuture<'static, ()>>;
     /// Returns the committed state, as far as this node has applied it.
     fn control_state(&self) -> Arc<ControlState>;
     /// Returns what this node knows about the kinds of its program, its peers and its cluster.
     fn known_kinds(&self) -> Arc<KnownKinds>;
-    /// Returns the lease with which this node greets.
+    /// Returns the lease setting that this node announces in its greeting.
     fn known_lease(&self) -> Option<lease::Setting>;
-    /// Returns the last contact with an earlier leader of the voters that elected this node in `term`, once.
+    /// Returns the last time that any voter that elected this node in `term` heard from a previous leader. The value is
+    /// returned only once.
     fn take_last_contact(&self, term: Term) -> Option<Moment>;
     /// Returns the voters that this node has announced as leader of `term`.
     fn voters(&self, term: Term) -> Option<BTreeSet<NodeName>>;
-    /// Sends a request to one node, this one or another. `None`: it did not answer.
+    /// Sends a request to one node, which may be this node. Returns `None` if there was no response.
     fn send_request(
         &self,
         to: NodeName,
         request: ClusterRequest,
         within: Duration,
     ) -> BoxFuture<'static, Option<RequestResult>>;
-    /// Requests this node to release these partitions. This node is the leader.
+    /// Tells this node, which is the leader, to release these partitions.
     fn release_locally(&self, partitions: Vec<Release>, urgency: Urgency);
     /// Delivers a lease reply for this node itself.
     fn reply_locally(&self, reply: Reply);
-    /// Replaces the pauses that health shows.
+    /// Replaces the list of paused failbacks in the health report.
     fn report_failbacks(&self, paused: Vec<PausedFailback>);
 }
 
@@ -101,7 +103,7 @@ pub enum ProposalOutcome {
     },
 }
 
-/// Channel for the answer to a request.
+/// Channel for the response to a request.
 pub type ReplySender = oneshot::Sender<RequestResult>;
 
 /// Message to the coordinator.
@@ -110,11 +112,11 @@ pub enum AssignmentCoordinatorMsg {
     PeerUp(NodeInfo),
     /// The session with a peer was closed.
     PeerDown(NodeBoot),
-    /// The session with a peer ended, because nothing arrived.
+    /// The session with a peer was closed because nothing arrived on it.
     PeerSilent(NodeBoot),
-    /// A peer answers, but its control lane delivers nothing.
+    /// A peer responds on the data lane, but its control lane delivers nothing.
     PeerStalled(NodeBoot),
-    /// A node's own address was dialled.
+    /// The result of dialling a node's own address, to find out whether the node has crashed.
     Probed {
         /// The node.
         node: NodeBoot,
@@ -141,11 +143,11 @@ pub enum AssignmentCoordinatorMsg {
     ControlStateChanged(Arc<ControlState>),
     /// The complete list of replicas that their nodes' programs cannot read.
     Unreadable(UnreadableReplicas),
-    /// All that the cluster's data requires of a node that joins.
+    /// Everything that the cluster's data requires of a joining node.
     Requirements(Vec<Requirement>),
-    /// The complete list of nodes that should lead nothing, because their disk is stalled.
+    /// The complete list of nodes that should not be primaries, because their disks are stalled.
     StalledDisks(BTreeSet<NodeName>),
-    /// The complete list of nodes that should lead nothing, because they are full.
+    /// The complete list of nodes that should not be primaries, because they are out of capacity.
     FullNodes(BTreeSet<NodeName>),
     /// The reports of all nodes about their replicas that lag.
     Lagging(LaggingReplicas),
@@ -162,9 +164,9 @@ pub enum AssignmentCoordinatorMsg {
         /// The outcome.
         outcome: ProposalOutcome,
     },
-    /// The proposals from before this start of the actor have ended.
+    /// All proposals from before this instance of the actor started have been applied or have failed.
     Flushed,
-    /// Proposed steps were committed or refused, or their outcome is unknown.
+    /// Proposed changes to the counted replicas were committed or rejected, or their outcome is unknown.
     InSyncUpdated,
     /// Outcome of a proposed write to the configuration.
     Configured {
@@ -173,13 +175,13 @@ pub enum AssignmentCoordinatorMsg {
         /// The outcome.
         outcome: ProposalOutcome,
     },
-    /// A partition's primary accepted its loss, refused to, or did not answer.
+    /// The primary of a lost partition has accepted the loss, has declined to, or did not respond.
     LostReleased {
         /// The partition.
         partition: PartitionId,
         /// The epoch that the primary was to release.
         epoch: Epoch,
-        /// The remains of the partition, or the reason for the refusal. `None`: no answer.
+        /// What remains of the partition, or why the primary declined. `None` if there was no response.
         answer: Option<Result<SealProgress, LossNotAccepted>>,
     },
     /// A node requests its lease.
@@ -188,10 +190,10 @@ pub enum AssignmentCoordinatorMsg {
     LeaseNeed {
         /// The node.
         from: NodeBoot,
-        /// The length.
+        /// The lease duration.
         need: Duration,
     },
-    /// A request to the leader, with the channel for its answer.
+    /// A request to the leader, with the channel for the response.
     Request(ClusterRequest, ReplySender),
     /// A timer has fired.
     Tick,
@@ -202,7 +204,7 @@ pub enum AssignmentCoordinatorMsg {
         /// True if the next cluster creates its first snapshot with the nodes that are present, even if the settings require
         /// more.
         create_with_one_node: bool,
-        /// Stage of the switch of formats in the cluster that it left.
+        /// How far the previous cluster had got in switching its data format.
         stage: SwitchStage,
     },
 }
@@ -243,8 +245,8 @@ impl fmt::Debug for AssignmentCoordinatorMsg {
     }
 }
 
-/// Creates the decision logic, once for each start of the actor. After a crash it has no record of the granted leases, and
-/// waits until they have expired.
+/// Creates the decision logic, each time the actor starts. After a crash, the new logic has no record of the granted
+/// leases, so it waits until they must have expired.
 pub type CoordinatorFactory = Arc<dyn Fn() -> Coordinator + Send + Sync>;
 
 /// The actor.
@@ -272,15 +274,15 @@ enum WaitCondition {
     Rebalanced,
     /// This node is no longer primary of any partition.
     Departed(NodeName),
-    /// The steps of these partitions were committed or refused.
+    /// The changes to these partitions' counted replicas were committed or rejected.
     InSyncUpdated(Vec<PartitionId>),
     /// The loss of this partition is accepted. [`answer_loss_requests`] replies to this request.
     LossAccepted(PartitionId),
     /// A setting of the cluster has changed, and every member has applied it.
     Set,
-    /// The switch of formats has an outcome. [`answer_upgrade_requests`] replies to this request.
+    /// The switch of the data format has succeeded or failed. [`answer_upgrade_requests`] replies to this request.
     Upgraded,
-    /// A change of the lease has an outcome. [`answer_lease_changes`] replies to this request.
+    /// A change of the lease duration has succeeded or failed. [`answer_lease_changes`] replies to this request.
     LeaseSet,
 }
 
@@ -289,7 +291,8 @@ enum WaitCondition {
 pub struct AssignmentCoordinatorState {
     coordinator: Coordinator,
     is_leader: bool,
-    /// True while a snapshot from before this start of the actor may still commit. It may depose any node.
+    /// True while a snapshot that a previous instance of this actor proposed may still commit. That snapshot could
+    /// depose any node.
     is_flushing: bool,
     peers: SortedMap<NodeBoot, NodeInfo>,
     timer: Option<Timer>,
@@ -371,7 +374,7 @@ impl AssignmentCoordinator {
         }
     }
 
-    /// Requests the primary of a lost partition to release it, and to report the remains.
+    /// Tells the primary of a lost partition to release the partition, and to report what remains of it.
     fn request_lost_release(
         &self,
         myself: &ActorRef<AssignmentCoordinatorMsg>,
@@ -507,7 +510,7 @@ impl AssignmentCoordinator {
                 drop(reply_to.send(Ok(ClusterReply::LostReleased(Err(LossNotAccepted::NotSealing)))));
                 return Vec::new();
             }
-            // The node answers this request before it reaches the coordinator.
+            // The node handles these requests before they reach the coordinator.
             ClusterRequest::ListReplicas | ClusterRequest::BorrowPermit { .. } => return Vec::new(),
             ClusterRequest::Preview { add, remove } => {
                 drop(
@@ -543,7 +546,7 @@ impl AssignmentCoordinator {
         }
     }
 
-    /// Answers the waiting requests that are fulfilled.
+    /// Responds to the waiting requests that are now fulfilled.
     fn answer_waiting(&self, state: &mut AssignmentCoordinatorState) {
         if state.waiting.is_empty() {
             return;
@@ -581,7 +584,7 @@ impl AssignmentCoordinator {
     }
 }
 
-/// Answers all waiting requests with an error.
+/// Fails all waiting requests with `error`.
 fn refuse_waiting(state: &mut AssignmentCoordinatorState, error: &AskError) {
     for waiting in state.waiting.drain(..) {
         drop(waiting.reply_to.send(Err(error.clone())));
@@ -618,7 +621,7 @@ fn completed_reply(condition: &WaitCondition, before: Option<&Snapshot>, now: &S
     }
 }
 
-/// Answers the requests whose losses have an outcome.
+/// Responds to the requests to accept a loss, once their outcome is known.
 fn answer_loss_requests(state: &mut AssignmentCoordinatorState) {
     for (partition, outcome) in state.coordinator.take_loss_outcomes() {
         tracing::warn!(%partition, ?outcome, "request to accept a loss completed");
@@ -627,7 +630,7 @@ fn answer_loss_requests(state: &mut AssignmentCoordinatorState) {
             let answer = match &outcome {
                 LossOutcome::Accepted(accepted) => Ok(ClusterReply::LossAccepted(accepted.clone())),
                 LossOutcome::Refused(why) => Err(why.clone()),
-                // The request is dropped without an answer, which means that the outcome is unknown.
+                // Dropping the request without a response tells the caller that the outcome is unknown.
                 LossOutcome::Unknown => continue,
             };
             drop(waiting.reply_to.send(answer));
@@ -635,7 +638,7 @@ fn answer_loss_requests(state: &mut AssignmentCoordinatorState) {
     }
 }
 
-/// Answers the requests for the switch of formats, once it has an outcome.
+/// Responds to the requests to switch the data format, once the outcome is known.
 fn answer_upgrade_requests(state: &mut AssignmentCoordinatorState) {
     let is_upgrade = |waiting: &WaitingRequest| matches!(waiting.condition, WaitCondition::Upgraded);
     if state.waiting.iter().any(is_upgrade)
@@ -649,7 +652,7 @@ fn answer_upgrade_requests(state: &mut AssignmentCoordinatorState) {
     }
 }
 
-/// Answers the requests for another lease, once the change has an outcome.
+/// Responds to the requests to change the lease duration, once the outcome is known.
 fn answer_lease_changes(state: &mut AssignmentCoordinatorState) {
     let Some(outcome) = state.coordinator.take_lease_outcome() else { return };
     let Some(snapshot) = &state.coordinator.control().snapshot else { return };
@@ -661,7 +664,7 @@ fn answer_lease_changes(state: &mut AssignmentCoordinatorState) {
     }
 }
 
-/// Answers the requests for a setting that was refused.
+/// Responds to the requests whose setting was rejected.
 fn answer_refused_settings(state: &mut AssignmentCoordinatorState) {
     let Some(why) = state.coordinator.take_setting_failure() else { return };
     tracing::warn!(error = %why, "cluster setting not changed");
@@ -670,7 +673,7 @@ fn answer_refused_settings(state: &mut AssignmentCoordinatorState) {
     }
 }
 
-/// Returns the answer for a setting that was applied, including whether its value has changed.
+/// Returns the response for a setting that was applied, including whether its value has changed.
 fn setting_reply(before: Option<&Snapshot>, now: &Snapshot) -> ClusterReply {
     let specs = |snapshot: &Snapshot| -> Vec<GroupSpec> {
         snapshot.groups.iter().map(|group| group.spec.clone()).collect()
@@ -744,7 +747,8 @@ impl Actor for AssignmentCoordinator {
             AssignmentCoordinatorMsg::Leadership { leader, term, first_entry_applied } => {
                 state.is_leader = leader.as_ref() == Some(&self.me.node);
                 if !state.is_leader {
-                    // The next leader may commit their proposal. This node names itself to show that.
+                    // The next leader may still commit what these requests proposed. This node signals that by naming
+                    // itself as the leader.
                     refuse_waiting(state, &AskError::NotLeader { leader: Some(self.me.node.clone()) });
                 } else if let Some(contact) = self.environment.take_last_contact(term) {
                     state.coordinator.handle_last_contact(now, term, contact);
@@ -758,7 +762,8 @@ impl Actor for AssignmentCoordinator {
                 state.is_flushing = false;
                 coordinator.handle_control(now, &self.environment.control_state())
             }
-            // Without a confirmation the coordinator grants no lease, and counts no member as lost.
+            // Ignore acknowledgements while flushing. Without one, the coordinator grants no lease and declares no
+            // member lost.
             AssignmentCoordinatorMsg::QuorumAck { .. } if state.is_flushing => Vec::new(),
             AssignmentCoordinatorMsg::QuorumAck { term, stamp } => {
                 coordinator.set_voters(now.moment, self.environment.voters(term).unwrap_or_default());
@@ -795,13 +800,15 @@ impl Actor for AssignmentCoordinator {
                 }
             }
             AssignmentCoordinatorMsg::InSyncUpdated => {
-                // The new state may still be in this actor's mailbox.
+                // Read the control state directly, because the message with the new state may still be in this actor's
+                // mailbox.
                 let mut effects = coordinator.handle_control(now, &self.environment.control_state());
                 effects.extend(coordinator.handle_in_sync_outcome(now));
                 effects
             }
             AssignmentCoordinatorMsg::Configured { key, outcome } => {
-                // The new state may still be in this actor's mailbox.
+                // Read the control state directly, because the message with the new state may still be in this actor's
+                // mailbox.
                 let mut effects = coordinator.handle_control(now, &self.environment.control_state());
                 let committed = match &outcome {
                     ProposalOutcome::Committed(outcome) => Some(outcome),
@@ -828,7 +835,7 @@ impl Actor for AssignmentCoordinator {
                 coordinator.handle_tick(now)
             }
             AssignmentCoordinatorMsg::RequestExpired(number) => {
-                // The request is dropped without an answer, which means that the outcome is unknown.
+                // Dropping the request without a response tells the caller that the outcome is unknown.
                 state.waiting.retain(|waiting| waiting.number != number);
                 Vec::new()
             }

@@ -1,5 +1,5 @@
-//! This node's replica of the cluster configuration. Reads never wait. Updates come from several sources, and the first one
-//! counts.
+//! This node's replica of the cluster configuration. Reads never wait. The same update can arrive from several sources,
+//! and the first to arrive is applied.
 //!
 //! ```text
 //!  own Raft ────────┐
@@ -32,7 +32,7 @@ pub struct ConfigStore {
 #[derive(Default)]
 struct CurrentConfig {
     view: ArcSwap<ConfigView>,
-    /// Stamp of that view, stored after the view.
+    /// The stamp of the newest view. Written after the view itself.
     stamp: AtomicU64,
     /// Cluster and version of the view, published after the view.
     newest: watch::Sender<(Option<ClusterId>, ConfigVersion)>,
@@ -44,7 +44,7 @@ struct CurrentConfig {
 /// The configuration at one moment.
 #[derive(Clone, Default)]
 pub struct ConfigView {
-    /// Unique among the views of this process. Zero is the exception: it marks the empty views, which are all equal.
+    /// Identifies the view within this process. All empty views are equal, and share the stamp zero.
     stamp: u64,
     /// The cluster of this configuration. `None`: this node has not received one yet.
     cluster: Option<ClusterId>,
@@ -57,9 +57,9 @@ pub struct ConfigView {
 static STAMPS: AtomicU64 = AtomicU64::new(1);
 
 thread_local! {
-    /// The view that this thread read last. The check that it is still the newest takes one atomic load, while loading the
-    /// newest view takes two atomic exchanges on shared memory. The thread keeps the view until its next read, or until it
-    /// ends.
+    /// The view that this thread read last. Checking that it is still the newest takes one atomic load, whereas loading
+    /// the newest view takes two atomic exchanges on shared memory. The thread keeps the view until its next read, or
+    /// until the thread exits.
     static CACHED_VIEW: Cell<Option<Arc<ConfigView>>> = const { Cell::new(None) };
 }
 
@@ -75,9 +75,9 @@ impl ConfigStore {
         self.with_entry(key, |entry| entry.cloned())
     }
 
-    /// Passes the entry under a key to `look`, without cloning it. Never waits.
+    /// Passes the entry under a key to `read`, without cloning it. Never waits.
     pub fn with_entry<R>(&self, key: &str, read: impl FnOnce(Option<&Entry>) -> R) -> R {
-        // A nested read, and a thread that is ending, find nothing here, and load the newest view.
+        // The cache is empty during a nested read and while the thread is exiting. The newest view is loaded then.
         let cached = CACHED_VIEW.try_with(Cell::take).unwrap_or_default();
         let newest = self.shared.stamp.load(Ordering::Acquire);
         let view =
@@ -127,7 +127,7 @@ impl ConfigStore {
         true
     }
 
-    /// Applies the changes that this node lacks, in order. Returns the result of the last one.
+    /// Applies, in order, the changes that this node doesn't have yet. Returns the result of the last one.
     pub fn apply_changes(&self, cluster: ClusterId, changes: &[Change]) -> Followed {
         let _guard = self.lock_updates();
         let view = self.shared.view.load();
@@ -260,7 +260,7 @@ impl Hasher for KeyHasher {
     }
 
     fn write_u8(&mut self, _: u8) {
-        // A key is the only hashed text, so it needs no end mark.
+        // Only a single key is ever hashed, so the terminator byte of a string can be ignored.
     }
 
     fn finish(&self) -> u64 {

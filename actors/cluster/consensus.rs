@@ -1,5 +1,5 @@
-//! Consensus: the voters commit the cluster's founding, its snapshots and its configuration, one entry after the other.
-//! openraft does the work, and this actor owns it.
+//! Raft consensus. The voters commit the cluster's bootstrap record, snapshots and configuration to one log. openraft
+//! implements the protocol, and this actor owns the openraft instance.
 //!
 //! ```text
 //!                 commit ─ quorum_ack ─ set_voters ─ step_down
@@ -17,9 +17,10 @@
 //! **The store id identifies a voter.** A node that lost its data rejects requests to its old store id, and never votes
 //! under it. The leader makes the new store id a voter instead.
 //!
-//! **No call here can hang.** An openraft leader that is cut off from its majority still considers itself the leader, and
-//! its calls never return. So every function of [`Handle`] has a deadline, and only an [`Ack`] proves that a majority
-//! follows. An ack carries this node's boot-time clock, read before the request.
+//! **No call here can hang.** An openraft leader that is partitioned from its majority still considers itself the
+//! leader, and its calls never return. So every function of [`Handle`] has a deadline, and only an [`Ack`] proves that
+//! a majority follows this node. An ack carries the time of this node's boot-time clock, read before the request was
+//! sent.
 //!
 //! **Time to replace a leader.** openraft 0.9 voters reject every candidate for `election_timeout_max` after the last
 //! message of the leader that they know. This fixed leader lease has no setting of its own, and also applies to
@@ -83,13 +84,13 @@ use crate::store::Store;
 use crate::task;
 use crate::upkeep;
 
-/// Deadline for openraft to end.
+/// Timeout for openraft's shutdown.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(5);
 /// Deadline for an earlier instance in the same process to release the store.
 const CLAIM_MAX: Duration = Duration::from_secs(10);
 
-/// Returns the cluster that this store's voter committed in an earlier boot, if it did. A read error counts as none;
-/// consensus reports it when it starts on the store.
+/// Returns the bootstrap record that this store's voter committed in an earlier boot, if any. A read error yields
+/// `None`; consensus reports the error when it starts on the store.
 pub fn stored_founding(store: &Store) -> Option<Founding> {
     RaftLog::founding(store).ok().flatten()
 }
@@ -115,8 +116,8 @@ pub struct ConsensusState {
 struct RunningRaft {
     raft: Arc<Raft>,
     election: Election,
-    /// True if the present round of pre-votes is left to a rival. A voter that stood just after it voted for the rival would
-    /// depose the winner, and double the pause.
+    /// True if this voter leaves the current round of pre-votes to a rival. If it became a candidate just after voting
+    /// for the rival, it would depose the winner and double the time without a leader.
     yields_round: bool,
     /// This node's last reported vote.
     vote: Vote,
@@ -199,7 +200,8 @@ impl ConsensusState {
         }
 
         let shared = Arc::clone(&self.handle.shared);
-        // An earlier boot, or a voter that this one replaces, may have confirmed an older leader until now.
+        // Count the start as a contact with a leader: an earlier boot, or a voter that this one replaces, may have been
+        // confirming a previous leader until now.
         shared.connections.record_contact(false);
 
         let log = RaftLog::new(shared.store.clone(), Arc::clone(&shared.proposals));
@@ -240,7 +242,7 @@ impl ConsensusState {
         Ok(())
     }
 
-    /// Ends openraft, if it runs.
+    /// Stops openraft, if it is running.
     async fn stop(&mut self) {
         self.running = None;
         if let Some(raft) = self.handle.shared.raft.swap(None)
@@ -258,7 +260,7 @@ impl ConsensusState {
         why.into()
     }
 
-    /// Passes an event to the election's decision logic, and carries out the effects.
+    /// Passes an event to the election's state machine, and performs the resulting actions.
     fn handle_election(&mut self, message: ConsensusMsg) {
         let shared = Arc::clone(&self.handle.shared);
         let Some(running) = &mut self.running else { return };
@@ -282,7 +284,8 @@ impl ConsensusState {
                 // A leader that transfers its leadership wants to be replaced.
                 let is_transferring = shared.successor().is_some();
                 let grants = running.election.would_vote(now, up_to_date) || (is_transferring && up_to_date);
-                // Of two voters whose questions cross, exactly one continues.
+                // If two voters send each other pre-vote requests at the same time, their names decide which one
+                // continues.
                 running.yields_round |= grants && from < *shared.store.node();
                 // The other voter may have stopped waiting.
                 let _ = reply.send(grants);

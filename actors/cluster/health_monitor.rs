@@ -32,7 +32,7 @@ use crate::task;
 use crate::upkeep;
 use crate::watch;
 
-/// Used part of a name directory from which health warns.
+/// Health warns once a name directory is this full.
 const DIRECTORY_LOW_PERCENT: u64 = 80;
 
 /// Delay after an event, so that related events are evaluated together.
@@ -47,7 +47,7 @@ pub struct HealthInputs {
     pub has_leader: bool,
     /// True if the node has a lease, or has been without one for less time than an election takes.
     pub has_lease: bool,
-    /// The boots that it has a session with, and its own.
+    /// The boots with which the node has a session, and the node's own boot.
     pub reachable: BTreeSet<NodeBoot>,
     /// The partitions that are lost.
     pub lost: Arc<BTreeMap<PartitionId, Epoch>>,
@@ -57,7 +57,7 @@ pub struct HealthInputs {
     pub lag_limit: u64,
     /// Reasons that other components have found.
     pub reported: Vec<Reason>,
-    /// True if an operator or the load has chosen some primaries.
+    /// True if an operator or placement by load has pinned some primaries.
     pub has_pinned_primaries: bool,
 }
 
@@ -89,7 +89,7 @@ struct HealthParts {
     certificate: Mutex<Option<Reason>>,
     /// Set while a name directory is nearly full.
     directory: Mutex<Option<Reason>>,
-    /// Set while the node's HTTP port refuses requests.
+    /// Set while the node's HTTP port rejects requests.
     http: Mutex<Option<Reason>>,
     /// Set while the calls of some member keep failing.
     calls: Mutex<Option<Reason>>,
@@ -107,11 +107,11 @@ struct HealthParts {
     disks: Mutex<Vec<Reason>>,
     /// The members that are short of disk or memory.
     shortages: Mutex<Vec<Reason>>,
-    /// The reports of the members that have troubled actors.
+    /// The reports of the members that have unhealthy actors.
     actors: Mutex<BTreeMap<NodeName, Arc<TroubleReport>>>,
     /// True for a development node that has seen no other member.
     is_meant_to_be_alone: AtomicBool,
-    /// Number of nodes with which the cluster is complete, if that is too few for the default number of replicas.
+    /// The cluster's intended number of nodes, if that is fewer than the default number of replicas.
     small_size: Option<u32>,
 }
 
@@ -196,7 +196,7 @@ impl Health {
         }
     }
 
-    /// Sets the used part of the fullest name directory. The next check reads it.
+    /// Sets the utilisation of the fullest name directory. The next check reads it.
     pub fn report_directory_use(&self, ratio: f64) {
         let percent = (ratio * 100.0) as u64;
         *self.shared.directory.lock() =
@@ -209,7 +209,7 @@ impl Health {
         self.request_check();
     }
 
-    /// Sets the reason about failing calls, and requests a check if it begins or ends.
+    /// Sets the problem about failing calls, and requests a check if the problem has appeared or cleared.
     pub fn report_calls(&self, reason: Option<Reason>) {
         let mut present = self.shared.calls.lock();
         if present.is_some() != reason.is_some() {
@@ -218,7 +218,7 @@ impl Health {
         *present = reason;
     }
 
-    /// Sets the background work that keeps failing, and requests a check if the number of works or keys has changed.
+    /// Sets the background work that keeps failing, and requests a check if the number of entries or keys has changed.
     pub fn report_work(&self, failing: Vec<FailingWork>) {
         let mut present = self.shared.work.lock();
         if present.iter().map(|it| it.keys.len()).ne(failing.iter().map(|it| it.keys.len())) {
@@ -232,7 +232,7 @@ impl Health {
         self.shared.work.lock().clone()
     }
 
-    /// Sets the members whose wall clocks are wrong, and requests a check if those are others than before.
+    /// Sets the members whose wall clocks are wrong, and requests a check if the set of members has changed.
     pub fn report_clocks(&self, reasons: Vec<Reason>) {
         let mut present = self.shared.clocks.lock();
         if present.iter().map(Reason::node).ne(reasons.iter().map(Reason::node)) {
@@ -241,7 +241,7 @@ impl Health {
         *present = reasons;
     }
 
-    /// Sets the members that are short of room, and requests a check if more than their numbers has changed.
+    /// Sets the members that are low on disk or memory, and requests a check unless only the figures have changed.
     pub fn report_shortages(&self, problems: Vec<Reason>) {
         let mut present = self.shared.shortages.lock();
         let subject = |reason: &Reason| (reason.code(), reason.status(), reason.node().cloned());
@@ -261,7 +261,7 @@ impl Health {
         }
     }
 
-    /// Sets the reason of a node that the arbiter pauses, and requests a check if it has changed.
+    /// Sets the reason why the arbiter has paused this node, and requests a check if it has changed.
     pub fn report_pause(&self, reason: Option<Reason>) {
         let mut present = self.shared.pause.lock();
         if *present != reason {
@@ -288,7 +288,7 @@ impl Health {
         }
     }
 
-    /// Sets the members' troubled actors, and requests a check if more than ages and details has changed.
+    /// Sets the members' unhealthy actors, and requests a check unless only ages and details have changed.
     pub fn report_actors(&self, reports: BTreeMap<NodeName, Arc<TroubleReport>>) {
         let mut present = self.shared.actors.lock();
         let is_similar = present.keys().eq(reports.keys())
@@ -299,7 +299,7 @@ impl Health {
         }
     }
 
-    /// Returns the reports of the members that have troubled actors.
+    /// Returns the reports of the members that have unhealthy actors.
     pub fn actor_reports(&self) -> BTreeMap<NodeName, Arc<TroubleReport>> {
         self.shared.actors.lock().clone()
     }
@@ -344,8 +344,8 @@ impl Health {
         (changes, monitor.next_look())
     }
 
-    /// Returns the snapshot that a cluster is measured against if it is meant to be small. Its user has asked for no more
-    /// replicas than it has nodes, so none is missing.
+    /// For a cluster that is meant to be small, returns a snapshot with a lower replica count to assess it against. The
+    /// user wants no more replicas than there are nodes, so no replica is missing.
     fn with_fewer_replicas(&self, snapshot: &Snapshot) -> Option<Snapshot> {
         let holders = snapshot.servers().filter(|it| it.info.weight > 0).count() as u32;
         let replicas = self.intended_size(snapshot)?.max(holders);
@@ -357,8 +357,9 @@ impl Health {
         Some(small)
     }
 
-    /// A development node is meant to be alone. That ends for good with a second member, or with a recovery, which follows the
-    /// loss of members.
+    /// Returns the number of nodes that a deliberately small cluster is meant to have. A development node is meant to
+    /// be alone. That stops for good once there is a second member, or after a recovery, which implies that members
+    /// were lost.
     fn intended_size(&self, snapshot: &Snapshot) -> Option<u32> {
         let is_alone = snapshot.servers().count() == 1 && snapshot.generation == Generation::ZERO;
         let was_alone = self.shared.is_meant_to_be_alone.fetch_and(is_alone, Ordering::Relaxed);
@@ -389,8 +390,8 @@ pub struct HealthMonitor {
 }
 
 impl HealthMonitor {
-    /// Creates the monitor. It reads the node's information with `look`, stores assessments in `health`, and passes changes
-    /// to `tell`.
+    /// Creates the monitor. It reads the node's information from `source`, stores assessments in `health`, and passes
+    /// changes to `listener`.
     pub fn new(health: Health, source: HealthSource, listener: ChangeListener) -> Self {
         Self { health, source, listener }
     }
@@ -406,7 +407,7 @@ impl HealthMonitor {
             }
         };
 
-        // The first assessment of a node that has just started is no sign of trouble.
+        // The first assessment of a node that has just started doesn't indicate a problem.
         let is_unexpected = was.is_some() && !raised.iter().all(is_part_of_restart);
         let was = was.map(display);
         let subject = if node.is_some() { "node" } else { "cluster" };
@@ -427,7 +428,8 @@ impl HealthMonitor {
     }
 }
 
-/// Returns whether an orderly stop or start causes this reason. After a crash, the reason about the node is the warning.
+/// Returns whether a graceful stop or start also causes this reason. After a crash, the separate reason about the node
+/// itself triggers the warning.
 const fn is_part_of_restart(reason: &Reason) -> bool {
     matches!(
         reason,
@@ -451,7 +453,7 @@ fn listed(reasons: &[Reason]) -> Option<String> {
 #[derive(Debug)]
 pub struct HealthMonitorState {
     next_check: Option<AbortHandle>,
-    /// It may wait for ever, and a killed actor runs no `post_stop`.
+    /// Aborted on drop, because the task may wait forever and a killed actor doesn't run `post_stop`.
     _listening: AbortOnDropHandle<()>,
 }
 
@@ -496,7 +498,7 @@ impl Actor for HealthMonitor {
         }
         let next_check = task::spawn(async move {
             upkeep::sleep(again).await;
-            // If the actor has ended, its next instance performs a check at its start.
+            // If the actor has exited, its next instance performs a check when it starts.
             drop(myself.cast(HealthMonitorMsg::Check));
         });
         state.next_check = Some(next_check.abort_handle());

@@ -1,5 +1,6 @@
-//! The lease guard: blocks replies while this node has no lease. A check compares one number with the clock. The guard
-//! also records whether a client relies on a reply, because such a cluster must not be dropped.
+//! The lease guard blocks replies while this node has no lease. A check only compares one number with the clock. The
+//! guard also records whether this node has replied to a client, because a cluster that clients rely on must not be
+//! abandoned for another one.
 //!
 //! ```text
 //!  no reply was sent ─┬─ a reply leaves ───────────▶ relied on: the cluster is not dropped
@@ -22,9 +23,9 @@ use crate::supervision::Overseer;
 /// After this time without a lease, calls return `NoQuorum` instead of `NotReady`.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 
-/// This node has answered no client in its cluster.
+/// This node has not replied to any client in its cluster.
 const NOT_RELIED_ON: u8 = 0;
-/// This node has answered a client, or may have.
+/// This node has replied to a client, or may have.
 const RELIED_ON: u8 = 1;
 /// The node is leaving its cluster and sends no replies in it.
 const LEAVING: u8 = 2;
@@ -66,7 +67,8 @@ impl LeaseGuard {
         if lease_end > Moment::ZERO && self.is_moving.load(Ordering::SeqCst) && !self.is_leaving() {
             self.is_moving.store(false, Ordering::SeqCst);
         }
-        // The node may have started to leave meanwhile, and `begin_leaving` closed what this call has just opened.
+        // Check again: the node may have started to leave in the meantime, and this call may have reopened the guard
+        // that `begin_leaving` closed.
         if self.is_leaving() {
             self.open_until(Moment::ZERO);
         }
@@ -78,7 +80,7 @@ impl LeaseGuard {
         self.overseer.handle_lease_changed();
     }
 
-    /// The overseer, which polls the application's handlers only while this guard is open.
+    /// The watchdog, which lets the application's handlers be polled only while this guard is open.
     pub const fn overseer(&self) -> &Overseer {
         &self.overseer
     }
@@ -88,7 +90,8 @@ impl LeaseGuard {
         self.clock
     }
 
-    /// The other reason for which a node runs nothing. Each actor that checks the lease checks this too.
+    /// The pause for a restore, which is the other reason for a node to run nothing. Every actor that checks the lease
+    /// checks this too.
     pub fn restore_pause(&self) -> &RestorePause {
         self.overseer.restore_pause()
     }
@@ -114,14 +117,15 @@ impl LeaseGuard {
         self.is_open_at(self.now())
     }
 
-    /// A session with a reachable node is being replaced. The next one may bring a lease, so calls wait for it.
+    /// Records that a session with a reachable node is being replaced. The new session may bring a lease, so calls wait
+    /// for it.
     pub(crate) fn handle_session_replaced(&self) {
         self.replaced_at.store(self.now().as_nanos(), Ordering::Relaxed);
     }
 
-    /// The failure for a call that arrives while the guard is closed. It is `NoQuorum` if the node is cut off. It is
-    /// `NotReady` while a lease may still arrive, as after a start or during an election. Nothing was changed in either
-    /// case.
+    /// Returns the error for a call that arrives while the guard is closed. It is `NoQuorum` if the node is
+    /// partitioned, and `NotReady` while a lease may still arrive, as after a start or during an election. In both
+    /// cases nothing has changed.
     pub fn refusal(&self) -> CallError {
         if self.is_moving.load(Ordering::SeqCst) {
             return CallError::NotReady;
@@ -131,8 +135,9 @@ impl LeaseGuard {
         if self.clock.now().since(since) > CUT_OFF_AFTER { CallError::NoQuorum } else { CallError::NotReady }
     }
 
-    /// Records that a worker of this node is about to answer a client. The client relies on the reply, so the node no
-    /// longer drops its cluster for another one. `false`: the node is already leaving, and the reply must not be sent.
+    /// Records that a worker on this node is about to reply to a client. The client will rely on the reply, so the node
+    /// no longer abandons its cluster for another one. Returns `false` if the node is already leaving, in which case
+    /// the reply must not be sent.
     #[must_use = "where the cluster is being dropped nothing is answered"]
     pub fn mark_relied_on(&self) -> bool {
         match self.reliance.load(Ordering::Relaxed) {
@@ -188,7 +193,8 @@ impl LeaseGuard {
         self.reliance.load(Ordering::SeqCst) == LEAVING
     }
 
-    /// The node has left. It has answered no client in its next cluster yet.
+    /// Resets the guard after the node has left its cluster. The node has not replied to any client in its next cluster
+    /// yet.
     pub fn handle_left(&self) {
         self.reliance.store(NOT_RELIED_ON, Ordering::SeqCst);
     }
@@ -199,9 +205,9 @@ impl LeaseGuard {
         (!self.is_open_at(now)).then(|| now.since(self.lease_end().max(self.created_at)))
     }
 
-    /// Age of a value that a primary on this node read at `read`. While the lease is valid, the value is current.
-    /// Another primary can have changed it since the end of the lease at the earliest. `None`: this node never had a
-    /// lease in its cluster, or has released it.
+    /// Returns how stale a value may be that a primary on this node read at `read_at`. While the lease is valid, the
+    /// value is current. Another primary can have changed it only after the lease expired. Returns `None` if this node
+    /// never had a lease in its cluster, or has released it.
     pub fn age_of(&self, read_at: Moment) -> Option<Duration> {
         let now = self.now();
         let lease_end = self.lease_end();

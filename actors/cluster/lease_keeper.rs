@@ -1,7 +1,7 @@
 //! Requests this node's lease, and opens and closes its lease guard accordingly.
 //!
-//! The lease itself belongs to the node, and not to this actor. A restarted actor finds the releases that it reported
-//! before, because a release is final.
+//! The lease itself belongs to the node, not to this actor. Releasing a partition is final, so a restarted actor must
+//! still know the releases that it has reported.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub struct Lease {
     holder: Arc<Mutex<Holder>>,
     has_arbiter: bool,
     permit: Arc<Mutex<Permit>>,
-    /// The generation of the applied snapshot, if its members serve only with a permit.
+    /// The generation of the applied snapshot, if its members need the arbiter's permit to serve.
     arbitrated: Arc<Mutex<Option<Lineage>>>,
 }
 
@@ -56,12 +56,12 @@ impl Lease {
         self.permit.lock()
     }
 
-    /// Returns whether the leader has granted a lease, even if the node lacks the permit to use it.
+    /// Returns whether the leader has granted a lease, even if the node doesn't have the arbiter's permit to use it.
     pub fn is_granted(&self, now: Moment) -> bool {
         self.with(|holder| holder.holds(now))
     }
 
-    /// Returns the time until which the node may serve by a lease with this end.
+    /// Returns the time until which the node may serve, given the end of its lease and the arbiter's permit.
     fn permitted_end(&self, lease_end: Moment) -> Moment {
         let arbitrated = *self.arbitrated.lock();
         arbitrated.map_or(lease_end, |ours| lease_end.min(self.permit().end(ours)))
@@ -91,7 +91,7 @@ impl Lease {
         self.with(|holder| holder.releases().collect())
     }
 
-    /// Returns the reason of the last refusal, if the last request was refused.
+    /// Returns why the last lease request was denied, if it was.
     pub fn refusal(&self) -> Option<Refusal> {
         self.with(|holder| holder.refusal().cloned())
     }
@@ -134,15 +134,15 @@ pub struct LeaseKeeper {
     asking: GrantorFilter,
 }
 
-/// Returns when this node asks a peer for its lease.
+/// Returns under which condition this node requests its lease from a given peer.
 pub type GrantorFilter = Arc<dyn Fn(&NodeBoot) -> Asking + Send + Sync>;
 
-/// When this node asks a peer for its lease.
+/// Under which condition this node requests its lease from a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asking {
-    /// Also while it knows no leader.
+    /// Even while no leader is known.
     Freely,
-    /// Only if it knows that peer as the leader.
+    /// Only if the peer is known to be the leader.
     IfLeader,
     /// Not at all.
     Never,
@@ -155,7 +155,7 @@ pub struct LeaseKeeperState {
     /// Index of the next node to ask, while no leader is known.
     next_node: usize,
     need: Need,
-    /// True if all members can read a report of that need.
+    /// True if all members can read a report of the lease duration that this node needs.
     reports_need: bool,
     /// Time at which the last request was sent.
     requested_at: Moment,
@@ -199,7 +199,8 @@ impl LeaseKeeper {
                         was_stalled,
                     );
                     let reason = self.lease.refusal().map(tracing::field::display);
-                    // Each change of the leader may cause a short pause. Health reports one that doesn't end.
+                    // Only `info`, because any change of leader may cause a short pause. Health reports a pause that
+                    // persists.
                     tracing::info!(node = %self.me, reason, "lease expired, worker replies are held back");
                     state.paused_at = Some(now);
                 }
@@ -215,7 +216,7 @@ impl LeaseKeeper {
             }
         }
 
-        // The permit changes without the holder.
+        // The arbiter's permit can change without any event for the lease's state machine.
         if self.lease.has_arbiter && !self.lease_guard.is_leaving() {
             let until = self.lease.permitted_end(self.lease.with(|holder| holder.lease_end()));
             if until != self.lease_guard.lease_end() {
@@ -239,13 +240,15 @@ impl LeaseKeeper {
     }
 
     fn send_request(&self, state: &mut LeaseKeeperState, to: Option<NodeName>, request: Request) {
-        // A leader that admitted this node now would rely on data that the node is about to drop.
+        // Don't request a lease while leaving. A leader that admitted this node now would rely on data that the node is
+        // about to drop.
         if self.lease_guard.is_leaving() {
             return;
         }
         let mut sessions = self.transport.sessions();
         sessions.retain(|session| (self.asking)(&session.peer) != Asking::Never);
-        // A leader that is gone answers nothing, and there may be no message that names another one.
+        // Ignore a leader that is no longer connected. It won't respond, and no message may ever arrive that names its
+        // successor.
         let to = to.filter(|to| *to == self.me || sessions.iter().any(|session| session.peer.node == *to));
         let to = to.or_else(|| {
             sessions.retain(|session| (self.asking)(&session.peer) == Asking::Freely);

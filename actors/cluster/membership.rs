@@ -1,4 +1,5 @@
-//! Runs the decision logic of membership over the transport, and publishes the view of the cluster's nodes.
+//! The actor that runs the membership protocol (SWIM gossip) over the transport, and publishes this node's view of the
+//! cluster's nodes.
 //!
 //! ```text
 //!  Transport ─ sessions, gossip ─▶ Membership (core) ─▶ Members: the view, the sessions
@@ -56,7 +57,7 @@ pub struct Members {
     port: ActorPort<MembershipMsg>,
 }
 
-/// The addresses that the transport was requested to dial, and the findings from which they follow.
+/// The addresses that the transport was told to dial, and the search results from which they were derived.
 #[derive(Default)]
 struct Dialled {
     addresses: BTreeSet<String>,
@@ -111,13 +112,15 @@ impl Members {
         self.port.cast(MembershipMsg::NodeDown { node: node.clone() });
     }
 
-    /// Replaces the seeds. This node no longer dials the former ones that are not among them. Known nodes stay known.
+    /// Replaces the seeds. This node stops dialling previous seeds that are not in the new list. Known nodes stay
+    /// known.
     pub fn set_seeds(&self, seeds: Seeds) {
         self.seeds.send_replace(seeds);
         self.port.cast(MembershipMsg::SeedsChanged);
     }
 
-    /// Returns the seeds at which a node may be that is not among `peers`. `vacant` addresses are known to have none.
+    /// Returns the seeds that may lead to a node that is not among `peers`. The `vacant` addresses are known to have no
+    /// node.
     pub(crate) fn search(
         &self,
         transport: &Transport,
@@ -133,7 +136,7 @@ impl Members {
             if peers.iter().any(|peer| peer.info.address == seed) {
                 return true;
             }
-            // A dial of such a name may have reached one of its many addresses.
+            // A dial of an unresolved host name may have reached only one of its addresses, so it proves nothing.
             if dialled.findings.is_unresolved(seed) {
                 return false;
             }
@@ -159,7 +162,7 @@ impl Members {
     pub async fn leave(&self) {
         let (done, left) = oneshot::channel();
         if self.port.cast(MembershipMsg::Leave { done }) {
-            // If the actor has ended meanwhile, no goodbye can be sent.
+            // If the actor has exited in the meantime, no goodbye can be sent.
             drop(left.await);
         }
     }
@@ -404,7 +407,8 @@ impl Membership {
         for effect in effects {
             match effect {
                 Effect::Send { to, packet } => match self.transport.cast(&to, Channel::Gossip, &packet) {
-                    // The next probe replaces a lost one, and a comparison of the lists repairs a lost list.
+                    // A lost packet is harmless: the next probe replaces a lost probe, and comparing the member lists
+                    // repairs a lost list.
                     Ok(()) | Err(SendError::NoSession | SendError::Overloaded) => {}
                     Err(error @ SendError::TooLong { .. }) => {
                         tracing::error!(%to, %error, "membership packet is too long, not sent");
@@ -439,7 +443,7 @@ impl Membership {
         let wait = self.clock.until(moment);
         let waking = task::spawn(async move {
             upkeep::sleep(wait).await;
-            // If the actor has ended, it needs no timer.
+            // If the actor has exited, it needs no timer.
             drop(myself.cast(MembershipMsg::Wake { wake }));
         });
         state.wake_timer = Some(waking.abort_handle());
@@ -463,7 +467,7 @@ impl Membership {
         let own = self.members.info.address.clone();
         let looking = task::spawn(async move {
             findings.refresh(&seeds, &transport, &own).await;
-            // If the actor has ended, there is no search to complete.
+            // If the actor has exited, there is no search to complete.
             drop(myself.cast(MembershipMsg::SearchFinished { search, findings }));
         });
         state.search_task = Some(looking.abort_handle());
@@ -483,7 +487,7 @@ impl Membership {
         let search = state.searches;
         let looking = task::spawn(async move {
             upkeep::sleep(wait).await;
-            // If the actor has ended, there is no search to start.
+            // If the actor has exited, there is no search to start.
             drop(myself.cast(MembershipMsg::Search { search }));
         });
         state.search_task = Some(looking.abort_handle());
@@ -496,7 +500,7 @@ impl Membership {
         let dialled = Dialled { addresses: addresses.clone(), findings: state.findings.clone() };
         let former = std::mem::replace(&mut *self.members.lock_dialled(), dialled).addresses;
         former.difference(&addresses).for_each(|address| self.transport.remove_seed(address));
-        // An address that is dialled already keeps its growing delay.
+        // An address that is already being dialled keeps its backoff.
         addresses
             .iter()
             .filter(|address| !connected.contains(address.as_str()))

@@ -119,7 +119,8 @@ impl Hub {
         self.inner.lock().queues.len()
     }
 
-    /// Closes the hub, because the node stops. Each subscription still yields its queued messages, and then ends.
+    /// Closes the hub, because the node is stopping. Each subscription still yields its queued messages, and then
+    /// closes.
     pub fn close(&self) {
         let mut inner = self.inner.lock();
         inner.closed = true;
@@ -179,7 +180,7 @@ impl Hub {
         tracing::debug!(%to, %error, "topic message not sent");
         if let Some(topic) = topic {
             let effects = inner.topics.handle_unsent(self.clock.now(), to, topic);
-            // An unsent message only schedules a retry, and sends nothing now.
+            // This recursion is safe, because a message that could not be sent only schedules a retry.
             self.run_effects(inner, effects);
         }
     }
@@ -294,7 +295,7 @@ impl Actor for PubSub {
                 let wait = self.hub.clock.until(moment);
                 let waking = task::spawn(async move {
                     upkeep::sleep(wait).await;
-                    // If the actor has ended, its next instance starts its own timer.
+                    // If the actor has exited, its next instance starts its own timer.
                     drop(myself.cast(PubSubMsg::Wake));
                 });
                 state.waking = Some(waking.abort_handle());

@@ -29,7 +29,7 @@ impl ServingLog {
         Self { me, clock }
     }
 
-    /// A partition's workers are about to be allowed to reply, while the lease is valid.
+    /// Logs that a partition's workers are about to be allowed to reply, for as long as the lease is valid.
     pub(crate) fn log_serving(&self, fence: Fence) {
         let Fence { partition, epoch, .. } = fence;
         let node = self.me.node.as_str();
@@ -38,7 +38,7 @@ impl ServingLog {
         tracing::debug!(target: "tumen::belief", node, boot, %partition, epoch = epoch.0, at, "serving");
     }
 
-    /// A partition's workers can no longer reply.
+    /// Logs that a partition's workers can no longer reply.
     pub(crate) fn log_stopped(&self, fence: Fence) {
         let Fence { partition, epoch, .. } = fence;
         let node = self.me.node.as_str();
@@ -47,7 +47,8 @@ impl ServingLog {
         tracing::debug!(target: "tumen::belief", node, boot, %partition, epoch = epoch.0, at, "no longer serving");
     }
 
-    /// This node is about to be allowed to reply until `until`. This replaces any end that was logged before.
+    /// Logs that this node is about to be allowed to reply until `until`. This supersedes any expiry that was logged
+    /// before.
     pub(crate) fn log_lease(&self, until: Moment) {
         let node = self.me.node.as_str();
         let boot = self.me.boot.0;

@@ -27,8 +27,8 @@ pub struct Snapshots {
     left_clusters: Arc<Mutex<Vec<LeftCluster>>>,
 }
 
-/// Number of former clusters that a node remembers. The oldest one is forgotten first, because no message from it is
-/// expected any longer.
+/// Number of previous clusters that a node remembers. The oldest is forgotten first, because no more messages are
+/// expected from it.
 const LEFT_CLUSTERS_MAX: usize = 1024;
 
 /// A cluster that this node left.
@@ -85,8 +85,8 @@ impl Snapshots {
         });
     }
 
-    /// Records that this node may again be a member of a cluster that it left. From this version on, that cluster no longer
-    /// relies on the node's former state.
+    /// Records that this node may rejoin a cluster that it has left. From this version on, that cluster no longer
+    /// relies on the node's previous state.
     pub fn allow_rejoin(&self, cluster: ClusterId, version: Version) {
         for left in self.lock_left_clusters().iter_mut().filter(|left| left.cluster == cluster) {
             *left = LeftCluster { cluster, version, may_rejoin: true };

@@ -1,4 +1,4 @@
-//! Says which older formats this node still has to write, because a member reads no others.
+//! Tracks which old formats this node still has to write, because some member can't read the newer ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +13,11 @@ use tumen_core::encoding::Encoding;
 pub(crate) struct CommonEncoding {
     /// True if a member runs version 0.1.0. It is false until the first snapshot arrives.
     is_positional: Arc<AtomicBool>,
-    /// True after the cluster's switch of formats.
+    /// True once the cluster has switched its data format.
     has_tables: Arc<AtomicBool>,
     /// True after the switch while every member reads tables as streams of rows.
     has_streams: Arc<AtomicBool>,
-    /// True while every member reads the count that follows a batch of letters.
+    /// True while every member can read the count that follows a batch of sent messages.
     counts_letters: Arc<AtomicBool>,
 }
 

@@ -1,7 +1,9 @@
-//! One partition's share of a [cut](CutStep): it stops accepting letters for a moment, and keeps a copy of its entities and
-//! letters until a backup has read it. The copy shares its bytes with the table.
+//! One partition's part in a [consistent snapshot](CutStep) of sent messages. The partition briefly stops accepting
+//! messages, and keeps a copy of its entities and messages until a backup has read it. The copy shares its memory with
+//! the table.
 //!
-//! Only a cluster with nodes before 0.1.12 takes such cuts. Others copy [all their data](tumen_core::backup) at one moment.
+//! Only a cluster with nodes before 0.1.12 takes these snapshots. Other clusters copy [all their
+//! data](tumen_core::backup) at one point in time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,14 +26,14 @@ use crate::entities::partition::exports::KEPT_FOR;
 use crate::entities::partition::reads::Reads;
 use crate::entities::replies::{encode_reply, malformed};
 
-/// Number of cuts that a partition keeps. One more replaces the one that would expire first. Each keeps a copy of the table
-/// from being freed.
+/// Number of snapshots that a partition keeps. A further one replaces the snapshot that would expire first. Each
+/// snapshot keeps a copy of the table from being freed.
 const CUTS_MAX: usize = 4;
-/// Time after which a partition accepts letters again without having been released. Otherwise a backup that dies would stop all
-/// letters.
+/// After this time, a partition accepts messages again even if the backup has not resumed it. Otherwise a backup that
+/// dies would block all sent messages.
 const HELD_FOR: Duration = Duration::from_secs(10);
 
-/// The cuts of a partition, by their ids.
+/// A partition's consistent snapshots, by id.
 #[derive(Default)]
 pub(crate) struct Cuts {
     by_id: SortedMap<u64, Cut>,
@@ -61,7 +63,7 @@ impl Cuts {
         self.by_id.values().any(|cut| cut.stage == Stage::Held && now < cut.expires_at)
     }
 
-    /// Drops the cuts that nobody uses. Returns the time at which the next one expires.
+    /// Drops the snapshots that are no longer used. Returns when the next one expires.
     pub(crate) fn expire(&mut self, now: Instant) -> Option<Instant> {
         self.by_id.retain(|_, cut| now < cut.expires_at);
         self.by_id.values().map(|cut| cut.expires_at).min()
@@ -79,7 +81,7 @@ impl Cuts {
         self.by_id.entry(id).or_insert_with(new).token
     }
 
-    /// Answers a [`CutStep`].
+    /// Handles a [`CutStep`].
     pub(crate) fn handle(
         &mut self,
         partition: &Partition,
@@ -105,9 +107,10 @@ impl Cuts {
         let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
         let now = partition.now.instant;
 
-        // This comes first, because letters may have passed an expired hold. Its later steps must fail (O9).
+        // Expire first. Messages may have got through after a pause expired, so the later steps of that snapshot must
+        // fail (O9).
         self.expire(now);
-        // Otherwise the host may skip `send_letters`, which frees the copies of expired cuts.
+        // Otherwise the host may skip `send_letters`, which frees the copies of expired snapshots.
         messages.activate();
 
         match (step, self.by_id.get_mut(&id)) {
@@ -131,7 +134,7 @@ impl Cuts {
                 cut.expires_at = now + KEPT_FOR;
             }
             (CutStep::Keep, Some(cut)) if cut.stage == Stage::Released => cut.expires_at = now + KEPT_FOR,
-            // Only a release confirms that the hold has lasted, so no page leaves before it (O9).
+            // Only the release step confirms that the pause lasted long enough, so no page is sent before it (O9).
             (
                 CutStep::Read { from },
                 Some(Cut { stage: Stage::Released, parts: Some(parts), expires_at, .. }),
@@ -146,7 +149,7 @@ impl Cuts {
     }
 }
 
-/// Answers a [`CutStep::Read`]. It may wait for the disk.
+/// Handles a [`CutStep::Read`]. May wait for the disk.
 fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
     let page = pages.lock().read(from, PART_LEN)?;
     let (parts, more) = page.ok_or_else(|| Refusal::CutLost.error(CUT_LOST))?;

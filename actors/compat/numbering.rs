@@ -8,7 +8,8 @@ use tumen_core::ids::Kind;
 use crate::replication::store::offline::{StoredNode, VALUES_KIND};
 
 impl StoredNode {
-    /// Those versions stored neither the numbering nor which of their workers were replicated.
+    /// Guesses the table of kind ids. Versions before 0.1.2 stored neither that table nor which workers were
+    /// replicated.
     pub(crate) fn guess_numbering(&mut self, snapshot: &Snapshot) -> Numbering {
         let workers = snapshot.members.iter().flat_map(|member| workers_of(&member.info));
         let numbering = Numbering::new(workers.filter_map(|name| Kind::new(name).ok()));

@@ -1,4 +1,5 @@
-//! Before the switch of formats: copies the changes of all replicas into `copies.redb`, where 0.1.1 finds them.
+//! Until the cluster switches its data format, the changes of all replicas are also copied into `copies.redb`, where
+//! version 0.1.1 expects them.
 
 use tumen_storage::compat::run_files::JournalRotation;
 use tumen_storage::journal::records;
@@ -7,7 +8,7 @@ use crate::replication::store::lag::Unsynced;
 use crate::replication::store::{Disk, SyncedWrites};
 use crate::store::{Batch, StoreError};
 
-/// A batch on its way into the store.
+/// A batch that is being written to the store.
 pub(crate) struct PendingCopy {
     /// The replicas in the batch, each with its last write.
     writes: SyncedWrites,
@@ -21,7 +22,7 @@ impl Disk {
     /// Takes all queued changes as one batch.
     pub(crate) fn take_batch(&self) -> Result<(Batch, PendingCopy), StoreError> {
         let queue = self.with_queue(std::mem::take);
-        // The journal comes first, because the store must never contain a change that the journal lacks.
+        // The journal comes first, because the store must never contain a change that is missing from the journal.
         let (ahead_of_store, rotation) =
             self.journal.rotate(&queue.dirty).map_err(|error| self.journal.error(&error))?;
         let mut batch = queue.put_cluster(Batch::new());
@@ -45,7 +46,8 @@ impl Disk {
         Ok((batch, PendingCopy { writes, rotation, _since: queue.since }))
     }
 
-    /// The store has the batch, and with it everything that the journal recorded before.
+    /// Called once the store has the batch. The store then has everything that the journal recorded before the batch,
+    /// so that part of the journal is removed.
     pub(crate) fn finish_copy(&self, copy: PendingCopy) -> SyncedWrites {
         if let Some(rotation) = copy.rotation {
             self.journal.remove_before(rotation);

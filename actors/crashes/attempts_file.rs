@@ -1,4 +1,5 @@
-//! The file in which a node notes what it polls. It exists from the start until a clean stop.
+//! The file in which a node records the work that it is polling. The file exists from the node's start until a clean
+//! stop.
 //!
 //! ```text
 //!  slots 0 to 31   findings of earlier runs that may be stored nowhere else
@@ -6,7 +7,7 @@
 //!  slot            checksum (u64) · length (u16) · text
 //! ```
 //!
-//! Nothing is flushed: the page cache outlives the process, and no handler causes a power cut.
+//! The file is never synced to disk: the page cache outlives the process, and a handler can't cause a power failure.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -42,7 +43,7 @@ pub(crate) struct AttemptsFile {
     warning: Once,
 }
 
-/// A noted attempt. Dropping it clears its slot, also after a panic.
+/// A recorded attempt. Dropping it clears its slot, even after a panic.
 pub(super) struct Note<'a> {
     file: &'a AttemptsFile,
     poll: usize,
@@ -85,13 +86,13 @@ impl AttemptsFile {
         }
     }
 
-    /// The node has stopped in good order.
+    /// Deletes the file after a clean stop.
     pub(crate) fn remove(&self) {
-        // A file that stays only makes the next run note its attempts.
+        // If the file remains, the only consequence is that the next run records its attempts.
         drop(fs::remove_file(&self.path));
     }
 
-    /// `None`: the attempt is not noted.
+    /// Records an attempt. Returns `None` if it could not be recorded.
     pub(super) fn note(&self, attempt: Attempt<'_>) -> Option<Note<'_>> {
         let poll = self.polls.lock().insert(());
         let note = Note { file: self, poll };

@@ -1,4 +1,5 @@
-//! The findings that count on this node: those of the cluster configuration, with its own changes that are not committed yet.
+//! The findings about process crashes that apply on this node: those in the cluster configuration, plus this node's own
+//! changes that are not committed yet.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +12,9 @@ use tumen_core::crashes::{Finding, OwnedWork, Verdicts, Work, outdated};
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     committed: Vec<Finding>,
-    /// This node's findings that the configuration lacks.
+    /// This node's findings that are not in the configuration yet.
     added: Vec<Finding>,
-    /// Those of both lists that no longer count.
+    /// The committed or added findings that no longer apply.
     forgotten: Vec<Finding>,
     observed: Vec<Observation>,
     verdicts: Arc<Verdicts>,
@@ -41,7 +42,8 @@ impl Findings {
         self.committed = committed;
     }
 
-    /// The configuration has taken a finding. Another node may delete it before this one sees it there.
+    /// Marks a finding as committed as soon as its write succeeds. Another node may delete the finding before this node
+    /// sees it in the configuration.
     pub(crate) fn handle_written(&mut self, key: &Key) {
         self.committed.extend(self.added.extract_if(.., |finding| finding.key() == *key));
     }
@@ -63,7 +65,7 @@ impl Findings {
         self.committed.contains(finding)
     }
 
-    /// A poll of a suspect has ended.
+    /// Records that a poll of a suspect has returned.
     pub(super) fn handle_polled(&mut self, work: &Work<'_>, began: Instant, has_returned: bool) {
         let known = self.observed.iter().position(|it| it.work.as_work() == *work);
         let Some(found) = self.counting().find(|it| it.work.as_work() == *work).map(|it| it.work.clone())

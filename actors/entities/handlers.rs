@@ -1,11 +1,12 @@
-//! Handlers: the active entities of a partition, and the runs of their code. `host` calls these parts in this order.
+//! The active entities of a partition, and the execution of their handlers. `host` calls these modules in the order
+//! below.
 //!
-//! The way of a call:
+//! A call goes through these steps:
 //!
 //! 1. `activations` finds the entity, or activates it.
-//! 2. If it is busy, the call waits in `mailboxes`, where `deadlock` looks for cycles. `time_slices` decides when calls, letters
-//!    and timers get their turns.
-//! 3. `concurrency` limits the handlers that wait at the same time, and `batch` collects those that begin together.
+//! 2. If the entity is busy, the call waits in `mailboxes`, where `deadlock` looks for cycles. `time_slices` decides
+//!    when calls, sent messages and timers get their turns.
+//! 3. `concurrency` limits the number of handlers in progress, and `batch` collects the handlers that start together.
 //! 4. `run` loads the `object`, runs the handler, and returns the next record.
 //! 5. `batch` logs the results together. After a failure, `timers` restores the timers with which the handler began.
 //! 6. The `tasks` that a handler has spawned begin only then.

@@ -1,14 +1,15 @@
-//! Runs the entities of one partition under one fence: one handler of each entity at a time, and those of different
-//! entities concurrently.
+//! Runs the entities of one partition under one fence. Each entity runs one handler at a time, and different entities
+//! run concurrently.
 //!
 //! ```text
 //!  message ─┬─ its entity is free ─▶ batch ─▶ handler ─▶ log ─▶ the next in its mailbox
 //!           └─ otherwise ─▶ mailbox
 //! ```
 //!
-//! The host decides the order of the steps, here and in the files of this folder: `requests` receives a message, `dispatch` picks
-//! an entity's next handler, `batches` begins it, and `endings` prepares its log entry. Each feature owns its fields. It
-//! receives the [`Partition`] and other features, never the host.
+//! The host decides the order of the steps, here and in the files of this folder: `requests` receives a message,
+//! `dispatch` picks an entity's next handler, `batches` starts the handler, and `endings` prepares its log entry. Each
+//! feature owns its own fields. A feature's methods receive the [`Partition`] and other features, but never the host.
+//! An *event* is the handling of one message by the worker actor.
 
 mod batches;
 mod computing;
@@ -58,9 +59,11 @@ use crate::calls::delivery::Delivery;
 use crate::compat::message_snapshots::Cuts;
 use crate::supervision::StopSignal;
 
-/// Number of handlers that end in one event. It lets messages in between handlers that always have a successor.
+/// Maximum number of handlers that finish in one event. The limit lets the worker receive messages even if every
+/// handler has a successor.
 const ENDED_AT_ONCE: usize = 2048;
-/// Number of letters that begin before the worker handles messages again, besides those that it has just accepted.
+/// Number of sent messages that may start before the worker returns to its mailbox, in addition to those that it has
+/// just accepted.
 const LETTERS_AT_ONCE: usize = 256;
 
 pub(super) struct EntityHost {
@@ -74,7 +77,7 @@ pub(super) struct EntityHost {
     schedule: Schedule,
     suspects: Suspects,
     messages: MessageStore,
-    /// Number of letters that may still begin in the present event.
+    /// Number of sent messages that may still start in the current event.
     letters_left: usize,
     inbox_writer: InboxWriter,
     outbox_sender: OutboxSender,
@@ -97,7 +100,7 @@ pub(super) struct EntityHost {
 impl EntityHost {
     /// `waiting` counts the messages in the worker's mailbox.
     pub(super) fn new(partition: Partition, waiting: Arc<AtomicUsize>, mut alarm: Alarm) -> Self {
-        // The former primary may have left reminders and letters that are due.
+        // The previous primary may have left reminders and sent messages that are due.
         alarm.set(Some(partition.now.instant));
 
         let records = &partition.records;
@@ -132,9 +135,9 @@ impl EntityHost {
         }
     }
 
-    /// A handler can continue, or a reminder or a timer may be due.
+    /// Handles the alarm, which means that a handler can continue, or that a reminder or timer may be due.
     pub(super) fn handle_alarm(&mut self) {
-        // This comes first, because a future that wakes before it sends no further alarm.
+        // Reset the alarm first, because a future that wakes before the reset triggers no new alarm.
         self.alarm.handle_received();
         self.read_clocks();
         self.take_restarts();
@@ -154,7 +157,7 @@ impl EntityHost {
 
         for place in self.schedule.due_checks(self.partition.now.instant) {
             if self.may_begin_work() {
-                // `advance` replaces a check only by an earlier one, so this one would stay due.
+                // Clear the check, because `advance` only ever moves a check earlier, and this one would stay due.
                 self.schedule.set_check(&mut self.active, place, None);
                 self.advance(place, true);
             }
@@ -163,7 +166,7 @@ impl EntityHost {
         self.end_event();
     }
 
-    /// Continues what can continue, sends what was logged, and sets the alarm.
+    /// Finishes an event: advances all work that can continue, sends what was logged, and sets the alarm.
     fn end_event(&mut self) {
         self.continue_reads();
         self.run_batch();
@@ -183,7 +186,7 @@ impl EntityHost {
                 _ => self.run_batch(),
             }
         }
-        // The limit above may leave ended handlers, and no other event is certain to log them.
+        // The limit above may leave finished handlers unlogged, and there may be no further event to log them.
         self.run_batch();
         self.indexes.advance(&self.partition, &self.alarm);
         if self.projections.exist() {
@@ -198,20 +201,22 @@ impl EntityHost {
         }
 
         self.schedule.fetch(&self.partition, &self.active, &self.reads, &self.lanes);
-        // This begins the jobs of this event. What follows from one that has already ended needs another event.
+        // This starts the reads that this event has queued. If a read has already finished, its follow-up work needs
+        // another event.
         if self.continue_reads() {
             self.alarm.wake();
         }
         let upkeep =
             self.correct_reminders().or(self.partition.records.handle_time(self.partition.now.instant));
 
-        // One flush sends all entries of the event. Letters follow it, because they wait for those entries.
+        // One flush sends all entries of the event. Sent messages go out afterwards, because they wait for those
+        // entries.
         self.partition.log.flush();
         let now = self.partition.now.instant;
         let letters = if self.messages.is_active() { self.send_letters() } else { None };
 
         let scheduled = self.schedule.next_at(&self.partition, &self.active, &self.suspects, &self.lanes);
-        // Work that is due and may not begin would raise the alarm without a pause.
+        // Work that is due but not allowed to start would otherwise trigger the alarm in a busy loop.
         let earliest = |may_begin| if may_begin { now } else { now + LEASE_CHECK_EVERY };
         let scheduled = scheduled.map(|at| at.max(earliest(self.may_begin_timers())));
         let next = [scheduled, upkeep, letters].into_iter().flatten().min();
@@ -227,7 +232,7 @@ impl EntityHost {
     }
 
     fn admit(&self, delivery: &Delivery) -> Result<(), CallError> {
-        // While effects finish, there is no next primary yet.
+        // Calls are still accepted while effects are finishing, because there is no next primary yet.
         if self.phase == Phase::Finishing
             && delivery.message == CALL
             && !self.partition.slot.admits_during_stop(&self.partition.watched, delivery)
@@ -243,7 +248,7 @@ impl EntityHost {
         self.may_begin_work() && !self.partition.lease_guard.restore_pause().holds_work()
     }
 
-    /// Returns whether handlers without a caller may begin. An operator's hold stops only timers and reminders.
+    /// Returns whether handlers without a caller may start. An operator's pause affects only timers and reminders.
     fn may_begin_work(&self) -> bool {
         self.phase != Phase::Finishing
             && !self.schedule.is_paused(self.partition.now.instant)

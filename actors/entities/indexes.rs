@@ -1,16 +1,18 @@
 //! Indexes: rows by which entities are found. `docs/internals/indexes.md` has the rules.
 //!
-//! The way of a write and of its lookup:
+//! A write, and a later lookup, go through these steps:
 //!
-//! 1. After a handler, `changes` compares the values of the former and the next state. The rows join the handler's log entry.
-//! 2. A lookup reaches `upkeep`, which admits it only if the index is complete and its rows have this program's meaning.
+//! 1. After a handler, `changes` compares the indexed values of the previous and the new state. The changed rows go
+//!    into the handler's log entry.
+//! 2. A lookup reaches `upkeep`, which admits it only if the index is complete and its rows match this program's index
+//!    function.
 //! 3. `index` reads the rows from the partition's table.
 //!
 //! A new primary may run another program than the one that wrote the rows:
 //!
 //! 1. `upkeep/opening` decides which stored indexes stay.
 //! 2. `sample` chooses a few rows and entities, and `comparison` compares them with this program's function.
-//! 3. After a difference, `upkeep/maintained` builds the index again, in the `rounds` of a few entities each.
+//! 3. If they differ, `upkeep/maintained` rebuilds the index in `rounds` of a few entities each.
 
 pub(crate) mod changes;
 pub(crate) mod comparison;

@@ -48,9 +48,9 @@ pub struct EntityKind {
     pub idle_after: Duration,
     /// Time after which a handler is cancelled.
     pub handle_within: Duration,
-    /// Time for which a sent message is tried again after its handler has failed.
+    /// How long a sent message is retried after its handler has failed.
     pub retry_messages_for: Duration,
-    /// Its other limits and pauses.
+    /// The kind's other time limits and its restart delays.
     pub supervision: Supervision,
     /// The application's code.
     pub code: Box<dyn EntityType>,
@@ -60,20 +60,20 @@ pub struct EntityKind {
     pub projections: Vec<ProjectionInfo>,
     /// Its indexes, in the order of [`EntityType::index_values`].
     pub indexes: Vec<IndexInfo>,
-    /// Figures of this node.
+    /// The kind's metrics on this node.
     pub counters: EntityCounters,
 }
 
-/// Figures of one kind in the partitions that a node leads.
+/// Metrics for one kind, over the partitions whose primary is this node.
 #[derive(Debug, Default)]
 pub struct EntityCounters {
     /// Number of stored entities.
     pub stored: AtomicI64,
     /// Number of stored entities whose states this program can't read.
     pub unreadable: AtomicU64,
-    /// Number of its indexes that refuse lookups, summed over the partitions.
+    /// Number of the kind's indexes that reject lookups, summed over the partitions.
     pub unready_indexes: AtomicU64,
-    /// Time until which health reports that this node refuses lookups, because a primary's index has other values.
+    /// Until this time, health reports that this node rejects lookups because a primary's index has different values.
     pub disputed_until: parking_lot::Mutex<Option<Instant>>,
     /// Number of active entities.
     pub active: AtomicI64,
@@ -131,7 +131,7 @@ pub trait EntityType: Send + Sync + 'static {
         stored: Option<EntityRecord>,
     ) -> BoxFuture<'_, Result<Box<dyn LiveEntity>, CallError>>;
 
-    /// Answers a query from the stored state, or from that of a new entity.
+    /// Runs a query on the stored state, or on the state of a new entity.
     fn query(
         &self,
         query: &Envelope<'_>,
@@ -199,7 +199,7 @@ pub enum Trigger {
     Activate,
     /// A message arrived.
     Message(MessageId, Bytes),
-    /// This [`Letter`] has come back.
+    /// This [`Letter`] was returned to its sender.
     Returned(Bytes),
     /// The reminder with this name is due.
     Reminder(String),

@@ -1,4 +1,5 @@
-//! The partition on which all features work: its log and records, its node's services, and the time.
+//! The context that all entity features share: the partition's log and records, the node's services, and the current
+//! time.
 //!
 //! | File | Job |
 //! |---|---|
@@ -6,9 +7,9 @@
 //! | `records` | the primary's records at the end of the log |
 //! | `reads` | reader threads, for all that may wait for the disk |
 //! | `exports`, `reminder_windows`, `index_queries`, `unreadable` | what those threads read besides single records |
-//! | `place` | the place of an active entity |
+//! | `place` | the slot of an active entity |
 //! | `oversight` | the time limits of the application's code |
-//! | `suspects` | holds back work that may end the process |
+//! | `suspects` | defers work that may crash the process |
 //! | `background` | the turns in which a node's partitions rebuild indexes and projections |
 
 pub(crate) mod background;
@@ -45,7 +46,8 @@ use crate::replication::{LockedLog, WorkerLog};
 use crate::supervision::Watched;
 use crate::upkeep;
 
-/// Longest sleep before a reminder or a deactivation. The wall clock may be set meanwhile.
+/// Longest sleep before a reminder or a deactivation. It is limited because the wall clock may be adjusted during the
+/// sleep.
 pub(super) const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct Partition {
@@ -55,7 +57,8 @@ pub(crate) struct Partition {
     pub(super) lease_guard: LeaseGuard,
     pub(super) router: Router,
     pub(super) watched: Watched,
-    /// Above this memory of the node's active entities, in bytes, one without timers is deactivated after each message.
+    /// Once the node's active entities use more bytes than this, an entity without timers is deactivated after each
+    /// message.
     pub(super) active_len_max: u64,
     pub(crate) now: Now,
 }
@@ -67,7 +70,7 @@ pub(crate) struct Now {
     pub(crate) instant: Instant,
     /// For leases and client sessions.
     pub(super) lease: Moment,
-    /// For the pauses between attempts to deliver a letter. It continues while the [`upkeep`] stands still.
+    /// For the retry delays of sent messages. This clock keeps running while the [`upkeep`] clock is frozen.
     pub(super) messages: Moment,
 }
 
@@ -85,18 +88,18 @@ impl Now {
 }
 
 impl Partition {
-    /// Locks the replica. No handler may run meanwhile, because handlers lock it too.
+    /// Locks the replica. No handler may run while the lock is held, because handlers take it too.
     pub(super) fn lock_log(&self) -> LockedLog<'_> {
         self.log.lock(self.now.lease)
     }
 
-    /// Refuses writes that need room while a replica of the partition is on a full node.
+    /// Rejects writes that need more space while one of the partition's replicas is on a node that is out of capacity.
     #[inline]
     pub(super) fn check_room(&self, writes: &Transaction<'_>) -> Result<(), CallError> {
         if writes.needs_room() { self.log.check_room() } else { Ok(()) }
     }
 
-    /// The time at which to look again at work that is due by the wall clock.
+    /// Returns when to check again on work that is due at the wall-clock time `due`.
     pub(super) fn wake_time(&self, due: UnixMillis) -> Instant {
         self.now.instant + Duration::from_millis(due.0.saturating_sub(self.unix().0)).min(SLEEP_MAX)
     }
@@ -105,7 +108,7 @@ impl Partition {
         self.lease_guard.clock().unix()
     }
 
-    /// Rejects a call, unless it repeats one that was carried out.
+    /// Rejects a call, unless it is a retry of a call that was already carried out.
     pub(super) fn reject(&self, mut delivery: Delivery, why: CallError) {
         let mut log = self.lock_log();
         let begun = log.begin(&mut delivery).inspect(|()| log.abandon(&delivery));
@@ -116,7 +119,7 @@ impl Partition {
         }
     }
 
-    /// Refuses the partition's first entity while the cluster can't replicate entities.
+    /// Rejects the partition's first entity while the cluster can't replicate entities.
     pub(super) fn check_first_entity(&self) -> Result<(), CallError> {
         if let Some(why) = self.router.routing_table().entity_obstacle()
             && self.records.read().stored_len(Part::Entities) == 0
@@ -126,7 +129,7 @@ impl Partition {
         Ok(())
     }
 
-    /// The lane to the partition of a letter's receiver.
+    /// Returns the outbox for the partition of a message's receiver.
     pub(super) fn outbox_for(&self, letter: &Letter<'_>) -> Result<Tray, RouteError> {
         let partition =
             self.router.routing_table().partition_of(GroupId::Users, letter.receiver().1.as_bytes());

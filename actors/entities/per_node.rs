@@ -2,9 +2,9 @@
 //!
 //! | File | Job |
 //! |---|---|
-//! | `backlogs` | figures about the letters of the partitions that the node leads |
+//! | `backlogs` | statistics about the sent messages of the partitions whose primary is this node |
 //! | `decoded_states` | the copies that queries share |
-//! | `message_budget` | the memory of those letters, by sender and name |
+//! | `message_budget` | the memory that those messages use, by sender and name |
 //! | `in_place` | the attempts of effects that outlive a move |
 //! | `indexes` | the turns of builds and checks, and the indexes that the node distrusts |
 
@@ -26,9 +26,9 @@ use std::sync::{Arc, OnceLock};
 /// State that all entities of one node share.
 #[derive(Debug, Default)]
 pub struct PerNode {
-    /// The letters of the partitions that the node leads.
+    /// Statistics about the sent messages of the partitions whose primary is this node.
     pub backlogs: Backlogs,
-    /// Their memory.
+    /// The memory that those messages use.
     pub letter_budget: Arc<LetterBudget>,
     /// The attempts of effects that finish in place.
     pub in_place: InPlace,
@@ -44,7 +44,7 @@ pub struct PerNode {
     pub waits_len: AtomicU64,
     /// What the indexes of the node's partitions share.
     pub indexes: SharedIndexes,
-    /// For queries, which run outside a watched actor. It is set when the node starts.
+    /// The watchdog, for queries, which run outside a supervised actor. Set when the node starts.
     pub overseer: OnceLock<Overseer>,
 }
 
@@ -57,7 +57,7 @@ impl PerNode {
         self.active_len.load(Ordering::Relaxed) + self.decoded_states.len()
     }
 
-    /// The used part of the memory for waits.
+    /// The utilisation of the memory for waits.
     pub(crate) fn waits_ratio(&self) -> f64 {
         self.waits_len.load(Ordering::Relaxed) as f64 / Self::WAITS_LEN_MAX as f64
     }

@@ -1,9 +1,9 @@
-//! Keeps openraft from retrying a voter that has no session. It logs several errors for each attempt, which would flood the
-//! application's subscriber while one node is down.
+//! Keeps openraft from retrying a voter with which there is no session. openraft logs several errors for each attempt,
+//! which would flood the application's logs while a node is down.
 //!
-//! openraft sleeps for a fixed time between attempts, and a long time would delay a voter that returns. So the backoff notes the
-//! voter in its task, and the sleep that follows lasts until that voter is connected again. openraft can still close the stream
-//! during that sleep.
+//! openraft sleeps for a fixed time between attempts, and a long sleep would delay a voter that returns. So the backoff
+//! stores the voter in a task-local, and the next sleep of that task lasts until the voter is connected again. openraft
+//! can still close the replication stream during the sleep.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ use crate::upkeep;
 
 /// Interval at which a sleep checks for the session.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
-/// Longest pause between two attempts. openraft doesn't purge entries that an attempt is about to send.
+/// Longest delay between two attempts. It is bounded because openraft doesn't purge entries that an attempt is about to
+/// send.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 tokio::task_local! {
@@ -39,12 +40,12 @@ pub(super) fn scope<F: Future>(task: F) -> impl Future<Output = F::Output> {
 /// Makes the task's next sleep wait for this voter.
 pub(super) fn await_in_next_sleep(port: Arc<dyn RaftPort>, node: NodeName) {
     let voter = AwaitedVoter { port, node, until: upkeep::now() + PAUSE_MAX };
-    // Outside openraft's tasks, the sleep keeps its length.
+    // Outside openraft's tasks there is no task-local, and the sleep keeps its normal length.
     let _ = AWAITED.try_with(|awaited| awaited.replace(Some(voter)));
 }
 
-/// Waits until the awaited voter has a session, if there is such a voter. openraft restarts its sleep after each event, so the
-/// voter stays noted until this function completes.
+/// Waits until the awaited voter, if any, has a session. openraft restarts its sleep after each event, so the voter
+/// stays in the task-local until this function completes.
 pub(super) async fn wait_for_session() {
     let Ok(Some(voter)) = AWAITED.try_with(|awaited| awaited.borrow().clone()) else { return };
     while !voter.port.is_connected(&voter.node) && upkeep::now() < voter.until {

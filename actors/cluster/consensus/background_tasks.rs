@@ -1,4 +1,5 @@
-//! The tasks that run beside openraft: they publish its metrics, send heartbeats, and verify that a majority follows.
+//! The tasks that run alongside openraft. They publish its metrics, send heartbeats, and verify that a majority follows
+//! this leader.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -34,7 +35,7 @@ impl Drop for Task {
     }
 }
 
-/// Publishes openraft's metrics, and reports changes of this node's standing to the actor.
+/// Publishes openraft's metrics, and tells the actor when the voters, this node's vote or its leadership change.
 pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>) {
     let mut metrics = raft.metrics();
     let mut reported = None;
@@ -57,11 +58,12 @@ pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>
             reported = Some(standing);
         }
         if metrics.changed().await.is_err() {
-            // A graceful stop ends this task before openraft.
+            // A graceful stop aborts this task before it stops openraft, so this is a failure.
             return shared.cast(ConsensusMsg::Failed { why: "openraft stopped unexpectedly".to_owned() });
         }
 
-        // openraft reports after each heartbeat, which changes only an age that nothing here reads.
+        // openraft reports after each heartbeat. That changes only `millis_since_quorum_ack`, which nothing here reads,
+        // so the comparison ignores it.
         let newest = metrics.borrow_and_update();
         seen.millis_since_quorum_ack = newest.millis_since_quorum_ack;
         have_changed = *newest != seen;
@@ -71,11 +73,11 @@ pub(super) async fn publish_metrics(shared: Arc<ConsensusParts>, raft: Arc<Raft>
     }
 }
 
-/// Verifies regularly that a majority still follows this node. These requests are also the heartbeats: openraft's own are too
-/// rare, because their interval is its deadline for a reply.
+/// Regularly verifies that a majority still follows this node. These requests also serve as heartbeats. openraft's own
+/// heartbeats are configured to be rare, because openraft also uses their interval as its reply timeout.
 ///
-/// openraft itself reports how long ago a majority answered, but by a clock that stops while the process or the machine is
-/// frozen. So this task reads a clock that does not stop, before each request.
+/// openraft itself reports how long ago a majority responded, but its clock stops while the process or the machine is
+/// frozen. So before each request, this task reads a clock that keeps running.
 pub(super) async fn confirm_leadership(shared: Arc<ConsensusParts>, raft: Arc<Raft>) {
     let mut leadership = shared.published.leadership.subscribe();
     let mut confirming = JoinSet::new();
@@ -93,32 +95,34 @@ pub(super) async fn confirm_leadership(shared: Arc<ConsensusParts>, raft: Arc<Ra
         match upkeep::timeout_at(next_at, confirming.join_next()).await {
             Some(Some(Ok(true))) => drop(upkeep::timeout_at(next_at, shared.ack_wanted.notified()).await),
             Some(_) => upkeep::sleep(shared.settings.heartbeat / 2).await,
-            // With slow round trips the requests overlap, so that the newest acknowledgement is as young as possible.
+            // If round trips are slow, the requests overlap, so that the newest acknowledgement is as recent as
+            // possible.
             None => {}
         }
     }
 }
 
-/// Asks the majority once, and publishes its acknowledgement. Returns false if there is none.
+/// Requests one confirmation from the majority, and publishes the acknowledgement. Returns false if there is none.
 async fn confirm_once(shared: Arc<ConsensusParts>, raft: Arc<Raft>) -> bool {
     let Some(vote) = leading_vote(&raft) else { return false };
     let at = shared.clock.now();
     // A leader counts itself among the majority.
     shared.connections.record_contact(true);
 
-    // openraft would log an error for each voter, several times a second.
+    // Don't try without a connected majority, because openraft would log an error for each voter, several times a
+    // second.
     if !is_majority_connected(&shared, &raft) {
         return false;
     }
 
-    // A leader that is cut off never gets an answer.
+    // The request needs a timeout, because a partitioned leader never gets a response.
     let shortest = shared.settings.election_timeout_max;
     let patience =
         (shared.majority_round_trip().unwrap_or_default() * 2).clamp(shortest, shortest * GROWTH_MAX);
     let patience = patience + shared.connections.allowance().for_message();
     let asked = tokio::time::timeout(patience, ask_majority(&shared, &raft, vote, patience)).await;
 
-    // The answer counts only if the term is still the same.
+    // The response counts only if the term is still the same.
     if asked != Ok(true) || leading_vote(&raft) != Some(vote) {
         tracing::debug!(?asked, "leadership not confirmed by a majority, retrying");
         return false;
@@ -148,7 +152,8 @@ fn is_majority_connected(shared: &ConsensusParts, raft: &Raft) -> bool {
     electorate(&seen).is_majority(&connected)
 }
 
-/// Asks through openraft. If that is late, a voter may be waiting for its disk, so bare heartbeats ask too.
+/// Requests the confirmation through openraft. If that is slow, a voter may be waiting for its disk, so bare heartbeats
+/// are sent too.
 async fn ask_majority(shared: &ConsensusParts, raft: &Raft, vote: Vote, patience: Duration) -> bool {
     let mut usual = pin!(raft.ensure_linearizable().map(|asked| asked.is_ok()));
     let bare = bare_heartbeats::confirm(shared, raft, vote, patience);

@@ -1,8 +1,9 @@
-//! Heartbeats that pass openraft, which handles no message while it writes its log. Without them one slow write would end
-//! all leases and start an election.
+//! Heartbeats that bypass openraft, which handles no messages while it writes its log. Without them, one slow disk
+//! write would let all leases expire and start an election.
 //!
-//! A bare heartbeat is an `AppendEntries` with only a vote. Raft accepts it whatever the log contains, and it changes nothing
-//! on a voter that has this vote already. Such a voter answers it here (L23). Others, and older releases, pass it to openraft.
+//! A bare heartbeat is an `AppendEntries` that contains only a vote. Raft accepts it whatever the log contains, and it
+//! changes nothing on a voter that already has this vote. Such a voter responds directly from this module (L23). Other
+//! voters, and older versions, pass the heartbeat to openraft.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,7 +53,8 @@ pub(super) async fn confirm(shared: &ConsensusParts, raft: &Raft, vote: Vote, wi
         }
     }
 
-    // The metrics lack at most the change of voters that is being written, whose majorities overlap with these.
+    // The metrics can lag by at most the change of voters that is being written. The majorities of that change overlap
+    // with the majorities checked here.
     let has_same_voters =
         raft.metrics().borrow().membership_config.log_id() == seen.membership_config.log_id();
     let is_established = seen.last_applied.is_some_and(|last| last.leader_id == vote.leader_id);

@@ -68,7 +68,8 @@ impl Handle {
         serve::deliver(&self.shared, from, body);
     }
 
-    /// Returns the last contact with an earlier leader of the voters that elected this node in `term`, once.
+    /// Returns the last time that any voter that elected this node in `term` heard from a previous leader. The value is
+    /// returned only once.
     pub fn take_last_contact(&self, term: Term) -> Option<Moment> {
         self.shared.connections.contacts.lock().take_last_contact(term)
     }
@@ -78,7 +79,7 @@ impl Handle {
         self.shared.published.leadership.subscribe()
     }
 
-    /// Returns the cluster of these voters, once it is founded.
+    /// Returns the id of these voters' cluster, once it is bootstrapped.
     pub fn cluster(&self) -> Option<ClusterId> {
         self.state().borrow().state.founding.as_ref().map(|founding| founding.id)
     }
@@ -118,11 +119,12 @@ impl Handle {
         self.request_store_id(node, None, false, deadline).await
     }
 
-    /// Founds a cluster with this node and `others` as its first voters, and sends the list of voters to all of them.
+    /// Bootstraps a cluster with this node and `others` as its first voters, and sends the list of voters to all of
+    /// them.
     ///
-    /// The others must be reachable, and their number even, so that the number of voters is odd. Returns
-    /// [`Outcome::Founded`], or [`Outcome::AlreadyFounded`]. A call after a restart in the middle of founding returns the
-    /// same.
+    /// The other nodes must be reachable, and their number must be even, so that the number of voters is odd. Returns
+    /// [`Outcome::Founded`], or [`Outcome::AlreadyFounded`]. The same holds for a call after a restart in the middle of
+    /// the bootstrap.
     pub async fn found_cluster(
         &self,
         founding: Founding,
@@ -164,20 +166,20 @@ impl Handle {
         self.commit(Command::FoundCluster(founding), deadline).await
     }
 
-    /// Returns the time in which a majority of the voters has answered lately, if this node has asked them.
+    /// Returns how long a majority of the voters has recently taken to respond, if this node has sent them requests.
     pub fn majority_round_trip(&self) -> Option<Duration> {
         self.shared.majority_round_trip()
     }
 
-    /// Returns the additional time that this node's disk needs at present.
+    /// Returns the extra time that timeouts currently allow for this node's disk.
     pub fn allowance(&self) -> Allowance {
         self.shared.connections.allowance()
     }
 
     /// Commits a command by a majority, and returns its outcome.
     ///
-    /// If no majority has acknowledged this leader recently, the leader first requests that. A command that cannot be
-    /// committed therefore does not begin, and the caller knows that nothing changed.
+    /// If no majority has acknowledged this leader recently, the leader first requests an acknowledgement. A command
+    /// that can't be committed is therefore never appended, and the caller knows that nothing changed.
     pub async fn commit(&self, command: Command, deadline: Moment) -> Result<Outcome, CommitError> {
         let raft = self.raft_if_leader()?;
         let len = codec::packed_len(&command);
@@ -237,7 +239,8 @@ impl Handle {
         self.within(deadline, acked).await?
     }
 
-    /// Transfers leadership to another voter, after that one is up to date. Returns `Ok` once it leads.
+    /// Transfers leadership to another voter, once that voter is up to date. Returns `Ok` when the voter has become the
+    /// leader.
     ///
     /// This node stops its heartbeats, so nothing is committed until the other one leads. That takes about
     /// [`Settings::election_timeout_max`], because the voters reject every candidate for this time after a leader's message.
@@ -264,8 +267,9 @@ impl Handle {
         Ok(())
     }
 
-    /// Reports that the leader's process has provably ended. This voter then starts an election immediately, without waiting
-    /// for the election timeout. Call it on every voter. A false report costs an election, but no committed data.
+    /// Reports proof that the leader's process has exited. This voter then starts an election immediately, without
+    /// waiting for the election timeout. Call this on every voter. A false report causes an election, but loses no
+    /// committed data.
     pub fn leader_crashed(&self, node: &NodeName) {
         self.shared.cast(ConsensusMsg::LeaderCrashed { node: node.clone() });
     }
@@ -342,7 +346,8 @@ impl Handle {
             replication.get(&store_id.0).is_some_and(|last| last.map(|last| last.index) >= wanted)
         });
         let leads = reached.await.map_err(|_| stopped)?.replication.is_some();
-        // openraft wakes this task and the one that publishes its metrics in a random order, which must have no effect.
+        // openraft wakes this task and the metrics task in a random order. Yield, so that the order makes no
+        // difference.
         tokio::task::yield_now().await;
         if leads { Ok(()) } else { Err(CommitError::NotLeader { hint: None }) }
     }
@@ -383,7 +388,7 @@ pub(super) fn voter_change_error(error: RaftError<u64, ClientWriteError<u64, Vot
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
             CommitError::NotLeader { hint: forward.leader_node.and_then(|voter_node| voter_node.node) }
         }
-        // Another change is under way, or an interrupted one is being completed.
+        // Another change is in progress, or an interrupted change is being completed.
         RaftError::APIError(ClientWriteError::ChangeMembershipError(_)) => {
             CommitError::Timeout { maybe_applied: false }
         }

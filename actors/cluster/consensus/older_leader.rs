@@ -1,8 +1,9 @@
-//! Keeps a leader before 0.1.6 from acting with another lease than the cluster's (L22).
+//! Keeps a leader with a version before 0.1.6 from using a lease duration that differs from the cluster's (L22).
 //!
-//! A voter that has missed a change of the lease accepts a node that was rolled back with the former one, and may elect it.
-//! But the winner's log has the change, and the winner does nothing until the first entry of its term is committed (L6). So a
-//! voter compares the leases when it has received that entry, before it confirms it.
+//! Suppose that a node was rolled back, and runs with the previous lease duration. A voter that has missed the change
+//! of the duration accepts that node, and may elect it. But the winner's log contains the change, and the winner does
+//! nothing until the first entry of its term is committed (L6). So a voter compares the two durations after it has
+//! received that entry, and before it acknowledges the entry.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use super::rpc::Refusal;
 use super::shared::ConsensusParts;
 use super::types::{LogId, Raft, TypeConfig};
 
-/// Appends the entries of a leader that grants and awaits `lease`, whatever the snapshot records.
+/// Appends the entries of an old leader, which uses the duration `lease` regardless of what the snapshot records.
 pub(super) async fn append(
     shared: &ConsensusParts,
     raft: &Raft,
@@ -29,7 +30,7 @@ pub(super) async fn append(
     let reaches_term =
         rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id).is_some_and(is_of_term);
 
-    // Its heartbeats would keep this voter from electing another leader.
+    // Keep rejecting this leader. Accepting its heartbeats would keep this voter from electing another leader.
     if !is_established && *shared.refused_leader.lock() == Some(vote) {
         return Err(other_lease(lease));
     }
@@ -55,7 +56,7 @@ pub(super) async fn append(
     Err(other_lease(lease))
 }
 
-/// The leader could not read a new variant.
+/// Uses the generic `Failed`, because the old leader couldn't decode a new variant.
 fn other_lease(lease: Duration) -> Refusal {
     Refusal::Failed(format!("the leader's lease of {lease:?} is not the cluster's"))
 }

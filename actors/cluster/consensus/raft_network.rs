@@ -34,7 +34,7 @@ const BACKOFF: Duration = Duration::from_millis(20);
 #[derive(Clone)]
 pub(super) struct VoterConnections {
     pub(super) exchange: Arc<RpcChannel>,
-    /// Notified if a voter that was asked for its vote has entries that this one lacks.
+    /// Notified if a vote request reveals that another voter has entries that this voter is missing.
     pub(super) log_behind: Arc<Notify>,
     pub(super) contacts: Arc<Mutex<Contacts>>,
     pub(super) clock: Clock,
@@ -42,12 +42,12 @@ pub(super) struct VoterConnections {
 }
 
 impl VoterConnections {
-    /// Returns the additional time that this voter's disk needs at present.
+    /// Returns the extra time that timeouts currently allow for this voter's disk.
     pub(super) fn allowance(&self) -> Allowance {
         Allowance::of(self.store.write_time())
     }
 
-    /// Records a contact with a leader, before this voter confirms it.
+    /// Records a contact with a leader. Call this before acknowledging the leader's message.
     pub(super) fn record_contact(&self, has_lease_setting: bool) {
         let now = self.clock.now();
         if has_lease_setting {
@@ -63,7 +63,8 @@ pub(super) struct VoterConnection {
     connections: VoterConnections,
     store_id: u64,
     voter_node: VoterNode,
-    /// openraft creates a connection for each confirmation of its leadership, and a lasting one for replication.
+    /// True until the first request. openraft creates a new connection for each confirmation of its leadership, and one
+    /// long-lived connection for replication.
     is_unused: bool,
 }
 
@@ -92,7 +93,8 @@ impl VoterConnection {
             return Err(unreachable(&io::Error::other("a voter without a node")));
         };
         let deadline = if matches!(request, Request::Vote(_)) {
-            // The last round trip was that of a pre-vote, which waits for no disk.
+            // The last measured round trip was a pre-vote, which unlike a vote doesn't wait for the disk. So use the
+            // longest timeout.
             option.hard_ttl() * GROWTH_MAX
         } else {
             let for_disks = self.connections.allowance().for_message();
@@ -130,7 +132,8 @@ impl RaftNetwork<TypeConfig> for VoterConnection {
         let is_confirmation = std::mem::take(&mut self.is_unused) && rpc.entries.is_empty();
         let reply = self.send_request(Request::Append(rpc), &option).await;
         if is_confirmation && matches!(reply, Err(RPCError::Unreachable(_))) {
-            // openraft logs an error for each failure that precedes the majority's replies. So fail just before its timeout.
+            // openraft logs an error for each failure that arrives before the majority's replies. So delay the failure
+            // until just before openraft's timeout.
             upkeep::sleep(option.hard_ttl() * (GROWTH_MAX - 1)).await;
         }
 

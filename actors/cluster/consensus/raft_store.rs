@@ -81,14 +81,14 @@ impl RaftLog {
             && store.last(Space::RaftLog)?.is_none())
     }
 
-    /// Returns the cluster that this store's voter committed in an earlier boot, if it did.
+    /// Returns the bootstrap record that this store's voter committed in an earlier boot, if any.
     pub(crate) fn founding(store: &Store) -> Result<Option<Founding>, StorageError> {
         if let Some(stored) = read_snapshot(store)? {
             let ControlState { founding, snapshot, .. } = decode(&stored.data).map_err(machine_read_error)?;
             let generation = snapshot.map(|snapshot| snapshot.generation);
             return Ok(founding.map(|it| Founding { generation: generation.unwrap_or(it.generation), ..it }));
         }
-        // Without a snapshot the whole log exists, and it begins with the founding.
+        // Without a snapshot, the whole log still exists, and it begins with the bootstrap record.
         let first = LogReader { store: store.clone() }.entries(keys(&(..)), ENTRIES_SIZE_MAX)?;
         Ok(first.iter().filter_map(command_of).find_map(|command| match command {
             Command::FoundCluster(founding) => Some(founding.clone()),
@@ -98,9 +98,9 @@ impl RaftLog {
 
     /// Resigns from a leadership that an earlier boot of this node held.
     ///
-    /// openraft would resume it in the same term. Its log may contain committed entries that it does not know as committed,
-    /// so its first reads would be outdated. As a candidate of the next term, without any votes, it must first win an
-    /// election. Its first own entry then follows all of those entries.
+    /// Otherwise openraft would resume the leadership in the same term. The log may contain committed entries that this
+    /// node doesn't know are committed, so its first reads would be stale. As a candidate for the next term, the node
+    /// must first win an election, and the first entry of that term then follows all those entries.
     pub(crate) async fn resign_leadership(&mut self) -> Result<(), StorageError> {
         let store_id = self.store().store_id().0;
         match self.read_vote().await? {
@@ -217,7 +217,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let write = |e| StorageIOError::write_vote(any(&e));
         let batch = Batch::new().put(Space::Raft, VOTE, encode(vote).map_err(write)?);
-        // openraft sends a vote only after this write, so no confirmation of the former leader follows it (L23).
+        // Stop confirming the previous leader first. openraft sends a vote only after this write, so no such
+        // confirmation can follow the vote (L23).
         self.stored_vote.set(None);
         self.write(batch).await.map_err(|e| StorageIOError::write_vote(AnyError::new(&e)))?;
         self.stored_vote.set(Some(*vote));
@@ -243,7 +244,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, StorageError> {
         let committed: Option<LogId> = self.reader.read_record(COMMITTED)?;
-        // After a crash the hint may remain, while unacknowledged entries are lost.
+        // After a crash, the stored commit hint may survive while unacknowledged entries are lost.
         let last = self.get_log_state().await?.last_log_id;
         Ok(committed.filter(|committed| Some(committed) <= last.as_ref()))
     }
@@ -426,7 +427,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if let Some(newer) =
             read_snapshot(&self.store)?.filter(|stored| stored.meta.last_log_id > self.last_log_id)
         {
-            // A leader's snapshot arrived meanwhile, and entries that this state lacks may be purged already.
+            // A leader's snapshot has arrived in the meantime. Use it, because the entries after this older state may
+            // already be purged.
             return Ok(newer.into_snapshot());
         }
         let index = self.last_log_id.map_or(0, |last| last.index);
@@ -523,7 +525,7 @@ pub struct StoredRaftState {
     /// The state after every entry of the log. That includes entries that the voter never knew as committed, because a
     /// majority that no longer exists may have had them.
     pub state: ControlState,
-    /// The newest term that it contains.
+    /// The newest term in the store.
     pub term: Term,
     /// Index of the log's last entry.
     pub last: u64,

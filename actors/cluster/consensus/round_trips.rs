@@ -1,6 +1,7 @@
-//! Deadlines for the replies of other voters. They grow with the measured round trips.
+//! Timeouts for the replies of other voters. They grow with the measured round-trip times.
 //!
-//! A longer wait for a reply is safe: Raft relies on no deadline, and a lease counts from the moment before its request.
+//! Waiting longer for a reply is safe: Raft's safety doesn't rely on timeouts, and a lease is counted from just before
+//! its request was sent.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -14,7 +15,7 @@ use tumen_core::ids::NodeName;
 use super::absent_voters;
 use crate::upkeep;
 
-/// Largest multiple of its configured length that a deadline reaches.
+/// A timeout grows to at most this multiple of its configured value.
 pub(super) const GROWTH_MAX: u32 = 10;
 /// Time for which a measurement counts.
 const VALID_FOR: Duration = Duration::from_secs(3);
@@ -24,7 +25,7 @@ const OVERDUE_MAX: usize = 256;
 /// The last round trip to each voter.
 #[derive(Debug, Default)]
 pub(super) struct RoundTrips {
-    /// Each with the time of its reply.
+    /// Each voter's round-trip time, and when the reply arrived.
     last: SortedMap<NodeName, (Duration, Instant)>,
     /// Requests whose deadline has passed, each with its id and the time at which it was sent.
     overdue: VecDeque<(u64, Instant)>,
@@ -49,12 +50,14 @@ impl RoundTrips {
         }
     }
 
-    /// Returns the deadline for a reply of `node`: twice its last round trip, and at least the configured one.
+    /// Returns the timeout for a reply from `node`: twice its last round-trip time, and at least the configured
+    /// timeout.
     pub(super) fn deadline(&self, node: &NodeName, configured: Duration) -> Duration {
         self.of(node).map_or(configured, |last| (last * 2).clamp(configured, configured * GROWTH_MAX))
     }
 
-    /// Returns the time after which a majority of the voters has answered. This node is one of them, and needs no time.
+    /// Returns the time that a majority of the voters needs to respond. This node is one of the voters, and counts as
+    /// zero.
     pub(super) fn of_majority<'a>(
         &self,
         voters: impl ExactSizeIterator<Item = &'a NodeName>,
@@ -70,8 +73,8 @@ impl RoundTrips {
     }
 }
 
-/// tokio for openraft, with timeouts that leave room for the grown deadlines. openraft's own are fixed at its start, and
-/// longer ones in its configuration would also slow every election.
+/// The tokio runtime for openraft, with timeouts that are extended to cover the adaptive reply timeouts. openraft's own
+/// timeouts are fixed at startup, and configuring longer ones would also slow down every election.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct PatientRuntime;
 
@@ -96,7 +99,8 @@ impl AsyncRuntime for PatientRuntime {
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        // openraft ends a pause at random if an event arrives at its last moment, and otherwise waits for the rest of zero.
+        // Skip a sleep of zero. If an event arrives at the very end of a sleep, openraft randomly either finishes the
+        // sleep or sleeps again for the remaining zero time.
         let pause = (!duration.is_zero()).then(|| upkeep::sleep(duration));
         Box::pin(async move {
             if let Some(pause) = pause {

@@ -6,8 +6,8 @@
 //!   └── the id's waiter ◀─ deliver() ◀─ port ◀─ Reply{id}┘        or the deadline
 //! ```
 //!
-//! A message may be lost, late, or answered twice. A reply is dropped if no caller waits for its id. Every request gets a
-//! reply, at least one with the reason of a refusal.
+//! A message may be lost or late, and a request may get two replies. A reply is dropped if no caller is waiting for its
+//! id. Every request gets a reply, even if the reply only states why the request was rejected.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,7 +57,8 @@ pub trait RaftPort: Send + Sync + 'static {
         false
     }
 
-    /// Returns the lease that a connected node without that feature was started with.
+    /// Returns the lease duration with which a connected node was started, if the node doesn't have
+    /// `Feature::LeaseSetting`.
     fn older_lease(&self, _node: &NodeName) -> Option<Duration> {
         None
     }
@@ -80,7 +81,7 @@ pub(super) enum Message {
     /// Answered by a [`Message::Reply`] with the same `id`.
     Request {
         id: u64,
-        /// Store id of the receiver. A node with another store id refuses. `None`: any.
+        /// The store id that the receiver must have, or else it rejects the request. `None` accepts any.
         store_id: Option<Life>,
         request: Request,
     },
@@ -99,16 +100,18 @@ pub(super) enum Request {
     Vote(VoteRequest<u64>),
     /// Raft's `InstallSnapshot`: one chunk of a snapshot. Answered by [`Reply::Snapshot`] or [`Reply::Mismatch`].
     Snapshot(InstallSnapshotRequest<TypeConfig>),
-    /// Asks whether the receiver would vote for the sender. Answered by [`Reply::PreVote`]; nothing changes.
+    /// Checks whether the receiver would vote for the sender, without changing anything. Answered by
+    /// [`Reply::PreVote`].
     PreVote {
         /// The sender's last log entry.
         last_log: Option<LogId>,
     },
     /// The sender leads, and requests the receiver to lead next. Answered by [`Reply::Done`].
     TakeLeadership,
-    /// Asks for the receiver's store id. With `prepare` the receiver also starts openraft. Answered by [`Reply::Life`].
+    /// Requests the receiver's store id. With `prepare`, the receiver also starts openraft. Answered by
+    /// `Reply::StoreId`.
     StoreId {
-        /// True if the node must be ready to learn.
+        /// True if the node must get ready to become a learner.
         prepare: bool,
     },
 }
@@ -130,10 +133,10 @@ pub(super) enum Reply {
     },
 }
 
-/// Why a voter refused a request. Nothing changed there.
+/// Why a voter rejected a request. Nothing changed on the voter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
-    /// The requested store id no longer exists: the node lost those bytes.
+    /// The requested store id no longer exists, because the node has lost that data.
     #[error("the node lost that store, its store id is {0} now")]
     OtherStoreId(Life),
     /// The node's openraft does not run at the moment.
@@ -187,7 +190,8 @@ struct OpenRequest {
 
 impl RpcChannel {
     pub(super) fn new(port: Arc<dyn RaftPort>) -> Self {
-        // A random start value, so that a later instance does not accept replies to this one's requests.
+        // Request ids start at a random value, so that a later instance doesn't accept replies to this instance's
+        // requests.
         Self {
             port,
             open_requests: Mutex::default(),
@@ -229,7 +233,7 @@ impl RpcChannel {
         }
     }
 
-    /// Sends a reply. If that fails, the requester's deadline passes.
+    /// Sends a reply. If that fails, the request times out.
     pub(super) fn reply(&self, node: &NodeName, id: u64, reply: Reply) {
         let body = encode(&Message::Reply { id, reply });
         if let Some(Err(error)) = body.map(|body| self.port.send(node, body)) {

@@ -9,15 +9,15 @@ use tumen_core::cluster::consensus::election::Timing;
 /// The settings of consensus. All voters should have the same.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// A candidate without a result tries again after half of this time to all of it. Default 150 ms. Must be longer than
-    /// `heartbeat`, and shorter than `election_timeout_max`.
+    /// If an election has no result, the candidate retries after 50 % to 100 % of this time. Default 150 ms. Must be
+    /// longer than `heartbeat`, and shorter than `election_timeout_max`.
     pub election_timeout_min: Duration,
-    /// After a leader's last message the voters reject every other candidate for this long. If a leader falls silent,
-    /// another one leads within this time and a fifth. Default 300 ms. At least six heartbeats, so that some may be late.
-    /// At most half of a node's lease, which is checked with the settings of leases. It is also the deadline for a
-    /// voter's reply, which grows up to tenfold if replies are slower.
+    /// After a leader's last message, the voters reject every other candidate for this long. If a leader falls silent,
+    /// a new leader is elected within 1.2 times this value. Default 300 ms. Must be at least six heartbeats, so that
+    /// some heartbeats may be late. Must be at most half of a node's lease, which the lease settings check. It is also
+    /// the timeout for a voter's reply, which grows up to tenfold if replies are slow.
     pub election_timeout_max: Duration,
-    /// A leader sends a heartbeat every one and a half of these. Default 50 ms.
+    /// A leader sends a heartbeat every 1.5 times this value. Default 50 ms.
     pub heartbeat: Duration,
     /// Longest interval at which a leader verifies that a majority still follows it. Each heartbeat does so too. Default 250 ms.
     pub ack_every: Duration,
@@ -99,7 +99,7 @@ impl Settings {
     /// Returns the timing of the election's decision logic.
     pub(super) fn timing(&self) -> Timing {
         Timing {
-            // openraft counts from the start of a heartbeat's handling, and this node from its end.
+            // openraft counts from when it starts to handle a heartbeat, and this node from when the handling is done.
             lease: self.election_timeout_max + Duration::from_millis(2),
             spread: self.election_timeout_max / 6,
             retry: self.election_timeout_min / 2,
@@ -114,9 +114,9 @@ impl Settings {
         Arc::new(openraft::Config {
             cluster_name: "tumen".to_owned(),
             election_timeout_max: max,
-            // openraft uses the next two values as the deadlines for votes and for entries. After a missed deadline it
-            // sends the entries again, and that adds to the load of a busy voter. So both values are as long as openraft
-            // accepts, and `confirm_leadership` keeps the configured interval.
+            // openraft uses the next two values as the timeouts for votes and for entries. After a timeout it resends
+            // the entries, which adds to the load of a busy voter. So both values are as long as openraft accepts, and
+            // `confirm_leadership` sends heartbeats at the configured interval.
             election_timeout_min: max - 1,
             heartbeat_interval: max - 2,
             install_snapshot_timeout: CHUNK_TIMEOUT_MS,
@@ -126,7 +126,7 @@ impl Settings {
             max_in_snapshot_log_to_keep: self.snapshot_after / 4,
             // A voter that lags by more than the log's length gets a snapshot anyway.
             replication_lag_threshold: self.snapshot_after * 4,
-            // tumen's own decision logic starts elections, after it has asked the other voters.
+            // tumen's own state machine starts elections, after a round of pre-votes.
             enable_elect: false,
             ..openraft::Config::default()
         })

@@ -44,7 +44,7 @@ pub enum ConsensusMsg {
         /// Channel for the notification.
         done: Option<oneshot::Sender<()>>,
     },
-    /// Stop openraft, and notify `done` when it has ended.
+    /// Stop openraft, and notify `done` when it has stopped.
     Retire {
         /// Channel for the notification.
         done: oneshot::Sender<()>,
@@ -60,18 +60,18 @@ pub enum ConsensusMsg {
         /// The voters and learners, with the node of each.
         membership: Arc<StoredMembership>,
     },
-    /// Another voter asks whether this one would vote for it.
+    /// Another voter wants to know whether this voter would vote for it.
     PreVote {
         /// The other voter.
         from: NodeName,
         /// Last log entry of the other voter.
         last_log: Option<LogId>,
-        /// Channel for the answer.
+        /// Channel for the response.
         reply: oneshot::Sender<bool>,
     },
     /// Another voter would vote for this one.
     PreVoteGranted {
-        /// Round in which it was asked.
+        /// The round of pre-votes to which the response belongs.
         round: u64,
         /// The other voter.
         voter: Life,
@@ -80,12 +80,12 @@ pub enum ConsensusMsg {
     RivalStands,
     /// The leader requests this voter to lead next.
     TakeLeadership,
-    /// A node's process has provably ended.
+    /// There is proof that a node's process has exited.
     LeaderCrashed {
         /// The node.
         node: NodeName,
     },
-    /// Another voter has entries that this one lacks.
+    /// Another voter has entries that this voter is missing.
     LogBehind,
     /// A timer has fired.
     Tick,
@@ -114,7 +114,7 @@ pub(super) struct ConsensusParts {
     pub(super) commit_permits: Semaphore,
     /// Held during a change of voters.
     pub(super) voter_change_lock: tokio::sync::Mutex<()>,
-    /// The last leader that was refused for its lease.
+    /// The last leader that was rejected because of its lease duration.
     pub(super) refused_leader: Mutex<Option<Vote>>,
     last_leader: LastLeader,
     successor: Mutex<Option<NodeName>>,
@@ -216,7 +216,7 @@ impl ConsensusParts {
         self.published.acks.borrow().is_some_and(|ack| self.clock.now().since(ack.at) < recent)
     }
 
-    /// Returns the time in which a majority of the voters has answered lately, if this node has asked them.
+    /// Returns how long a majority of the voters has recently taken to respond, if this node has sent them requests.
     pub(super) fn majority_round_trip(&self) -> Option<Duration> {
         let metrics = self.published.metrics.borrow();
         self.connections.exchange.round_trips().of_majority(metrics.voters.values())

@@ -11,7 +11,7 @@ use tumen_core::time::Moment;
 use super::rpc::Refusal;
 use super::types::LogId;
 
-/// The leadership as this voter knows it. A voter that is cut off keeps its last knowledge, so actions must depend on an
+/// The leadership as this voter knows it. On a partitioned voter this goes stale, so any action must depend on an
 /// [`Ack`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
@@ -52,7 +52,7 @@ impl AppliedState {
     }
 }
 
-/// Metrics for people, and for the selection of voters.
+/// Metrics for operators, and for the selection of voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
     /// True if openraft runs on this node.
@@ -67,7 +67,7 @@ pub struct Metrics {
     pub snapshot: Option<u64>,
     /// The voters. During a change these are the future voters.
     pub voters: Voters,
-    /// True during a change of voters.
+    /// True during a change of voters (Raft's joint consensus).
     pub joint: bool,
     /// True if these voters are committed and decide alone. A node that loses its voting right may never learn of that
     /// commit.
@@ -136,10 +136,10 @@ pub enum CommitError {
 /// Why a node cannot vote yet.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VoterNotReady {
-    /// It could not be reached, or did not answer.
+    /// The node could not be reached, or did not respond.
     #[error("it does not answer")]
     Silent,
-    /// It refused.
+    /// The node rejected the request.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// It did not catch up within the deadline.

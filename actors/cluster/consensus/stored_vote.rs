@@ -1,4 +1,4 @@
-//! A voter's durable vote, for readers that can't wait until openraft has ended a write.
+//! An in-memory copy of the voter's persisted vote, for readers that can't wait until openraft has finished a write.
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -28,8 +28,8 @@ impl StoredVote {
         *self.writing_since.lock() = None;
     }
 
-    /// Returns whether this voter has voted for nobody since `vote`. With a stalled disk it confirms nothing, so that the
-    /// others replace such a leader.
+    /// Returns whether `vote` is still this voter's latest vote. Returns false while the disk is stalled, so that the
+    /// other voters replace a leader with a stalled disk.
     pub(super) fn confirms(&self, vote: Vote) -> bool {
         let is_stalled = self.writing_since.lock().is_some_and(|since| upkeep::now() >= since + SLOWEST);
         !is_stalled && *self.vote.lock() == Some(vote)

@@ -11,7 +11,7 @@ use tumen_core::ids::{Life, NodeName};
 use tumen_core::sorting::CollectOrdered;
 
 openraft::declare_raft_types!(
-    /// A voter's id is its store id, so that lost bytes never vote again.
+    /// A voter's id is its store id, so a node that has lost its data can never vote again under the old id.
     pub(crate) TypeConfig:
         D = Proposal,
         R = Outcome,
@@ -34,7 +34,7 @@ pub(crate) type RaftMetrics = openraft::RaftMetrics<u64, VoterNode>;
 /// A command that is to be committed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
-    /// Id of the call that proposed it. The call learns by it whether the command reached the log.
+    /// Id of the call that proposed the command. The call uses it to find out whether the command reached the log.
     pub(crate) id: u64,
     /// The command.
     pub(crate) command: Arc<Command>,

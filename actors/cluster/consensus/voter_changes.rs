@@ -1,4 +1,4 @@
-//! Changes the voters: new ones learn first, and then all voters change in one step.
+//! Changes the set of voters. New voters first catch up as learners, and then one joint change switches to the new set.
 //!
 //! ```text
 //! A B C' ── C learns ──▶ caught up ──▶ {A B C'} and {A B C} both decide ──▶ A B C decide
@@ -108,7 +108,8 @@ pub(super) async fn complete_interrupted_changes(shared: Arc<ConsensusParts>, ra
     loop {
         let joint = metrics.borrow_and_update().joint;
         if joint && leadership.borrow_and_update().is_leader {
-            // The lock waits for a change that is still under way. Only an interrupted one remains after that.
+            // Taking the lock waits for a change that is still in progress. If the membership is still joint
+            // afterwards, its change was interrupted.
             let guard = shared.voter_change_lock.lock().await;
             let present = membership(&raft);
             if is_joint(&present) {

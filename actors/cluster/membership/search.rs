@@ -1,4 +1,4 @@
-//! One search for other nodes: it calls the discovery function, and resolves the names among the seeds.
+//! One search for other nodes. It calls the discovery function, and resolves the seeds that are host names.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use super::seeds::{SEEDS_MAX, Seeds};
 use crate::task;
 use crate::transport::Transport;
 
-/// Shortest deadline for the discovery function.
+/// Minimum timeout for the discovery function.
 const DISCOVER_WITHIN: Duration = Duration::from_secs(5);
 
 /// What the searches have found so far.
@@ -19,9 +19,9 @@ const DISCOVER_WITHIN: Duration = Duration::from_secs(5);
 pub struct Findings {
     /// False before the end of the first search, and after the discovery function has failed.
     pub(super) is_complete: bool,
-    /// The last answer of the discovery function that was not empty.
+    /// The last non-empty result of the discovery function.
     discovered: Vec<String>,
-    /// The addresses of each name. It has none if its last lookup failed.
+    /// The addresses of each host name. The list is empty if the last lookup failed.
     names: SortedMap<String, Vec<SocketAddr>>,
 }
 
@@ -51,8 +51,9 @@ impl Findings {
         self.names = names.into_iter().collect();
     }
 
-    /// Returns the addresses to dial, without this node's own. A name with several addresses is replaced by them, because a
-    /// dial reaches only the first. Any other name stays, so that each dial follows a change of its address.
+    /// Returns the addresses to dial, excluding this node's own. A host name that resolves to several addresses is
+    /// expanded, because a dial would reach only the first. Any other host name is kept, so that each dial resolves it
+    /// again and notices a changed address.
     pub(super) fn addresses(&self, seeds: &Seeds, own: &str) -> BTreeSet<String> {
         let mut all = BTreeSet::new();
         for seed in seeds.fixed.iter().chain(&self.discovered) {
@@ -75,7 +76,7 @@ impl Findings {
         all.into_iter().take(SEEDS_MAX).collect()
     }
 
-    /// Returns whether a seed is a name whose last lookup failed.
+    /// Returns whether a seed is a host name whose last lookup failed.
     pub(super) fn is_unresolved(&self, seed: &str) -> bool {
         self.names.get(seed).is_some_and(Vec::is_empty)
     }
@@ -100,7 +101,8 @@ fn is_name(seed: &str) -> bool {
     seed.parse::<SocketAddr>().is_err()
 }
 
-/// A name with IPv4 and IPv6 addresses lists each host twice. This keeps the family of the node's own address.
+/// Keeps only the addresses in the same IP family as the node's own, if there are any. A host name with both IPv4 and
+/// IPv6 addresses would otherwise list each host twice.
 fn of_one_family(mut addresses: Vec<SocketAddr>, own: &str) -> Vec<SocketAddr> {
     let is_of_own_family = |address: &SocketAddr| address.is_ipv6() == own.starts_with('[');
     if addresses.iter().any(is_of_own_family) {

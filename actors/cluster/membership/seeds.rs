@@ -9,7 +9,8 @@ use futures_util::future::BoxFuture;
 /// The most addresses that are dialled. Further ones are logged and ignored.
 pub const SEEDS_MAX: usize = 1024;
 
-/// Finds addresses of cluster ports, as `host:port`. After an empty answer the previous one remains valid.
+/// Discovers the addresses of cluster ports, as `host:port`. If it returns an empty list, the previous result stays in
+/// use.
 pub type SeedDiscovery = Arc<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>;
 
 /// Returns true if a connected node must still search as if it were alone.
@@ -24,16 +25,16 @@ const ALONE_WAITS: (Duration, Duration) = (Duration::from_millis(50), ALONE_WAIT
 /// The addresses at which a node looks for others.
 #[derive(Clone)]
 pub struct Seeds {
-    /// Addresses of cluster ports, as `host:port`. Each search resolves the names among them. An address without an answer
-    /// is dialled forever, with a growing delay.
+    /// Addresses of cluster ports, as `host:port`. Each search resolves the host names among them. An address that
+    /// doesn't respond is dialled forever, with a backoff.
     pub fixed: Vec<String>,
     /// Finds more addresses, for as long as the node runs.
     pub discover: Option<SeedDiscovery>,
     /// Interval between calls of `discover`, and between dials of addresses without a node in the view. Default 30 s. While
     /// the node is alone, the first delay is 50 ms. It grows to 2 s, or to this interval if that is shorter.
     pub refresh: Duration,
-    /// Returns true if a connected node must still search as if it were alone. All its peers may be looking for the same
-    /// founder, and must not stop. `None`: connected nodes use `refresh`.
+    /// Returns true if a connected node must keep searching as if it were alone. All its peers may be looking for the
+    /// same first node, and must not give up. With `None`, connected nodes use `refresh`.
     pub still_alone: Option<AloneCheck>,
 }
 

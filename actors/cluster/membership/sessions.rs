@@ -64,7 +64,8 @@ impl PeerSessions {
         self.inner.lock().listeners.remove(name);
     }
 
-    /// Removes all subscribers, because the node has ended. They may own these sessions, which would keep the node in memory.
+    /// Removes all subscribers when the node has stopped. A subscriber may own this object, and that reference cycle
+    /// would keep the node in memory.
     pub(crate) fn close(&self) {
         let listeners = std::mem::take(&mut self.inner.lock().listeners);
         drop(listeners);

@@ -1,4 +1,5 @@
-//! One attempt of an effect, under the overseer. Log, health and injected faults name its entity.
+//! Runs one attempt of an effect under the watchdog. Logs, health reports and injected faults refer to the effect's
+//! entity.
 
 use std::future::poll_fn;
 use std::panic::AssertUnwindSafe;
@@ -44,12 +45,12 @@ pub(crate) struct Ended {
     pub(crate) end: End,
 }
 
-/// It travels between nodes.
+/// The result of an attempt. It is sent between nodes.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum End {
     /// The application's code has not run, because this node may no longer be the primary.
     FalseStart,
-    /// It was dropped, for example because its partition leaves this node or the lease has ended.
+    /// The attempt was dropped, for example because its partition is leaving this node or the lease has expired.
     Dropped,
     Returned {
         result: Result<Option<Bytes>, EffectError>,
@@ -71,7 +72,8 @@ impl Attempt {
         }
     }
 
-    /// Runs it once a write quorum has the present log, so that every later primary knows of it (O17).
+    /// Runs the attempt once a write quorum has the current log, so that every later primary knows about the attempt
+    /// (O17).
     pub(crate) fn run(
         self,
         partition: &Partition,
@@ -88,7 +90,8 @@ impl Attempt {
         }
     }
 
-    /// As [`Self::run`], for a projection. Its host must poll it. `is_counted`: the log has this attempt.
+    /// Like [`Self::run`], for a projection. The host must poll the returned future. `is_counted` means that this
+    /// attempt is recorded in the log.
     pub(super) fn project(
         self,
         reader: Reader,
@@ -110,12 +113,13 @@ impl Attempt {
             // After a deletion or a restore, the reader thread may have found the events of another entity with this key.
             let present =
                 messages.effects().get(self.effect.number).map(|it| Cursor::of(&it.letter()).position);
-            // This follows the read, so that no failover can undo an event of the batch.
+            // Wait for the quorum after the read, so that no failover can undo an event in the batch.
             let quorum = log.wait_for_quorum(None).ok().flatten();
             let may_run = present == Some(position) && may_run(quorum, &lease_guard, true).await;
             let end = match read {
                 _ if !may_run => End::FalseStart,
-                // Events are missing, so it starts over after all. The outcome counts this attempt, and the next one runs (J9).
+                // Events are missing, so the projection has to start over, which needs a logged attempt. The outcome
+                // logs this attempt, and the next attempt runs (J9).
                 Ok(batch) if !is_counted && !batch.has_only_events() => End::Dropped,
                 Ok(batch) => self.deliver(watched, batch, limit).await,
                 Err(why) => End::Returned {
@@ -152,12 +156,12 @@ impl Attempt {
         let letter = self.effect.letter();
         let callers =
             letter.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
-        // The label is not the entity's, because a call to that entity is no cycle.
+        // The effect has its own label in the call chain, because a call from the effect to its entity is not a cycle.
         let label = format!("effect {}", letter.name);
         let scoped =
             call_chain::scope(label.into(), callers, self.run_watched(letter, watched, Arc::clone(&info)));
         let span = scoped.span().clone();
-        // The overseer catches the panics of polls. This is for the destructors of a dropped attempt.
+        // The watchdog catches panics during polls. This catches panics in the destructors of a dropped attempt.
         let result = AssertUnwindSafe(scoped).catch_unwind().await.ok().flatten();
         let outcome = if matches!(result, Some(Ok(_))) { Outcome::Ok } else { Outcome::Failed };
         trace::end(&span, Step::Handle, outcome);
@@ -205,7 +209,7 @@ impl Attempt {
             gate: None,
             noting,
         };
-        // Nothing waits behind an effect, so it isn't stuck within its limit.
+        // Nothing is queued behind an effect, so it never counts as stuck before its time limit.
         let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
         let run = watched.run(activity, noted).of_entity(&oversight.id, &policy);
         #[cfg(feature = "testing")]

@@ -1,5 +1,5 @@
-//! An attempt that finishes in place. Its host runs it as any other, until the partition leaves in good order. It then
-//! continues as a task of the node, and reports to each later primary.
+//! An attempt of an effect that finishes in place. The host runs it like any other attempt, until the partition moves
+//! away gracefully. The attempt then continues as a task of the node, and reports to each later primary.
 //!
 //! ```text
 //!  runs in its host ─ stop signal ─▶ mark in its letter ─▶ task ─ reports ─▶ `Detached` of the present primary
@@ -28,17 +28,18 @@ use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 use crate::supervision::{Part, StopSignal, Watched};
 
-/// Time for which an answered report lets the attempt run, from when it was sent. The margin covers the drift of clocks (O21).
+/// How long an acknowledged report allows the attempt to run, counted from when the report was sent. The extra second
+/// covers clock drift (O21).
 const CONFIRMED_FOR: Duration = SILENT_MAX.saturating_sub(Duration::from_secs(1));
-/// Deadline of one report. It is longer than a primary lets one wait.
+/// Timeout for one report. It is longer than a primary keeps a report waiting.
 const REPORT_WITHIN: Duration = Duration::from_secs(5);
-/// Pause after a report that failed.
+/// Delay before a failed report is retried.
 const PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) struct Detachable {
     pub(crate) id: AttemptId,
     future: BoxFuture<'static, Ended>,
-    /// Its own, so that the stop of the partition doesn't reach it.
+    /// The attempt is supervised separately, so that stopping the partition doesn't stop it.
     watched: Watched,
     cancelled: StopSignal,
     counted: TaskTrackerToken,
@@ -66,13 +67,13 @@ impl Detachable {
         Self { id, future: future.boxed(), watched, cancelled, counted }
     }
 
-    /// Lets it end with its partition, as an ordinary attempt does.
+    /// Makes the attempt stop with its partition, like an ordinary attempt.
     pub(super) fn into_stopping(self) -> BoxFuture<'static, Ended> {
         self.watched.request_stop();
         self.future
     }
 
-    /// Lets it continue without its host. Its letter has the mark.
+    /// Lets the attempt continue without its host. The effect's stored message must already be marked as detached.
     pub(super) fn detach(self, partition: &Partition) {
         self.watched.detach();
         let primary = Primary {
@@ -111,7 +112,8 @@ impl Future for Detachable {
     }
 }
 
-/// Raises an attempt's stop signal when it has only its kind's stop time left, and then drops it. Never returns.
+/// Raises the attempt's stop signal when only `stop_limit` is left of the node's shutdown, and then drops the attempt.
+/// Never returns.
 async fn stop_with_node(per_node: Arc<PerNode>, watched: Watched, stop_limit: Duration) -> Ended {
     let deadline = per_node.in_place.deadline().await;
     sleep(deadline.saturating_duration_since(Instant::now()).saturating_sub(stop_limit)).await;
@@ -146,14 +148,15 @@ impl Primary {
         }
     }
 
-    /// A node learns that it was lost before it gets another lease. Without a lease its attempt is paused, so it never resumes.
+    /// Completes when this node is no longer among the serving nodes. A node learns that it was declared lost before it
+    /// gets another lease. The attempt is paused while there is no lease, so it never resumes.
     async fn wait_until_lost(&self) {
         let mut versions = self.router.versions();
         let is_serving = || self.router.routing_table().serving_nodes().contains(self.router.own_node());
         while is_serving() && versions.changed().await.is_ok() {}
     }
 
-    /// Repeats a report until it is answered. Also returns the time at which the answered one was sent.
+    /// Retries a report until the primary responds. Also returns when the successful report was sent.
     async fn report(&self, news: News) -> (Instruction, Instant) {
         // A primary rejects an empty report.
         let body = encode_reply(&Report { from: self.attempt, news }).unwrap_or_default();
@@ -162,7 +165,7 @@ impl Primary {
             let sent_at = Instant::now();
             match self.router.call_partition(self.partition, REPORT, body.clone(), options).await {
                 Ok(reply) => return (codec::decode_body(&reply).unwrap_or(Instruction::End), sent_at),
-                // An older release has taken the partition over, and repeats the effect.
+                // A node with an older version has taken over the partition, and runs the effect again.
                 Err(CallError::Rejected(error)) => {
                     tracing::debug!(partition = %self.partition, %error, "report of an attempt rejected");
                     return (Instruction::End, sent_at);

@@ -1,5 +1,6 @@
-//! A primary's view of the attempts that run [outside its host](super::detachable). Each keeps one report waiting here, so a
-//! cancellation reaches it at once. Its effect counts as running until it reports its end, falls silent, or its node is gone (O21).
+//! A primary's view of the attempts that run [outside its host](super::detachable). Each attempt keeps one report
+//! waiting here as a long poll, so a cancellation reaches the attempt immediately. The effect counts as running until
+//! the attempt reports its result, falls silent, or its node is gone (O21).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,9 +20,10 @@ use crate::entities::messages::store::MessageStore;
 use crate::entities::partition::Partition;
 use crate::entities::replies::{encode_reply, malformed};
 
-/// Time without a report after which an attempt counts as interrupted. A busy cluster must not reach it.
+/// An attempt counts as interrupted after this time without a report. It must be long enough that a busy cluster never
+/// reaches it.
 pub(super) const SILENT_MAX: Duration = Duration::from_secs(30);
-/// Interval at which the waiting reports are answered.
+/// Interval at which the primary responds to the waiting reports.
 const ANSWER_EVERY: Duration = Duration::from_secs(1);
 
 /// The body of [`REPORT`](tumen_core::entities::effects::REPORT).
@@ -41,9 +43,9 @@ pub(crate) enum News {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Instruction {
     Continue,
-    /// It may continue, but its effect was cancelled.
+    /// The attempt may continue, but its effect was cancelled.
     Cancel,
-    /// Its outcome is logged, or it was replaced.
+    /// The attempt's outcome is logged, or the attempt was replaced.
     End,
 }
 
@@ -59,7 +61,7 @@ struct Contact {
 }
 
 impl Detached {
-    /// Expects reports from the attempts that earlier primaries have marked.
+    /// Expects reports from the attempts that earlier primaries have marked as detached.
     pub(crate) fn inherit(messages: &MessageStore) -> Self {
         let mut detached = Self::default();
         for effect in messages.shared.effects().after(None, None).filter(|effect| effect.is_running()) {
@@ -119,7 +121,7 @@ impl Detached {
         }
     }
 
-    /// Answers the waiting reports, and gives up the lost attempts. Returns the time at which to call this again.
+    /// Responds to the waiting reports, and abandons the attempts that are lost. Returns when to call this again.
     pub(crate) fn handle_time(
         &mut self,
         partition: &Partition,
@@ -152,12 +154,13 @@ impl Detached {
 fn has_lost_its_node(partition: &Partition, effect: &Effect) -> bool {
     let routes = partition.router.routing_table();
     let fence = partition.slot.fence();
-    // A table from before this epoch may lack a node that has joined since.
+    // A routing table from before this epoch may be missing a node that has joined since.
     routes.fence_of(fence.partition).is_ok_and(|known| known == fence)
         && routes.serving_nodes().iter().all(|node| Some(node.to_string()) != effect.progress.detached_on)
 }
 
-/// An instruction that follows from the log waits for a write quorum, so that every later primary agrees.
+/// Responds to a report. An instruction that depends on the log waits for a write quorum, so that every later primary
+/// agrees with it.
 fn answer(messages: &mut MessageStore, report: Delivery, instruction: Instruction) {
     if matches!(instruction, Instruction::Continue) {
         return report.reply(encode_reply(&instruction));

@@ -33,7 +33,7 @@ pub(super) fn code_of<'a>(
     let work = format!("effect {}", kind.name);
     let timed_out = || Err(EffectError::Failed("the test let this attempt time out".to_owned()));
 
-    // It may outlive the attempt, so it owns all that it needs.
+    // The future may outlive the attempt, so it must own its data.
     let kind = Arc::clone(kind);
     let effect = effect.clone();
     let mut code = Some(async move { kind.code.run(effect.letter(), info).await }.boxed());
@@ -59,7 +59,7 @@ fn choose_final_failure(explorer: &dyn Explorer, kind: &EffectKind, effect: &Eff
     explorer.begin_effect(effect.letter().from, kind.name, &kind.policy)
 }
 
-/// One attempt stands for all of them, so the test doesn't wait for the pauses between them.
+/// One attempt stands in for all attempts, so the test doesn't have to wait for the retry delays.
 async fn fail_permanently(
     failure: FinalFailure,
     kind: &EffectKind,

@@ -1,4 +1,4 @@
-//! Decides what the log records about an effect: further progress, or its end.
+//! Decides what the log records about an effect: either its progress, or its completion.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -30,16 +30,17 @@ use crate::supervision::{WorkOutcome, WorkRun, catch_panic};
 pub(crate) struct Step {
     number: Number,
     plan: Plan,
-    /// End of its pause. `None`: it has ended.
+    /// When the effect's retry delay is over. `None` if the effect has completed.
     resume_at: Option<UnixMillis>,
 }
 
-/// A step may wait for the log while handlers change the cursor of a projection. So those moves are planned when they are logged.
+/// The changes that a step will make. While a step waits to be logged, handlers may change a projection's cursor, so
+/// changes to cursors are computed only when they are logged.
 enum Plan {
     Moves(Box<Moves>),
     /// A projection has taken a batch.
     Advance(Delivered),
-    /// This program lacks the projection.
+    /// This program doesn't have the projection.
     Abandon,
 }
 
@@ -58,7 +59,8 @@ impl Step {
     }
 }
 
-/// Logs the first of these steps and removes it, or returns `false`. Successes of projections that follow each other share an entry.
+/// Logs the first of these steps and removes it, or returns `false`. Consecutive successes of projections share one
+/// entry.
 pub(super) fn log_first(
     steps: &mut VecDeque<Step>,
     partition: &Partition,
@@ -126,7 +128,7 @@ fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
     Moves { rewritten: vec![(Tray::Inbox, effect.number, letter)], ..Moves::default() }
 }
 
-/// Counts an attempt before it runs. Its pause applies if no outcome is ever logged.
+/// Counts an attempt before it runs. The retry delay that is stored here applies if no outcome is ever logged.
 pub(super) fn of_beginning(partition: &Partition, kind: &EffectKind, effect: &Effect) -> Moves {
     let attempts = effect.progress.attempts + 1;
     let pause = kind.policy.pause(attempts, Duration::ZERO, None, random_u64()).unwrap_or_default();
@@ -134,7 +136,7 @@ pub(super) fn of_beginning(partition: &Partition, kind: &EffectKind, effect: &Ef
     rewriting(effect, &Progress { attempts, not_before, ..effect.progress.clone() })
 }
 
-/// Takes back the count of an attempt that has not run.
+/// Undoes the count for an attempt that has not run.
 pub(super) fn of_false_start(partition: &Partition, before: &Effect) -> Step {
     Step::pausing(before, &before.progress, after(partition.unix(), LEASE_CHECK_EVERY))
 }
@@ -149,7 +151,8 @@ pub(super) fn of_interruption(effect: &Effect) -> Step {
     Step::pausing(effect, &effect.progress, effect.progress.not_before)
 }
 
-/// `kind` is `None` if only the program of a detached attempt has it.
+/// Returns the step for a finished attempt. `kind` is `None` if the attempt was detached, and only the program on its
+/// node has the kind.
 pub(super) fn of_attempt(
     partition: &Partition,
     messages: &MessageStore,
@@ -185,7 +188,7 @@ pub(super) fn of_attempt(
         (Err(EffectError::Failed(error)), Some(kind)) => {
             of_failure(partition, messages, kind, &effect, &error, details.as_deref(), next_pause)
         }
-        // A rejection describes only this attempt (O18).
+        // A rejection describes only this attempt, and an earlier attempt may have acted (O18).
         (Err(EffectError::Rejected(why)), Some(kind)) if before.progress.may_have_run() => {
             giving_up(partition, messages, kind, &effect, &EffectError::RejectedInDoubt(why), None)
         }
@@ -242,7 +245,8 @@ fn of_failure(
     )
 }
 
-/// The last attempt was interrupted, or a deploy has lowered the limit.
+/// Returns the step for an effect with no attempts left, because its last attempt was interrupted or a deploy has
+/// lowered the limit.
 pub(super) fn of_exhaustion(
     partition: &Partition,
     messages: &MessageStore,
@@ -283,7 +287,8 @@ pub(super) fn of_unknown_kind(partition: &Partition, messages: &MessageStore, ef
     of_refusal(partition, messages, effect, why)
 }
 
-/// An effect that this program cannot run waits for a deploy, as an unknown message does. That is no attempt.
+/// Returns the step for an effect that this program can't run. Like a message of an unknown type, it waits for a
+/// deploy. The wait doesn't count as an attempt.
 fn of_refusal(partition: &Partition, messages: &MessageStore, effect: &Effect, error: String) -> Step {
     let now = partition.unix();
     let waited = between(messages.shared.effects().handle_refused(now, effect.number), now);
@@ -293,7 +298,7 @@ fn of_refusal(partition: &Partition, messages: &MessageStore, effect: &Effect, e
 
     let Letter { from: entity, name, .. } = effect.letter();
     tracing::warn!(?entity, effect = name, error, "effect cannot run, it waits for a deploy");
-    // This pause is not stored, because the next primary may have the deploy.
+    // This delay is not stored, because the next primary may already run the new version.
     let pause = waited.clamp(EffectPolicy::DEFAULT.first_pause, EffectPolicy::DEFAULT.longest_pause);
     Step::pausing(effect, &Progress { error, ..effect.progress.clone() }, after(now, pause))
 }
@@ -321,7 +326,7 @@ fn giving_up(
     answering(partition, effect, answer.as_ref())
 }
 
-/// One entry replaces the effect by its result. Otherwise a failover leaves no result, or two (O14).
+/// Replaces the effect with its result in one entry. With two entries, a failover could leave no result, or two (O14).
 fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> Step {
     let mut moves = Moves { removed: [(Tray::Inbox, effect.number)].into(), ..Moves::default() };
     if !effect.drops_result
@@ -330,7 +335,7 @@ fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> 
         let letter = effect.letter();
         let name = &format!("{}{RESULT_SUFFIX}", letter.name);
         let message = MessageId::of(name).in_encoding(Encoding::Named);
-        // It has no sender, so it becomes a dead letter if the entity rejects it.
+        // The result has no sender, so it becomes a dead letter if the entity rejects it.
         let id = id_of(letter.to);
         let result =
             Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, id, ..letter };
@@ -339,7 +344,8 @@ fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> 
     Step::ending(effect.number, moves)
 }
 
-/// Without room for a dead letter, it stays a failing effect. So does a projection, whose later changes would be lost with it.
+/// Turns the effect into a dead letter. If there is no capacity for one, it remains a failing effect. So does a
+/// projection, whose later changes would otherwise be lost.
 fn burying(partition: &Partition, effect: &Effect, error: String) -> Step {
     if !is_projection(effect.letter().name)
         && let Some(moves) = retries::burying(partition, effect.number, &effect.letter(), &error)

@@ -1,11 +1,11 @@
-//! One partition's requests for its node's permits to run a kind of effect.
+//! One partition's queue for the node-wide permits that are needed to run one kind of effect.
 //!
 //! ```text
 //!  a tenant has a ready effect ─▶ a permit of its rank ─▶ one of its kind ─▶ one of the declared limit ─▶ attempt
 //! ```
 //!
-//! Each tenant asks for one effect of each rank, and the limits decide whose turn it is. So neither a tenant nor a partition with
-//! many effects starves the others.
+//! Each tenant requests permits for one effect of each rank, and the limits decide whose turn it is. So neither a
+//! tenant nor a partition with many effects can starve the others.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,12 +26,12 @@ pub(super) struct Queue {
     lines: [VecDeque<(Tenant, Permits)>; Rank::ALL.len()],
 }
 
-/// The permits of one attempt, in the order in which it asks for them.
+/// The permits of one attempt, in the order in which they are requested.
 #[derive(Default)]
 pub(super) struct Permits {
     of_rank: Option<Permit>,
     of_kind: Option<Permit>,
-    /// Set if its kind names a declared limit.
+    /// Set if the effect's kind uses a declared concurrency limit.
     pub(crate) declared: Option<Permit>,
 }
 
@@ -62,8 +62,8 @@ impl Queue {
         Self::new(kinds, split_id(effect.from).unwrap_or_default().0, effect.name)
     }
 
-    /// Waits until an effect of this rank has its permits. It has no turn if this program has no such effect. `index` is that
-    /// of the kind in the ledger.
+    /// Waits until an effect of this rank has its permits. The returned turn is `None` if this program doesn't have the
+    /// effect. `index` is the kind's index in the ledger.
     pub(super) fn poll_turn(
         &mut self,
         ledger: &mut Ledger,
@@ -78,10 +78,11 @@ impl Queue {
         line.extend(ledger.take_new_tenants(index, rank).map(|tenant| (tenant, Permits::default())));
 
         let mut place = 0;
-        // No further tenant could get a permit of the rank, so each event polls only these.
+        // Only the first `concurrency` tenants can get a permit of this rank, so only those are polled.
         while place < line.len().min(policy.concurrency.into()) {
             let (tenant, permits) = &mut line[place];
-            // A tenant asks only if it has an effect. That may change during the wait, so the ledger picks it afterwards.
+            // A tenant requests permits only if it has a ready effect. That may change during the wait, so the ledger
+            // picks the effect afterwards.
             let may_ask =
                 permits.of_rank.is_some() || ledger.next_turn(index, rank, tenant, &policy).is_some();
             if may_ask
@@ -102,7 +103,8 @@ impl Queue {
         Poll::Pending
     }
 
-    /// A limit grants a permit to a waiting request even if nobody polls that any more.
+    /// Withdraws all requests for permits. A limit grants a permit to a waiting request even if nobody polls the
+    /// request any more.
     pub(super) fn stop_asking(&mut self) {
         let asking = self.policy().concurrency.into();
         for (_, permits) in self.lines.iter_mut().flat_map(|line| line.iter_mut().take(asking)) {
@@ -110,7 +112,7 @@ impl Queue {
         }
     }
 
-    /// The declared limit that its kind names.
+    /// The declared concurrency limit that the effect's kind uses.
     pub(super) fn limit<'a>(&self, limits: &'a Limits) -> Option<&'a Arc<DeclaredLimit>> {
         limits.named(self.kind()?.policy.limit?)
     }
@@ -136,7 +138,8 @@ impl Permits {
         let request = |sort| Request { tenant: tenant.clone(), depth: 0, work: Work::New, sort };
         let of_rank = self.of_rank.get_or_insert_with(|| {
             let permits = &kind.rank_permits[rank as usize];
-            // A tenant that waits for its own part of the declared limit would otherwise collect all permits of the kind.
+            // Apply the declared limit's per-tenant size here too. Otherwise a tenant that is waiting for its share of
+            // the declared limit would collect all permits of the kind.
             if let Some(limit) = limit {
                 permits.resize(Size { per_tenant: limit.permits.size().per_tenant, ..permits.size() });
             }

@@ -1,4 +1,5 @@
-//! Runs the [effects](tumen_core::entities::effects) of a partition. They need no activation and no place of a handler.
+//! Runs the [effects](tumen_core::entities::effects) of a partition. An effect doesn't activate its entity, and doesn't
+//! count against the limit on concurrent handlers.
 //!
 //! ```text
 //!  its turn ─ permits ─▶ logged ─ quorum ─▶ attempt ─┬─ result or final error ─▶ one entry replaces it by a letter to its entity
@@ -35,7 +36,7 @@ use crate::task;
 
 /// Number of effects that begin or are cancelled before the worker handles messages again.
 const STEPS_AT_ONCE: usize = 256;
-/// Interval at which waiting effects check whether an operator has released them.
+/// Interval at which paused effects check whether an operator has resumed them.
 const RELEASE_CHECK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
@@ -48,16 +49,17 @@ pub(crate) struct Effects {
     /// For each attempt in these two sets, the signal of its cancellation.
     cancel_signals: BTreeMap<Number, StopSignal>,
     detached: Detached,
-    /// An outcome waits here while the log refuses it. Its effect counts as running, so that it gets no second one.
+    /// Outcomes wait here while the log rejects them. Their effects count as running, so that they get no second
+    /// outcome.
     unlogged: VecDeque<Step>,
-    /// True if effects are ready, and the host or the log keeps them from beginning.
+    /// True if effects are ready, but the host or the log prevents them from starting.
     is_blocked: bool,
     /// Stops that wait until no effect runs.
     awaited_by: Vec<Arc<oneshot::Sender<()>>>,
 }
 
 impl Effects {
-    /// `messages` has just loaded its letters.
+    /// Creates the runner. `messages` must have just been loaded.
     pub(crate) fn new(messages: &MessageStore) -> Self {
         Self { detached: Detached::inherit(messages), ..Self::default() }
     }
@@ -81,7 +83,7 @@ impl Effects {
         may_begin: bool,
     ) {
         let has_work = self.follow_ledger(partition, messages);
-        // While the log refuses results, further effects would only add results that a failover loses.
+        // While the log rejects results, further effects would only produce more results that a failover would lose.
         self.is_blocked = has_work && (!may_begin || !self.unlogged.is_empty());
         if self.is_blocked || !has_work {
             return self.queues.iter_mut().for_each(Queue::stop_asking);
@@ -100,7 +102,8 @@ impl Effects {
         }
     }
 
-    /// Adds the queues of new kinds, and ends pauses. Returns whether an effect may be ready.
+    /// Adds queues for new kinds, and resumes effects whose retry delay is over. Returns whether an effect may be
+    /// ready.
     fn follow_ledger(&mut self, partition: &Partition, messages: &MessageStore) -> bool {
         let mut ledger = messages.shared.effects();
         while let Some((entity_kind, name)) = ledger.kind(self.queues.len()) {
@@ -142,7 +145,7 @@ impl Effects {
                 queue.poll_turn(&mut messages.shared.effects(), kind, rank, limits, &alarm.context());
             let Poll::Ready((effect, turn)) = polled else { return };
 
-            // Such an attempt would prolong the node's stop, or be cut off by it.
+            // An attempt that finishes in place would prolong the node's shutdown, or be aborted by it.
             let is_too_late =
                 queue.policy().finishes_in_place && partition.records.kinds().per_node.in_place.is_stopping();
             if is_too_late || effect.is_claimed() || suspects.holds_letter(&effect.letter()) {
@@ -171,7 +174,8 @@ impl Effects {
         }
 
         let reader = cursors::reader_of(partition, &effect);
-        // With this mark a restore asks before it drops letters, even if none waits at that moment.
+        // This mark makes a restore require confirmation before it drops messages, even if none is waiting at that
+        // moment.
         let needs_mark = !messages.marks().has_sent;
         let is_counted =
             needs_mark || reader.as_ref().is_none_or(|it| cursors::needs_count(&effect, &it.cursor));
@@ -217,7 +221,7 @@ impl Effects {
             alarm.wake();
         }
 
-        // A result that is not logged returns above, so a stop waits for it too (O16).
+        // The function returns early while a result is unlogged, so a stop also waits for results to be logged (O16).
         if !self.are_running() {
             self.awaited_by.clear();
         }
@@ -246,7 +250,8 @@ impl Effects {
         self.unlogged.extend(outcome::of_attempt(partition, messages, Some(&*turn.kind), &effect, end));
     }
 
-    /// The partition leaves. Its attempts that finish in place continue, if every later primary will wait for them (O21).
+    /// Called when the partition leaves this node. Attempts that finish in place keep running, provided that every
+    /// later primary will wait for them (O21).
     fn detach(&mut self, partition: &Partition, messages: &mut MessageStore) {
         let may_detach =
             !partition.watched.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
@@ -265,7 +270,7 @@ impl Effects {
         }
     }
 
-    /// Keeps `done` until the running effects have ended and are logged.
+    /// Keeps `done` alive until the running effects have finished and are logged.
     pub(crate) fn finish(&mut self, done: &Arc<oneshot::Sender<()>>) {
         if self.are_running() {
             self.awaited_by.push(Arc::clone(done));
@@ -276,7 +281,8 @@ impl Effects {
         !self.running.is_empty() || !self.detachable.is_empty() || !self.unlogged.is_empty()
     }
 
-    /// True if effects only wait for the host's permission, so that nothing else raises the alarm for them.
+    /// Returns true if effects are waiting only for the host's permission. Nothing else would trigger the alarm for
+    /// them.
     pub(crate) fn are_due(&self) -> bool {
         self.is_blocked && self.unlogged.is_empty()
     }

@@ -1,4 +1,4 @@
-//! The handlers of a partition between their admission and the log.
+//! Tracks a partition's handlers from their admission until their results are logged.
 
 use std::task::{Context, Poll, ready};
 
@@ -22,7 +22,8 @@ use crate::entities::partition::Partition;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::records::Records;
 
-/// Number of messages whose handlers share a lock of the replica. The limits of log and sessions can be exceeded by as many.
+/// Number of messages whose handlers share one acquisition of the replica's lock. The limits on the log and on client
+/// sessions can be exceeded by this many.
 pub(crate) const BATCH_LEN: usize = 64;
 
 pub(crate) struct HandlerBatch {
@@ -36,7 +37,7 @@ pub(crate) struct HandlerBatch {
 
 type Handler = BoxFuture<'static, (Running, HandlerResult)>;
 
-/// Identifies a handler when it ends.
+/// Identifies a running handler, so that its result can be matched to it.
 pub(crate) struct Running {
     pub(crate) place: ActivationPlace,
     pub(crate) lane: Lane,
@@ -47,19 +48,20 @@ pub(crate) struct Admitted {
     pub(crate) trigger: Trigger,
 }
 
-/// A handler that has ended and is not logged yet.
+/// A handler that has finished, but is not logged yet.
 pub(crate) struct Ended {
     pub(crate) place: ActivationPlace,
     pub(crate) request: Option<EndedCall>,
     pub(crate) changes: Changes,
     pub(crate) record: Option<EntityRecord>,
-    /// The letters that the handler adds and removes.
+    /// The sent messages that the handler adds and removes.
     pub(crate) moves: Option<Box<Moves>>,
     pub(crate) entity: Option<Object>,
     pub(crate) has_failed: bool,
-    /// The reason if its changes, or those of a reminder that failed, are not in the log.
+    /// Why the handler's changes were not logged, or why a reminder failed.
     pub(crate) refusal: Option<CallError>,
-    /// False if the entity's next timer has to wait for the alarm. A timer that always sets the next one would never end.
+    /// False if the entity's next timer has to wait for the alarm. Otherwise a timer that always sets another timer
+    /// would loop forever.
     pub(crate) allows_timers: bool,
 }
 
@@ -79,7 +81,7 @@ impl HandlerBatch {
         }
     }
 
-    /// Number of handlers that wait.
+    /// Number of handlers that have started and are waiting for something.
     pub(crate) fn running_len(&self) -> usize {
         self.running.len()
     }
@@ -122,12 +124,14 @@ impl HandlerBatch {
         has_work
     }
 
-    /// Begins a log entry. The table doesn't have the batch's earlier entries yet, so they share one count of its room.
+    /// Begins a log entry. The table doesn't have the batch's earlier entries yet, so the entries share one byte
+    /// budget.
     pub(crate) fn begin_entry<'a>(&'a mut self, records: &'a Records) -> Transaction<'a> {
         records.begin_entry(&mut self.room)
     }
 
-    /// Takes out the admitted calls. Those that the log answers, such as repetitions, leave their entities free.
+    /// Takes the admitted calls. If the log can respond to a call directly, as for a duplicate, the call's entity
+    /// becomes free again.
     pub(crate) fn take_admitted(&mut self, partition: &Partition, active: &mut Activations) -> Vec<Admitted> {
         if self.admitted.is_empty() {
             return Vec::new();
@@ -148,7 +152,7 @@ impl HandlerBatch {
         admitted
     }
 
-    /// Logs the handlers that have ended, and takes them out.
+    /// Logs the handlers that have finished, and returns them.
     pub(crate) fn log_ended(
         &mut self,
         partition: &Partition,
@@ -176,7 +180,8 @@ impl HandlerBatch {
                     let entry = MessageEntry { answer, changes, moves: *moves, receiver: id, keys: None };
                     let logged = messages.log(&mut log, entry);
                     if let (Err(why), Some(Cause::Letter(letter))) = (&logged, running) {
-                        // Without this pause the letter would begin again at once, and the log would refuse it again.
+                        // Without this delay, the message would start again immediately, and the log would reject it
+                        // again.
                         messages.inboxes.handle_failed(
                             partition.now.messages,
                             id,
@@ -204,7 +209,7 @@ impl HandlerBatch {
         }
     }
 
-    /// Gives up the calls that are not logged, so that the next worker of this epoch runs them again.
+    /// Abandons the calls that are not logged yet, so that the next worker in this epoch runs them again.
     pub(crate) fn abandon(&self, partition: &Partition, active: &Activations) {
         let mut log = partition.lock_log();
         for place in active.places() {

@@ -1,5 +1,6 @@
-//! Limits the handlers that wait at the same time. Each kind of entity has a lane for each sort of work, so that slow handlers
-//! delay only their own lane.
+//! Limits the number of handlers that are in progress concurrently. Each kind of entity has a separate limit, called a
+//! *lane*, for each type of work (calls, sent messages, reminders, timers). Slow handlers therefore delay only their
+//! own lane.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -10,9 +11,9 @@ use crate::overload::threads::Threads;
 
 /// Number of calls to one kind that can run in a partition. Calls to further entities return `Overloaded`.
 const CALLS_MAX: usize = 2048;
-/// The same for each other sort of work. Further ones begin later.
+/// The limit for each other type of work. Further handlers start later.
 const OTHERS_MAX: usize = 1024;
-/// Number of calls in a partition that can wait for a thread. Its mailbox would hold as many.
+/// Number of calls in a partition that can wait for a thread. This equals the capacity of the partition's mailbox.
 pub(crate) const WAITING_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +21,7 @@ pub(crate) enum Work {
     Call,
     Letter,
     Reminder,
-    /// Also hooks.
+    /// Timers and lifecycle hooks.
     Timer,
 }
 
@@ -33,14 +34,15 @@ pub(crate) struct Lane {
 #[derive(Default)]
 pub(crate) struct Lanes {
     loads: SortedMap<Lane, Load>,
-    /// Number of handlers in all lanes. It spares most checks the lookup.
+    /// Number of handlers in all lanes. It lets most checks skip the lookup.
     running: usize,
 }
 
 #[derive(Default)]
 struct Load {
     running: usize,
-    /// Entities that wait for room, in order. Each has a letter or an activation, whose limits bound this queue.
+    /// Entities that are waiting for capacity in the lane, in order. Each has a sent message or an activation, and the
+    /// limits on those bound this queue.
     parked: VecDeque<Arc<str>>,
     parked_ids: BTreeSet<Arc<str>>,
 }
@@ -63,7 +65,8 @@ impl Lanes {
             && self.loads.get(&Lane { kind, work }).is_some_and(|load| load.running >= limit)
     }
 
-    /// Returns whether a call may begin. While the threads are full, calls wait here that would otherwise wait in the mailbox.
+    /// Returns whether a call may start. While the threads are saturated, calls that would otherwise wait in the
+    /// mailbox wait here, so the limit is higher.
     #[inline]
     pub(crate) fn admits_call(&self, kind: &'static str, threads: &Threads) -> bool {
         !self.is_full(kind, Work::Call) || (threads.are_full() && self.running < WAITING_MAX)
@@ -75,7 +78,7 @@ impl Lanes {
         self.running + calls > CALLS_MAX
     }
 
-    /// The kinds that can begin no reminder.
+    /// The kinds whose reminder lane is full.
     pub(crate) fn crowded_kinds(&self) -> Vec<&'static str> {
         let lanes = self
             .loads
@@ -84,7 +87,7 @@ impl Lanes {
         lanes.map(|lane| lane.kind).collect()
     }
 
-    /// Returns whether the lane is full. [`Self::release`] then names this entity later.
+    /// Parks the entity and returns true if the lane is full. [`Self::release`] resumes the entity later.
     #[inline]
     pub(crate) fn park_if_full(&mut self, kind: &'static str, work: Work, id: &Arc<str>) -> bool {
         let is_full = self.is_full(kind, work);
@@ -97,7 +100,7 @@ impl Lanes {
         is_full
     }
 
-    /// Takes out as many parked entities as their lanes have room for.
+    /// Resumes as many parked entities as their lanes have capacity for.
     pub(crate) fn release(&mut self, mut resume: impl FnMut(Work, &str)) {
         for (lane, load) in &mut self.loads {
             let count = OTHERS_MAX.saturating_sub(load.running).min(load.parked.len());

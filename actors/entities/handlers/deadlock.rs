@@ -1,12 +1,13 @@
-//! Finds entities that wait for each other although no single call chain has a cycle.
+//! Detects deadlocks among entities that wait for each other, in cases where no single call chain contains a cycle.
 //!
 //! ```text
 //!  client 1 ─▶ A ─▶ queue of B        The call in B's queue asks who waits for A, and finds B.
 //!  client 2 ─▶ B ─▶ queue of A
 //! ```
 //!
-//! A cycle closes when a call enters a queue, so one search for each queued call finds every cycle. The search follows
-//! queued calls only. Their callers certainly still wait, which is not so for a call whose reply is on its way.
+//! A cycle forms when a call enters a queue, so one search for each queued call finds every cycle. The search follows
+//! only queued calls, because their callers are certainly still waiting. That isn't true of a call whose reply is in
+//! flight.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::codec;
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 
-/// Maximum number of entities that one search asks. Each costs a request. A cycle beyond them ends with a timeout.
+/// Maximum number of entities that one search queries, with one request each. A larger cycle is broken by a timeout.
 const ASKED_MAX: usize = 256;
 /// Time that a call waits in a queue before the search begins. Most calls have left the queue by then.
 const SEARCH_AFTER: Duration = Duration::from_millis(10);
@@ -54,7 +55,8 @@ pub(super) async fn search(router: &Router, target: &ActorLabel, callers: &CallC
     None
 }
 
-/// The chains of the calls in an entity's queue. `None`: the actor is no entity, or its primary did not answer.
+/// Fetches the call chains of the calls in an entity's queue. Returns `None` if the actor is not an entity, or its
+/// primary did not respond.
 async fn waiters(router: &Router, actor: &str) -> Option<Vec<Vec<ActorLabel>>> {
     let (_, key) = split_id(actor)?;
     let id = Bytes::copy_from_slice(actor.as_bytes());

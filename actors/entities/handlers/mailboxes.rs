@@ -42,7 +42,7 @@ impl Mailboxes {
         Self { waiting, queued_count: 0, searches: FuturesUnordered::new() }
     }
 
-    /// This many messages have left the mailbox.
+    /// Records that `count` messages have left the worker's mailbox.
     pub(crate) fn handle_received(&self, count: usize) {
         self.waiting.fetch_sub(count, Ordering::Relaxed);
     }
@@ -117,14 +117,15 @@ impl Mailboxes {
     }
 }
 
-/// Counts a call for its entity instead of its partition, so that a slow entity leaves room for its neighbours.
+/// Charges a call's bytes to its entity instead of its partition, so that a slow entity doesn't use up the capacity of
+/// the other entities.
 fn find_room(partition: &Partition, activation: &Activation, delivery: &mut Delivery) -> bool {
     delivery.charge = None;
     if !delivery.needs_room(activation.queue.len()) {
         return true;
     }
 
-    // Only the queued calls hold the count, so an entity without a queue needs no memory for it.
+    // Only the queued calls refer to the entity's counter, so an entity without a queue needs no memory for one.
     let last = activation.queue.iter().rev().find_map(|call| call.delivery.charge.as_ref());
     let load = last.map(|charge| Arc::clone(&charge.load)).unwrap_or_default();
     delivery.take_room(&load, partition.watched.overseer().queue_budget())

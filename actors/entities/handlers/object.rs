@@ -1,4 +1,5 @@
-//! An entity's object in memory. A panic of its destructor doesn't reach the other entities of its partition.
+//! Wraps an entity's in-memory object, so that a panic in its destructor doesn't affect the other entities of the
+//! partition.
 
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -6,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use crate::calls::worker::panic_text;
 use crate::entities::kind::LiveEntity;
 
-/// It is `None` only while it is dropped.
+/// The `Option` is `None` only during the drop.
 pub(crate) struct Object(Option<Box<dyn LiveEntity>>);
 
 impl Object {

@@ -1,4 +1,4 @@
-//! One run of an entity's handler. It changes the stored entity completely or not at all.
+//! Runs one handler of an entity as a transaction: the stored entity changes completely or not at all.
 //!
 //! ```text
 //!  load, activate ─▶ handler ─┬─ Ok ───────────────────▶ encode ─▶ new record, if it differs
@@ -41,7 +41,7 @@ use crate::trace::{self, Step};
 /// The entity for which a handler runs.
 pub(crate) enum Instance {
     Live(Object),
-    /// Boxed, because each handler's future would otherwise have room for it.
+    /// Boxed, to keep every handler's future small.
     NotLoaded(Box<EntityScope>),
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct Update {
     pub(crate) record: EntityRecord,
     /// See [`EncodedState::items`].
     pub(crate) items: Vec<ItemChanges>,
-    /// The messages that it has sent.
+    /// The messages that the handler has sent.
     pub(crate) letters: Vec<(Tray, Bytes)>,
     pub(crate) indexes: Option<Box<IndexChanges>>,
 }
@@ -102,7 +102,7 @@ impl HandlerRun {
         );
         let span = handler.span().clone();
 
-        // The overseer catches the panics of polls. This is for the destructors of an interrupted handler.
+        // The watchdog catches panics during polls. This catches panics in the destructors of an interrupted handler.
         let ended = AssertUnwindSafe(handler).catch_unwind().await;
         let mut result = ended
             .unwrap_or_else(|panic| {
@@ -127,7 +127,7 @@ impl HandlerRun {
         instance.scope().outgoing.origins = stored.as_ref().and_then(origin::collection_of);
         let is_reminder = matches!(trigger, Trigger::Reminder(_));
         if let Some(stored) = stored.as_ref().filter(|_| is_reminder) {
-            // Boxed, because each handler's future would otherwise have room for it.
+            // Boxed, to keep every handler's future small.
             Box::pin(instance.scope().load_origin(stored)).await.map_err(CallError::from)?;
         }
 
@@ -156,7 +156,8 @@ impl HandlerRun {
             }
         };
 
-        // The handler takes the object only at its first poll, so a call that is refused before that costs no activation.
+        // The handler takes the object only at its first poll, so a call that is shed before then doesn't cause another
+        // activation.
         let mut unused = Some(entity);
         let ended = {
             let handler = pin!(handle(oversight, &mut unused, stored, trigger));
@@ -207,7 +208,7 @@ async fn handle(
     let is_last = matches!(trigger, Trigger::Deactivate);
     entity.scope().has_handler_begun = false;
     entity.scope().has_rejected = false;
-    // Without the tasks of its `on_activate` an object is incomplete, so a failure drops it.
+    // An object is incomplete without the tasks that its `on_activate` has spawned, so a failure must drop the object.
     let needs_success = entity.scope().spawner.has_staged();
 
     let reply = entity.handle(trigger).await;
@@ -258,7 +259,7 @@ async fn handle(
     if let Some(Update { record, indexes, .. }) = &mut update
         && !oversight.kind.indexes.is_empty()
     {
-        // Boxed, because the future of a handler without indexes would otherwise have room for it.
+        // Boxed, to keep the future small for handlers without indexes.
         *indexes =
             Box::pin(IndexChanges::of_handler(oversight, entity.scope(), stored.as_ref(), record)).await?;
     }
@@ -267,7 +268,8 @@ async fn handle(
     Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending, outside: Outside::Nothing })
 }
 
-/// Runs a handler on another object and drops the result, as a primary does that fails before its entry is replicated.
+/// For tests: runs a handler on a separate object and discards the result. This imitates a primary that fails before
+/// its entry is replicated.
 async fn run_in_vain(kind: &EntityKind, scope: EntityScope, stored: Option<EntityRecord>, trigger: Trigger) {
     if let Ok(mut entity) = kind.code.load(Box::new(scope), stored).await
         && entity.handle(Trigger::Activate).await.is_ok()
@@ -332,7 +334,8 @@ fn next_update(
         kind.counters.events.fetch_add(events.len() as u64, Ordering::Relaxed);
         items.push(change);
     }
-    // The state has no handles for these, and the log entry deletes each collection that the record lacks.
+    // The state has no handles for these internal collections. List them anyway, because the log entry deletes every
+    // collection that the record doesn't list.
     for collection in [outgoing.incarnation, origins].into_iter().flatten() {
         if let Err(at) = collections.binary_search(&collection) {
             collections.insert(at, collection);

@@ -1,4 +1,4 @@
-//! The [linked tasks](crate::tasks) of an active entity, and the pauses after their failures.
+//! The [linked tasks](crate::tasks) of an active entity, and the backoff after they fail.
 
 use crate::clock::random_u64;
 use crate::entities::handlers::activations::Activation;
@@ -10,17 +10,17 @@ use std::task::{Wake, Waker};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Shortest interval at which an entity is checked for the end of its tasks.
+/// Minimum interval between checks of whether an entity's tasks have finished.
 const CHECK_AFTER_MIN: Duration = Duration::from_secs(1);
 
-/// The ids of the entities whose tasks have news.
+/// The ids of the entities whose tasks have sent a message or exited.
 pub(crate) type Woken = Arc<Mutex<Vec<Arc<str>>>>;
 
-/// The tasks of an active entity. They end when this is dropped.
+/// The tasks of an active entity. Dropping this aborts them.
 pub(crate) struct EntityTasks {
     pub(crate) tasks: Tasks,
     pub(crate) waker: Waker,
-    /// Number of their messages since other messages had a turn.
+    /// Number of consecutive messages from tasks since other messages last had a turn.
     pub(crate) in_row: usize,
     /// Number of restarts in a row.
     pub(crate) failures: u32,
@@ -55,7 +55,8 @@ impl Activation {
         self.tasks.as_ref()?.restart_at
     }
 
-    /// An operator restarts the entity. That continues at its next turn, because a handler may still run.
+    /// Handles an operator's restart of the entity. The restart completes at the entity's next turn, because a handler
+    /// may still be running.
     pub(crate) fn interrupt_tasks(&mut self) {
         if let Some(linked) = self.tasks.as_mut().filter(|it| it.tasks.is_in_use() || it.restart_at.is_some())
         {
@@ -77,7 +78,7 @@ impl EntityTasks {
         if !self.tasks.has_news() {
             return None;
         }
-        // A task that sends without a pause would otherwise starve the entity's calls and letters.
+        // Yield, because a task that sends continuously would otherwise starve the entity's calls and sent messages.
         if self.in_row == NEWS_AT_ONCE {
             self.in_row = 0;
             self.waker.wake_by_ref();

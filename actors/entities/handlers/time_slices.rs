@@ -1,22 +1,25 @@
-//! Shares the time of one entity between its calls, its letters, and its reminders and timers. Turns are measured in time,
-//! because one quick call after each slow letter would let the other calls run into their deadlines.
+//! Shares one entity's time fairly between calls, sent messages, and reminders and timers. Turns are measured in time
+//! and not in messages. If each slow sent message were followed by just one fast call, the other calls would miss their
+//! deadlines.
 
 use tokio::time::Instant;
 
 use super::concurrency::Work;
 
-/// The least time that a call counts, in microseconds.
+/// Minimum time that is charged for a call, in microseconds.
 const CALL_MICROS: i64 = 1000;
-/// The same for other handlers. Eight quick letters pass for each call, because senders don't slow down as callers do.
+/// Minimum time that is charged for other handlers. Eight fast sent messages run for each call, because senders don't
+/// wait for a reply and so don't slow down as callers do.
 const OTHER_MICROS: i64 = CALL_MICROS / 8;
-/// Longest turn that letters get for a slow call, in microseconds. The calls behind it have deadlines.
+/// Longest turn that sent messages get to make up for a slow call, in microseconds. It is limited because the queued
+/// calls have deadlines.
 const LETTERS_TURN_MICROS: i64 = 1_000_000;
 
 pub(crate) struct TimeSlices {
-    /// The handler that is not counted yet.
+    /// The type of the last handler, whose time is not charged yet.
     last: Option<Work>,
     began_at: Instant,
-    /// Microseconds that letters have had more than calls, while both waited.
+    /// How many more microseconds sent messages have had than calls, while both were waiting.
     letters_lead: i64,
     /// Microseconds that messages get before the next reminder or timer.
     timers_lead: i64,
@@ -32,7 +35,8 @@ impl TimeSlices {
         self.began_at = now;
     }
 
-    /// The entity is free. Time for which nothing else waited is forgotten.
+    /// Charges the last handler's time once the entity is free. Time during which nothing else was waiting is not
+    /// charged.
     #[inline]
     pub(crate) fn settle(&mut self, now: Instant, has_call: bool, has_letter: bool) {
         let last = self.last.take();
@@ -50,7 +54,7 @@ impl TimeSlices {
         let micros = micros.max(if work == Work::Call { CALL_MICROS } else { OTHER_MICROS });
         self.timers_lead = (self.timers_lead - micros).max(0);
         match work {
-            // Calls also run out of turn, while letters wait for the log. That adds up to no debt.
+            // Calls also run out of turn while sent messages are waiting for the log. Such calls don't accumulate debt.
             Work::Call => self.letters_lead = (self.letters_lead.max(0) - micros).max(-LETTERS_TURN_MICROS),
             Work::Letter => self.letters_lead += micros,
             Work::Reminder | Work::Timer => self.timers_lead = micros,

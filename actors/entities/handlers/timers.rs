@@ -1,4 +1,5 @@
-//! Rolls the timers of an entity back with a handler that fails. They outlive the object, which a rollback may drop.
+//! Rolls back an entity's timers when a handler fails. The timers are kept separately, because a rollback may drop the
+//! entity's object.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ impl TimerCheckpoint {
         self.timers.as_ref()?.next_due()
     }
 
-    /// A handler begins, with this object or with one that it loads.
+    /// Takes the checkpoint before a handler starts. `entity` is `None` if the handler has to load the object first.
     pub(crate) fn begin(&mut self, entity: Option<&dyn LiveEntity>, is_firing: bool) {
         if let Some(entity) = entity {
             self.timers = entity.timers();
@@ -37,22 +38,24 @@ impl TimerCheckpoint {
         self.is_firing = is_firing;
     }
 
-    /// The runtime has dropped the handler, so its timer stays due.
+    /// Called when the runtime has dropped the handler. The timer that was firing stays due.
     pub(crate) const fn abandon(&mut self) {
         self.is_firing = false;
     }
 
-    /// The handler's changes are stored.
+    /// Discards the checkpoint once the handler's changes are stored.
     pub(crate) fn commit(&mut self) {
         self.timers = None;
     }
 
-    /// The handler failed, or its changes were refused. A timer that fired counts as fired. Returns the object if it stays.
+    /// Restores the timers after the handler has failed or its changes were rejected. A timer that has fired stays
+    /// fired. Returns the object if it can be kept.
     pub(crate) fn roll_back(&mut self, entity: Option<Object>) -> Option<Object> {
         if self.is_firing {
             self.timers = self.timers.take().and_then(EntityTimers::after_firing);
         }
-        // Without the timers of its `on_activate` an object is incomplete, so it is activated again.
+        // An object is incomplete without the timers that its `on_activate` has set, so it is dropped and activated
+        // again.
         let mut entity = entity.filter(|entity| !self.is_activating || entity.next_timer().is_none())?;
         entity.replace_timers(self.timers.take());
         Some(entity)

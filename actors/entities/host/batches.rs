@@ -1,4 +1,4 @@
-//! Begins and logs handlers in batches, so that the replica is locked once before them and once after them.
+//! Starts and logs handlers in batches, so that the replica is locked only once before a batch and once after it.
 //!
 //! ```text
 //!  `admitted` ─ lock: is it a repetition? ─▶ handlers ─▶ `ended` ─ lock: log changes and replies ─▶ what each entity does next
@@ -35,7 +35,7 @@ use crate::entities::scope::outgoing::Outgoing;
 use crate::overload::gate::{Claim, Gate};
 
 impl EntityHost {
-    /// Adds a call for a free entity to the batch, or answers it.
+    /// Adds a call for a free entity to the batch, or responds to the call directly.
     pub(super) fn admit_call(&mut self, place: ActivationPlace, mut delivery: Delivery) {
         let Some(envelope) = Envelope::decode(&delivery.body) else {
             return delivery.reply(Err(malformed()));
@@ -64,7 +64,7 @@ impl EntityHost {
         self.batch.admit(place, Trigger::Message(message, body));
     }
 
-    /// Runs and logs handlers until all that are left wait.
+    /// Runs and logs handlers until all remaining handlers are waiting for something.
     pub(super) fn run_batch(&mut self) {
         while self.batch.open(&self.partition.records) {
             let mut admitted = self.batch.take_admitted(&self.partition, &mut self.active);
@@ -77,7 +77,7 @@ impl EntityHost {
 
             // An entity stays busy until its entry is logged, because its next handler builds on that record.
             let mut logged = self.batch.log_ended(&self.partition, &self.active, &mut self.messages);
-            // In place, because they are large.
+            // Iterate by reference, because the items are large.
             for ended in &mut logged {
                 let place = ended.place;
                 let allows_timers = ended.allows_timers;
@@ -133,7 +133,7 @@ impl EntityHost {
         }
     }
 
-    /// Returns the gate of a handler that needs a permit, or that may be refused on full threads.
+    /// Returns a gate if the handler needs a permit, or may be shed while the threads are saturated.
     #[inline]
     fn gate(&self, place: ActivationPlace, cause: &Cause, trigger: &Trigger) -> Option<Box<Gate>> {
         let activation = &self.active[place];
@@ -144,7 +144,7 @@ impl EntityHost {
         if let Cause::Call(delivery) = cause { turn.gate(delivery) } else { turn.gate_without_caller(None) }
     }
 
-    /// The same for a timer or a schedule. Hooks need no permit.
+    /// Like `gate`, for a timer or a schedule. Hooks need no permit.
     fn gate_of_timer(&self, activation: &Activation, trigger: &Trigger) -> Option<Box<Gate>> {
         let limits = self.partition.watched.overseer().limits();
         let name = match trigger {
@@ -231,7 +231,7 @@ impl EntityHost {
         let cause = activation.running.take();
         if !activation.awaited_by.is_empty() {
             activation.awaited_by.clear();
-            // The backlog returns to its callers, so that the stop need not wait for it.
+            // Return the queued calls to their callers, so that the stop doesn't have to wait for them.
             while let Some(call) = self.mailboxes.pop(activation) {
                 call.reply(Err(CallError::Fenced { changed: false }));
             }
@@ -268,7 +268,7 @@ impl EntityHost {
     }
 }
 
-/// The stored work for which a handler runs.
+/// Identifies the stored work, a sent message or a reminder, for which a handler runs.
 fn origin_of(cause: &Cause, id: &str, stored: Option<&EntityRecord>) -> Option<Origin> {
     match cause {
         Cause::Letter(letter) => Some(Origin::of_letter(id, Letter::decode(&letter.bytes)?.id?)),

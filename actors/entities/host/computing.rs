@@ -1,5 +1,6 @@
-//! Admission for handlers that compute. They hold up all entities of the partition, so their calls wait in the worker's mailbox,
-//! and not in an entity's queue. The backlog of that mailbox counts only the time for which a handler keeps the thread.
+//! Load shedding for CPU-bound handlers. Such a handler blocks all entities of its partition, so calls pile up in the
+//! worker's mailbox instead of in an entity's queue. The backlog of that mailbox counts only the time for which a
+//! handler occupies the thread.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::calls::delivery::turns::{Turn, TurnEntity};
 use crate::overload::backlog::LONG_FROM;
 
 impl EntityHost {
-    /// Starts the measurements if a batch of `len` messages has taken long. A single call that delays none reads no clock.
+    /// Starts measuring handlers if a batch of `len` messages was slow. For a single call that has delayed no other
+    /// call, the clock isn't read.
     #[inline]
     pub(super) fn notice_long_batch(&mut self, begun_at: Instant, len: usize) {
         let Some(method) = self.last_method.take() else { return };
@@ -47,7 +49,7 @@ impl EntityHost {
         self.read_clocks();
         drop(place);
 
-        // Shorter handlers count as free, because they gain more from batches.
+        // Shorter handlers count as free, because for them batching is worth more than measuring.
         let took = self.partition.now.instant - begun_at;
         let is_long = took >= LONG_FROM;
         self.partition.watched.backlog().record(message, if is_long { took } else { Duration::ZERO });

@@ -59,11 +59,12 @@ impl EntityHost {
         }
 
         self.admit_call(place, delivery);
-        // If the call was refused, only this removes the activation or sets its next check.
+        // If the call was rejected, nothing else would remove the activation or schedule its next check.
         self.advance(place, true);
     }
 
-    /// Lets the processor load the memory of the entities whose handlers are next. One by one, each would wait for its own.
+    /// Prefetches the next entities into the CPU cache. Otherwise each handler would wait for its own cache misses in
+    /// turn.
     pub(crate) fn warm_up<'a>(&self, ids: impl Iterator<Item = &'a [u8]>) {
         let ids: SmallVec<[_; BATCH_LEN]> = ids.collect();
         self.partition.records.read().warm_up_entities(&ids);
@@ -83,7 +84,7 @@ impl EntityHost {
         let kind = Arc::clone(kinds.get(kind)?);
         let per_node = Arc::clone(&kinds.per_node);
 
-        // The table's lock ends with this statement, because the lookup in the caches takes it again.
+        // The table's lock must be released at the end of this statement, because the cache lookup takes it again.
         let found = self.partition.records.read().entity(id);
         let found = match found {
             Lookup::Found(stored) => Some(stored),
@@ -104,7 +105,8 @@ impl EntityHost {
         Ok(self.active.insert(id, kind, per_node, stored, self.partition.now.instant))
     }
 
-    /// The record of an entity has arrived. It was busy meanwhile, so nothing has changed it.
+    /// Handles an entity's record that was read from disk. The entity was marked as busy during the read, so the record
+    /// is still current.
     pub(super) fn handle_loaded(
         &mut self,
         place: ActivationPlace,
@@ -117,7 +119,8 @@ impl EntityHost {
                 self.advance(place, true);
             }
             Err(error) => {
-                // A due reminder would begin the next load at once. Calls cause no pause, or clients could starve the timers.
+                // Pause the schedule, because a due reminder would start the next load immediately. Calls cause no
+                // pause, or else clients could starve the timers.
                 if self.active[place].queue.is_empty() {
                     self.schedule.pause(self.partition.now.instant);
                 }
@@ -126,7 +129,8 @@ impl EntityHost {
                     delivery.reply(Err(error.clone().into()));
                 }
 
-                // The entity has left the ready ones. The end of this pause lets its letter begin again.
+                // The entity was taken off the list of ready entities. When this delay is over, its sent message can
+                // start again.
                 let id = &self.active[place].id;
                 if let Some(letter) = self.messages.next_of(id) {
                     let now = self.partition.now.messages;
@@ -144,8 +148,8 @@ impl EntityHost {
         }
     }
 
-    /// Begins or admits the next handler of an entity, if it is free. Due reminders and timers, letters and queued
-    /// calls take turns, so that none can block the others.
+    /// Starts or admits an entity's next handler, if the entity is free. Due reminders and timers, sent messages and
+    /// queued calls take turns, so that none can block the others.
     pub(crate) fn advance(&mut self, place: ActivationPlace, allows_timers: bool) {
         if self.active[place].running.is_some() && !self.expire_hold(place) {
             return;
@@ -214,7 +218,8 @@ impl EntityHost {
         }
 
         let is_due = timer.map_or_else(|| self.has_too_many_active() || idle_in.is_zero(), |due| due <= now);
-        // A check that is due would raise the alarm without a pause.
+        // Park the entity if its lane is full, because a check that is already due would trigger the alarm in a busy
+        // loop.
         if is_due && self.lanes.park_if_full(kind, Work::Timer, &activation.id) {
             return;
         }
@@ -223,13 +228,14 @@ impl EntityHost {
         }
 
         let due = timer.unwrap_or(now + idle_in.min(SLEEP_MAX));
-        // A check that comes too early only sets the next one, so most messages leave the schedule alone.
+        // Only move the check earlier. A premature check just schedules the next one, so most messages don't have to
+        // touch the schedule.
         if activation.check_at.is_none_or(|at| due < at) {
             self.schedule.set_check(&mut self.active, place, Some(due));
         }
     }
 
-    /// Lets the entities continue whose lanes have room again.
+    /// Resumes the parked entities whose lanes have capacity again.
     pub(super) fn release_parked(&mut self) {
         self.lanes.release(|work, id| {
             if work == Work::Letter {
@@ -237,13 +243,13 @@ impl EntityHost {
             } else if let Some(place) = self.active.find(id) {
                 self.schedule.set_check(&mut self.active, place, Some(self.partition.now.instant));
             }
-            // If this entity no longer needs the room, the next event gives it to another.
+            // If this entity no longer needs the capacity, the next event gives it to another entity.
             self.alarm.wake();
         });
     }
 
     pub(crate) fn remove(&mut self, place: ActivationPlace) {
-        // Another entity may get this place, and a check for a free place would panic.
+        // Remove the check first. Another entity may reuse this slot, and a check for an empty slot would panic.
         self.schedule.set_check(&mut self.active, place, None);
         self.active.remove(place);
     }

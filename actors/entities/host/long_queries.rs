@@ -1,4 +1,5 @@
-//! Queries on a node whose threads are full. They run without a handler, so those that compute pass their gate here.
+//! Queries on a node whose threads are saturated. A query doesn't run as a handler, so CPU-bound queries wait for their
+//! gate here.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -22,14 +23,14 @@ use crate::usage::Limit;
 /// The queries that wait at their gates.
 pub(super) type LongQueries = FuturesUnordered<BoxFuture<'static, Waited>>;
 
-/// A query whose wait has ended.
+/// A query that has finished waiting at its gate.
 pub(super) struct Waited {
     delivery: Delivery,
     may_run: bool,
 }
 
 impl EntityHost {
-    /// Answers a quick query at once, and lets a long one wait.
+    /// Runs a fast query immediately, and makes a slow query wait at its gate.
     #[cold]
     pub(super) fn handle_timed_query(&mut self, delivery: Delivery) {
         let body = delivery.body.clone();
@@ -57,7 +58,7 @@ impl EntityHost {
         }));
     }
 
-    /// Answers the queries whose wait has ended.
+    /// Responds to the queries that have finished waiting.
     pub(super) fn continue_long_queries(&mut self) {
         while !self.long_queries.is_empty()
             && let Poll::Ready(Some(waited)) = self.long_queries.poll_next_unpin(&mut self.alarm.context())

@@ -1,4 +1,4 @@
-//! Gives accepted letters to their entities.
+//! Delivers the sent messages in a partition's inboxes to their entities.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,22 +25,24 @@ use crate::entities::partition::oversight::Ending;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::suspects::HELD_CHECK_EVERY;
 
-/// Time after which no further letter begins in one event. Handlers that compute would keep calls in the mailbox.
+/// After this time, no further sent message starts in the same event. CPU-bound handlers would otherwise keep calls
+/// waiting in the mailbox.
 const LETTERS_FOR: Duration = Duration::from_millis(20);
 
 impl EntityHost {
-    /// Logs what letters need at the end of an event.
+    /// Logs the pending changes to inboxes and outboxes at the end of an event.
     pub(super) fn move_letters(&mut self) {
-        // A restore may write further letters for as long as it blocks calls.
+        // Don't reload while a restore blocks calls, because the restore may still write more messages.
         if self.messages.is_stale() && !self.partition.lease_guard.restore_pause().blocks_calls() {
             self.reload_messages();
         }
         if !self.may_begin_letters() {
-            // Otherwise only an entry with letters measures the lag, and the lag may be what prevents one.
+            // Measure the replication lag explicitly. Otherwise only logging a message would measure it, and the lag
+            // may be what prevents that.
             self.messages.measure_lag(&self.partition);
         }
 
-        // Letters are accepted before any begins, so that their handlers share this event's flush.
+        // Accept all messages before starting any, so that their handlers share this event's flush.
         let is_held = self.cuts.is_holding(self.partition.now.instant);
         self.letters_left += self.inbox_writer.accept(&self.partition, &mut self.messages, is_held);
         self.outbox_sender.take_receipts(&self.partition, &mut self.messages, &self.alarm);
@@ -55,7 +57,7 @@ impl EntityHost {
         self.begin_ready_letters();
         self.letters_left = LETTERS_AT_ONCE;
 
-        // An effect that began during a stop would be cut off.
+        // An effect that started during a stop would be aborted.
         let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
         self.effects.begin(&self.partition, &mut self.messages, &self.suspects, &mut self.alarm, may_begin);
         // This follows `begin`, because a new attempt neither runs nor wakes the worker before its first poll.
@@ -68,10 +70,10 @@ impl EntityHost {
         }
     }
 
-    /// Sends what a write quorum has. Returns the time at which a letter may begin.
+    /// Sends the messages that a write quorum has logged. Returns when the next message may start.
     pub(super) fn send_letters(&mut self) -> Option<Instant> {
         let now = self.partition.now.instant;
-        // This comes before the couriers, which begin the wait for the quorum.
+        // This comes before the outbox sender, which starts the wait for the quorum.
         let waits = self.waits.send_answers(&mut self.messages, now);
         self.alarm.set(waits);
 
@@ -90,7 +92,8 @@ impl EntityHost {
         self.messages.next_at(&self.partition)
     }
 
-    /// Reads the letters from the table again. Receipts for the batches under way are ignored, and running effects are dropped.
+    /// Reloads the sent messages from the table. Receipts for batches in flight are ignored, and running effects are
+    /// dropped.
     pub(super) fn reload_messages(&mut self) {
         self.outbox_sender = OutboxSender::default();
         self.delayed_count = DelayedCount::new(self.partition.records.table());
@@ -103,7 +106,7 @@ impl EntityHost {
         self.messages.is_ready() && self.may_begin_work()
     }
 
-    /// Begins the handler of a free entity's next letter, if it has one that may begin.
+    /// Starts the handler for a free entity's next sent message, if there is one that may start.
     pub(super) fn begin_letter(&mut self, place: ActivationPlace) -> bool {
         let activation = &self.active[place];
         let Some(InboxLetter { number, bytes }) = self.messages.next_of(&activation.id) else { return false };
@@ -128,10 +131,10 @@ impl EntityHost {
         true
     }
 
-    /// Begins the letters of entities that no ending handler will look at.
+    /// Starts sent messages for idle entities. A busy entity picks up its next message when its handler finishes.
     pub(super) fn begin_ready_letters(&mut self) {
         self.messages.inboxes.handle_time(self.partition.now.messages);
-        // The loop needs a bound, because a deferred entity is ready again at once.
+        // The loop needs a bound, because a deferred entity is ready again immediately.
         for nth in 1..=self.letters_left {
             if self.letters_left == 0 || !self.may_begin_letters() {
                 break;
@@ -169,7 +172,7 @@ impl EntityHost {
         self.run_batch();
     }
 
-    /// Counts a letter that its handler has taken or rejected.
+    /// Counts a sent message that its handler has consumed or rejected.
     pub(super) fn count_delivered(&self, place: ActivationPlace, is_rejected: bool) {
         let counters = &self.active[place].kind.counters;
         counters.delivered.fetch_add(1, Ordering::Relaxed);

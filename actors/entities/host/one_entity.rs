@@ -1,4 +1,4 @@
-//! A partition's share of the [restore of one entity](tumen_core::entities::backup::one_entity).
+//! A partition's part in the [restore of one entity](tumen_core::entities::backup::one_entity).
 
 mod search;
 
@@ -25,16 +25,17 @@ use crate::entities::partition::place::ActivationPlace;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::replication::NewKeys;
 
-/// Length of the letters that a partition lists, in bytes. It leaves room in a reply for the rest.
+/// Maximum total length of the messages that a partition lists, in bytes. It leaves space for the rest of the reply.
 const LISTED_LEN_MAX: usize = 6 << 20;
-/// Upper bound of what a listing adds to a letter and its addresses, in bytes.
+/// Upper bound on what a listing adds to a message and its addresses, in bytes.
 const LISTED_OVERHEAD: usize = 80;
 
-/// A letter with its stored bytes.
+/// A sent message with its stored bytes.
 type Stored = (Found, Bytes);
 
 impl EntityHost {
-    /// Reads the rows that a request needs, and tries the index functions, because the worker must not hang in either.
+    /// Reads the rows that a request needs, and test-runs the index functions. Both happen on other threads, because
+    /// either could hang the worker.
     pub(super) fn prepare_entity_restore(&self, delivery: Delivery) {
         let Ok(EntityRestore { backup, step }) = codec::decode_body(&delivery.body) else {
             return delivery.reply(Err(malformed()));
@@ -75,7 +76,7 @@ impl EntityHost {
         }
     }
 
-    /// Answers a request whose turn has come.
+    /// Handles a request whose turn has come.
     #[cold]
     pub(super) fn restore_entity(&mut self, mut delivery: Delivery) {
         if let Err(refusal) = self.admit(&delivery) {
@@ -107,7 +108,8 @@ impl EntityHost {
         }
     }
 
-    /// Returns the reply. The letters that it lists as dropped are added to `dropped`.
+    /// Performs one step of the restore, and returns the reply. The messages that the reply lists as dropped are added
+    /// to `dropped`.
     fn take_step(&mut self, body: &[u8], dropped: &mut Vec<Stored>) -> Result<Option<Listing>, CallError> {
         let EntityRestore { backup, step } = codec::decode_body(body).map_err(|_| malformed())?;
         let place = self.active.find(&backup.entity);
@@ -152,7 +154,7 @@ impl EntityHost {
         self.listing(&backup, found).map(Some)
     }
 
-    /// Returns whether no handler of the entity has begun since the hold with this token.
+    /// Returns whether the entity is still paused under this token, so that no handler has started since.
     fn is_held(&self, entity: &str, token: u64) -> bool {
         match self.active.get(entity) {
             Some(it) => matches!(it.running, Some(Cause::Held { token: held, .. }) if held == token),
@@ -161,7 +163,8 @@ impl EntityHost {
         }
     }
 
-    /// Frees a busy entity if it is only held, and that hold has expired. Returns whether the entity is free.
+    /// Frees a busy entity if it is only paused for a restore, and that pause has expired. Returns whether the entity
+    /// is free.
     #[inline]
     pub(super) fn expire_hold(&mut self, place: ActivationPlace) -> bool {
         let Some(Cause::Held { until, .. }) = self.active[place].running else { return false };
@@ -180,7 +183,8 @@ impl EntityHost {
         mut keys: Option<Vec<CopiedKey>>,
         found: &[Stored],
     ) -> Result<(), CallError> {
-        // The key of a client's message stays while that message waits. Otherwise a retry would store it a second time.
+        // Keep the idempotency key of a client's message while the message is waiting. Otherwise a retry would store
+        // the message a second time.
         let posted = posted_in(found);
         let mut deleted = Vec::new();
         if let Some(keys) = &mut keys {
@@ -244,7 +248,8 @@ impl EntityHost {
             has_unknown_keys = of_messages.iter().any(|row| message_of_row(row).is_none());
         }
 
-        // These come first, so that each further restore can drop more of a list that is too long.
+        // List the rolled-back messages first. If the list is too long, each further restore can then drop more of
+        // them.
         let (mut found, others): (Vec<_>, Vec<_>) =
             found.into_iter().map(|(it, _)| it).partition(|it| it.fate == Fate::RolledBack);
         found.extend(others);
@@ -263,7 +268,7 @@ impl EntityHost {
         })
     }
 
-    /// Returns whether a letter belongs to an effect that may have acted.
+    /// Returns whether a message belongs to an effect that may already have acted.
     fn may_have_run(&self, found: &Found) -> bool {
         let effects = self.messages.shared.effects();
         found.receiver.is_empty() && effects.get(found.number).is_none_or(|it| it.progress.may_have_run())
@@ -283,14 +288,14 @@ impl EntityHost {
         moves
     }
 
-    /// The log has the deletions of these letters.
+    /// Updates the in-memory state after the deletion of these messages was logged.
     fn handle_dropped(&mut self, dropped: &[Stored]) {
         for (Found { tray, number, .. }, bytes) in dropped {
             if let Tray::Delayed(_) = tray {
                 self.messages.shared.delayed().remove(bytes);
             } else if let Some(letter) = Letter::decode(bytes).filter(|_| *tray == Tray::Inbox) {
                 self.messages.inboxes.remove(letter.to, *number);
-                // No handler ends here, so nothing else would let the receiver's next letter begin.
+                // No handler finishes here, so nothing else would start the receiver's next message.
                 self.messages.inboxes.defer(letter.to);
             }
         }

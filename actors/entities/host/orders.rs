@@ -1,4 +1,5 @@
-//! An operator's orders about a letter that fails or is dead. It may be a sent message, an effect or a projection's cursor.
+//! Carries out an operator's commands, such as retry or skip, for a failing message or a dead letter. The message may
+//! be a sent message, an effect or a projection's cursor.
 
 use crate::calls::delivery::Delivery;
 use crate::calls::export_parts::with_id;
@@ -18,7 +19,7 @@ use tumen_core::entities::projections::is_projection;
 use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
 use tumen_core::partitions::request::CallError;
 
-/// Reads the letter that an encoded [`Order`] is about.
+/// Prefetches the message that an encoded [`Order`] refers to.
 pub(super) fn prefetch(table: &Table, body: &[u8]) {
     if let Ok((number, _)) = codec::decode_body::<(Number, Order)>(body) {
         drop(dead_letter(table, number));
@@ -52,13 +53,13 @@ pub(super) fn carry_out(
         delivery,
         MessageEntry { moves, receiver: &receiver, ..MessageEntry::default() },
     ) {
-        // No handler ends here, so nothing else would let the next letter begin after a skip.
+        // No handler finishes here, so nothing else would start the next message after a skip.
         messages.inboxes.resume(&receiver, Some(number));
         messages.shared.effects().resume(number);
     }
 }
 
-/// Returns the moves for an order, and the letter's receiver. `None`: the order is for no such letter.
+/// Returns the changes for a command, and the message's receiver. Returns `None` if there is no such message.
 fn plan(
     partition: &Partition,
     messages: &MessageStore,
@@ -71,7 +72,8 @@ fn plan(
     if let Some(letter) = dead.as_deref().and_then(Letter::decode) {
         let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
         match order {
-            // Its position has passed, so the read model would ignore the skipped change.
+            // The projection's position has moved on, so the read model would ignore the skipped change. Start over
+            // instead.
             Order::Retry if is_projection(letter.name) => {
                 Follower::find(partition, messages, letter.name, letter.from)
                     .start_over(Vec::new(), &mut moves);
@@ -110,7 +112,7 @@ fn plan(
         Order::Discard => {
             return rejected("this message is still being retried; nothing changed; skip it first");
         }
-        // The handler's entry takes the letter too, so it would be both handled and dead (O8).
+        // The handler's entry also removes the message, so it would end up both handled and dead (O8).
         Order::Skip if active.is_handling_letter(letter.to) || is_taken => {
             return rejected(
                 "a handler has this message right now; nothing changed; retry when it has ended",

@@ -1,4 +1,4 @@
-//! Passes each request, and each result of a reader thread, to the part that handles it.
+//! Dispatches each request, and each result from a reader thread, to the component that handles it.
 
 use std::sync::Arc;
 
@@ -57,8 +57,8 @@ impl EntityHost {
             }
 
             let Some(mut delivery) = rest.next() else { break };
-            // These requests look at running handlers or may log, so the calls before them must have begun. So must they near
-            // the limit of a lane, which counts only handlers that have begun.
+            // Start the admitted calls first if this request inspects running handlers or may write to the log. Do the
+            // same near a lane's limit, because a lane counts only handlers that have started.
             if nth % BATCH_LEN == 0
                 || self.lanes.may_fill_with(BATCH_LEN)
                 || [RESTORE, WAITERS, ORDER, DROP_ALL, FIND, CHECK].contains(&delivery.message)
@@ -147,7 +147,7 @@ impl EntityHost {
         self.notice_long_batch(begun_at, len);
     }
 
-    /// `None`: the answer may have to read files.
+    /// Responds to a read from memory. Returns `None` if the response may have to read files.
     fn handle_read(&self, delivery: &Delivery) -> Option<Reply> {
         let message = delivery.message;
         let body = &delivery.body;
@@ -166,7 +166,8 @@ impl EntityHost {
         }
     }
 
-    /// True if this request reads a page of a backup that would lose or double letters.
+    /// Returns true if this request reads a page of a backup that, without a consistent snapshot, would lose or
+    /// duplicate sent messages.
     fn needs_cut(&self, export: &[u8]) -> bool {
         let is_backup =
             codec::decode_body(export).is_ok_and(|it: Export| it.only.is_none() && it.len_max > 0);
@@ -175,7 +176,7 @@ impl EntityHost {
             && self.messages.backlog(self.partition.records.table()).is_used
     }
 
-    /// Answers a batch that only has queries.
+    /// Handles a batch that contains only queries.
     fn handle_queries(&self, mut batch: Vec<Delivery>, mut counters: BatchCounters) {
         let replies = self.partition.records.query_all(&batch);
         let log = &self.partition.log;
@@ -236,7 +237,7 @@ impl EntityHost {
         }
     }
 
-    /// Starts the jobs that are due, and continues after those that have ended. Returns whether any has.
+    /// Starts the reads that are due, and handles those that have finished. Returns whether any had finished.
     pub(super) fn continue_reads(&mut self) -> bool {
         self.reads.start_due(&mut self.partition.records, self.partition.now.instant);
         let mut has_ended = false;
@@ -264,7 +265,8 @@ impl EntityHost {
             Finished::Prefetched(delivery) => {
                 // As in `handle_batch`, the calls that were admitted before this request must have begun.
                 self.run_batch();
-                // This request writes, and its deadline or its restore may have ended while the disk was read.
+                // Admit the request again: it writes, and its deadline may have passed or its restore finished during
+                // the read.
                 match self.admit(&delivery) {
                     Ok(()) => self.handle_cached(*delivery),
                     Err(refusal) => delivery.reply(Err(refusal)),

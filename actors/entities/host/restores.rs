@@ -36,7 +36,7 @@ const ONLY_IN_RESTORE: &str = "messages are replaced only by a restore that has 
 /// Number of ids that one entry deletes.
 const IDS_AT_ONCE: usize = 16_384;
 
-/// The former and the new record of an entity.
+/// The previous and the new record of an entity.
 pub(super) struct Replacement {
     former: Option<EntityRecord>,
     record: EntityRecord,
@@ -47,13 +47,14 @@ type Replaced = SortedMap<String, Replacement>;
 /// The log entry for a list of parts.
 pub(super) struct Restoring {
     pub(super) changes: Changes,
-    /// Those of the cursors of projections.
+    /// The changes to the cursors of projections.
     pub(super) moves: Moves,
     pub(super) replaced: Replaced,
 }
 
 impl EntityHost {
-    /// Tries the index functions on the records of a restore or a [`Clear`] first, because the worker must not hang in them.
+    /// Test-runs the index functions on the records of a restore or a [`Clear`] on another thread, because they could
+    /// hang the worker.
     pub(super) fn try_indexes(&self, delivery: Delivery) {
         let table = self.partition.records.table().clone();
         let kinds = self.partition.records.kinds().clone();
@@ -65,7 +66,7 @@ impl EntityHost {
         });
     }
 
-    /// Answers a [`Clear`].
+    /// Handles a [`Clear`].
     pub(super) fn clear_entities(&mut self, delivery: Delivery) {
         // A running handler could store an entity behind the cursor.
         if self.batch.running_len() > 0 {
@@ -75,7 +76,8 @@ impl EntityHost {
             Ok(records) => records,
             Err(why) => return delivery.reply(Err(why)),
         };
-        // Their keys would answer the calls that a client repeats to bring them back.
+        // Delete the entities' idempotency keys too. Otherwise a client that sends the same calls again to recreate the
+        // entities would only get the stored replies.
         let owners = records
             .iter()
             .map(EntityRecord::kind_and_key)
@@ -122,7 +124,7 @@ impl EntityHost {
         // Checking the records runs the application's code, which must not hold up the replica.
         drop(log);
 
-        // Letters are read again once, when the restore has written all of them.
+        // Sent messages are reloaded only once, after the restore has written all of them.
         if has_dropped_letters(&self.partition, &self.messages) {
             self.messages.mark_stale();
         }
@@ -136,11 +138,11 @@ impl EntityHost {
         self.handle_replaced(&replaced);
     }
 
-    /// The log has the new records of these entities.
+    /// Updates the in-memory state after these entities' new records were logged.
     pub(super) fn handle_replaced(&mut self, replaced: &Replaced) {
         for (id, Replacement { former, record }) in replaced.iter() {
             let stored = Some(record).filter(|record| !record.is_deletion());
-            // An active entity keeps its former state, and its next handler would overwrite the restored one.
+            // An active entity still has its previous state, and its next handler would overwrite the restored state.
             if let Some(place) = self.active.find(id) {
                 self.active[place].reset(stored.cloned());
             }
@@ -151,7 +153,7 @@ impl EntityHost {
         }
     }
 
-    /// Drops all letters, so that those of a backup can take their place.
+    /// Drops all sent messages, so that the backup's messages can replace them.
     pub(super) fn handle_drop_all(&mut self, delivery: Delivery) {
         let changes = match dropping(&self.partition, &self.batch) {
             Ok(changes) => changes,
@@ -217,7 +219,7 @@ fn cleared_records(table: &Table, body: &[u8]) -> Vec<EntityRecord> {
 fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, CallError> {
     partition.check_first_entity()?;
     restore_stamp(partition).ok_or_else(|| CallError::Rejected(ONLY_IN_RESTORE.into()))?;
-    // A running handler would send afterwards.
+    // A running handler could send a message after the drop.
     if batch.running_len() > 0 || !partition.log.has_tables() {
         return Err(CallError::Overloaded);
     }
@@ -227,7 +229,8 @@ fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, Call
     Ok(changes.finish())
 }
 
-/// Deletes the ids of the letters in outbox and inbox. A restored letter with the same number would otherwise get one of them.
+/// Deletes the ids of the messages in the outbox and the inbox. A restored message with the same number would otherwise
+/// inherit one of these ids.
 fn drop_ids(partition: &Partition) -> Result<(), CallError> {
     let deletions: Vec<Row> =
         id_rows(partition.records.table()).map(|row| Row::deletion(row.key())).collect();
@@ -246,8 +249,8 @@ fn restore_stamp(partition: &Partition) -> Option<u128> {
     Some(stamp(partition.slot.fence().generation, restore.id))
 }
 
-/// True if the present restore has dropped this partition's letters. A letter that it writes twice is then stored once,
-/// because no handler takes it in between.
+/// Returns true if the current restore has dropped this partition's messages. A message that the restore writes twice
+/// is then stored only once, because no handler consumes it in between.
 fn has_dropped_letters(partition: &Partition, messages: &MessageStore) -> bool {
     restore_stamp(partition) == Some(messages.marks().restored)
 }
@@ -284,7 +287,7 @@ fn restoring(
                 if record.has_collections() && !partition.log.has_tables() {
                     return Err(CallError::Rejected(needs_upgrade("a backup with collections").into()));
                 }
-                // A repeated record has the same mark, and must not delete the items that have followed it (B4).
+                // A resent record has the same mark, and must not delete the items that were written after it (B4).
                 if present.is_some_and(|present| present.mark() != record.mark()) {
                     changes.clear(record.collections())?;
                 }
@@ -303,7 +306,7 @@ fn restoring(
                 }
             }
             ExportPart::Items { mark, change, .. } => {
-                // Their record is still on its way (B4).
+                // If the marks differ, the items' record is still in flight, and the sender must retry (B4).
                 let owner = present.filter(|present| present.mark() == mark).ok_or(CallError::Overloaded)?;
                 collections::decode_items(change, |_, _| {})
                     .filter(|id| owner.owns(*id))
@@ -334,7 +337,7 @@ fn restoring(
     Ok(Restoring { changes: changes.finish(), moves, replaced })
 }
 
-/// Writes the letters of a part under their numbers.
+/// Writes the messages of a part under their numbers.
 fn write_letters(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), CallError> {
     for (tray, number, letter) in ExportPart::letters_in(change) {
         if let Some(id) = Letter::id_in(&letter) {

@@ -8,8 +8,8 @@ use super::EntityHost;
 use crate::entities::schedules::due::LateReminders;
 
 impl EntityHost {
-    /// Stores earlier times for reminders that a wall clock set that was ahead: this node's before it was set back, or that of
-    /// a former primary. Returns the time at which to continue, if some are left.
+    /// Moves reminders earlier if they were set by a wall clock that was ahead: this node's clock before it was set
+    /// back, or a previous primary's clock. Returns when to continue, if any such reminders remain.
     pub(super) fn correct_reminders(&mut self) -> Option<Instant> {
         let LateReminders { records, since, now } =
             self.schedule.late_reminders(&self.partition, &self.active)?;
@@ -40,7 +40,8 @@ impl EntityHost {
         self.store_reminders(stored, &reminders);
     }
 
-    /// Replaces the reminders of an entity without a running handler. `false`: the log refused that, and timers pause.
+    /// Replaces the reminders of an entity that has no running handler. Returns `false` if the log rejected the change,
+    /// in which case timers pause.
     fn store_reminders(&mut self, stored: &EntityRecord, reminders: &Reminders) -> bool {
         let record = stored.with_reminders(reminders);
         let mut entry = self.batch.begin_entry(&self.partition.records);

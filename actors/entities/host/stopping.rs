@@ -1,4 +1,5 @@
-//! Ends the entities of a partition that moves, or whose node stops, and restarts single ones for an operator.
+//! Stops the entities of a partition that moves or whose node shuts down. Also restarts individual entities for an
+//! operator.
 //!
 //! ```text
 //!  Serving ─ stop signal ─▶ Finishing ─┬──────────────────────────────┬─ slot closed ─▶ last handlers, `on_deactivate`
@@ -24,13 +25,14 @@ use crate::supervision::{Count, Watched};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Serving,
-    /// Only calls begin: all while effects run, and then those that the slot admits.
+    /// Only calls may start. While effects are running, all calls do. After that, only those that the worker slot
+    /// admits.
     Finishing,
     /// No other node takes the entities over. Messages are handled again, because the hooks may send some.
     Deactivating,
 }
 
-/// Returns the entities that an operator restarts. Each one raises the alarm.
+/// Returns a channel with the entities that an operator restarts. Each restart triggers the alarm.
 pub(super) fn subscribe_restarts(watched: &Watched, alarm: &Alarm) -> UnboundedReceiver<ActorName> {
     let (sender, restarts) = unbounded_channel();
     let waker = alarm.context().waker().clone();
@@ -50,7 +52,8 @@ impl EntityHost {
         self.effects.finish(&done);
         for place in self.active.places() {
             let activation = &mut self.active[place];
-            // A load or a hold has no handler to log, and a disk that hangs would delay the stop.
+            // An entity that is loading, or paused for a restore, has no handler to log. Waiting for it would let a
+            // hung disk delay the stop.
             if !matches!(activation.running, None | Some(Cause::Loading | Cause::Held { .. })) {
                 activation.awaited_by.push(Arc::clone(&done));
             }
@@ -58,8 +61,8 @@ impl EntityHost {
         self.end_event();
     }
 
-    /// Returns whether a stopping partition refuses this call. The handlers of a method for which the node is full overlap
-    /// without a gap, so the stop would have to kill them.
+    /// Returns whether a stopping partition rejects this call. If the node is saturated for a method, its handlers
+    /// overlap without a gap, so the stop would have to kill them.
     #[inline]
     pub(super) fn would_prolong_stop(&self, kind: &str, method: MessageId, delivery: &Delivery) -> bool {
         self.phase == Phase::Finishing
@@ -68,7 +71,8 @@ impl EntityHost {
             && self.partition.watched.overseer().usage().is_full_for(kind, method)
     }
 
-    /// The node stops. Deactivates each active entity once it is free, and then drops `done`. Messages are still handled.
+    /// Called when the node is stopping. Deactivates each active entity once it is free, and then drops `done`.
+    /// Messages are still handled.
     pub(crate) fn handle_node_stopping(&mut self, done: oneshot::Sender<()>) {
         self.read_clocks();
         self.phase = Phase::Deactivating;
@@ -80,13 +84,15 @@ impl EntityHost {
         self.end_event();
     }
 
-    /// The partition moves or the node stops, and the slot is closed. Waits for the running handlers and deactivates all entities.
+    /// Waits for the running handlers, and deactivates all entities. Called after the worker slot was closed, because
+    /// the partition is moving or the node is stopping.
     pub(crate) async fn hand_over(&mut self) {
         self.read_clocks();
         for place in self.active.places() {
             self.deactivate(place);
             self.run_batch();
-            // Hooks that never wait would otherwise keep this thread until all entities have ended.
+            // Yield, because hooks that never wait would otherwise occupy this thread until all entities are
+            // deactivated.
             tokio::task::coop::consume_budget().await;
         }
         self.partition.log.flush();
@@ -107,8 +113,8 @@ impl EntityHost {
         }
     }
 
-    /// Drops the objects of restarted entities as a rollback does, so they keep their timers. The overseer has interrupted
-    /// those with a running handler.
+    /// Drops the objects of restarted entities. As in a rollback, they keep their timers. The watchdog has already
+    /// interrupted any running handlers.
     pub(super) fn take_restarts(&mut self) {
         while let Ok(entity) = self.restarts.try_recv() {
             let id = entity.entity_id();

@@ -27,7 +27,7 @@ impl EntityHost {
         let activation = &mut self.active[place];
         match activation.entity.as_mut().map(|entity| entity.scope().spawner.used().cloned()) {
             Some(Some(tasks)) => self.settle_used(place, tasks, has_succeeded),
-            // It was deleted or deactivated.
+            // The entity was deleted or deactivated.
             None if has_succeeded => activation.tasks = None,
             None if activation.restart_at().is_some_and(|at| at <= self.partition.now.instant) => {
                 activation.postpone_restart(self.partition.now.instant);
@@ -61,7 +61,7 @@ impl EntityHost {
     }
 
     pub(super) fn advance_woken(&mut self) {
-        // The lock ends with this statement, because a turn can wake its entity again.
+        // The lock must be released at the end of this statement, because a turn can wake its entity again.
         let woken = std::mem::take(&mut *self.woken.lock());
         for id in woken {
             if let Some(place) = self.active.find(&id) {
@@ -115,12 +115,12 @@ impl EntityHost {
             self.admit_call(place, delivery);
         } else if let Some(mailbox) = self.partition.slot.entity_worker() {
             delivery.message = QUERY;
-            // A delivery that finds no room returns to the tasks' inbox.
+            // If there is no capacity for the delivery, it returns to the tasks' inbox.
             drop(mailbox.deliver(vec![delivery]));
         }
     }
 
-    /// Ends the tasks of a free entity, drops its object, and plans its next activation.
+    /// Aborts the tasks of a free entity, drops its object, and schedules its next activation.
     fn restart_tasks(&mut self, place: ActivationPlace) {
         let now = self.partition.now.instant;
         let mut next = self.link_tasks(place, Tasks::default());

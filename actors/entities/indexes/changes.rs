@@ -1,4 +1,4 @@
-//! Derives the changes of a kind's indexes from an entity's former and next state. It reads no row.
+//! Derives the changes to a kind's indexes from an entity's previous and new state, without reading any index rows.
 
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::{Progress, UNSAMPLED, row_of};
@@ -17,7 +17,8 @@ use crate::entities::partition::oversight::Oversight;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::index_values::{IndexError, IndexValues};
 
-/// Length of the rows in one entry of a restore, in bytes. Beyond it they might not fit, so their index is rebuilt.
+/// Maximum length of the index rows in one log entry of a restore, in bytes. More rows might not fit, so their index is
+/// rebuilt instead.
 const RESTORED_LEN_MAX: usize = 2 << 20;
 
 /// The changes of indexes in one log entry.
@@ -29,7 +30,7 @@ pub(crate) struct IndexChanges {
     len: usize,
     /// The indexes whose builds begin again.
     rebuilt: Vec<CollectionId>,
-    /// True if the rows of the former primary may have another meaning than these.
+    /// True if no sample has confirmed yet that the previous primary's rows have the same meaning as these rows.
     pub(super) is_unsampled: bool,
 }
 
@@ -69,7 +70,7 @@ impl IndexChanges {
         Ok((changes.len > 0 || changes.rebuilds()).then(|| Box::new(changes)))
     }
 
-    /// Adds the changes for a record that a restore or an operator writes. No index refuses it.
+    /// Adds the changes for a record that a restore or an operator writes. An index never rejects such a record.
     pub(crate) fn add_restored(
         &mut self,
         kind: &EntityKind,
@@ -79,7 +80,7 @@ impl IndexChanges {
         if kind.indexes.is_empty() || has_same_state(former, record) {
             return;
         }
-        // These records have been tried on another thread, unless the function has hung there.
+        // The index functions were already test-run on these records on another thread, unless they hung there.
         if self.len > RESTORED_LEN_MAX || index_functions::hangs_in(kind) {
             self.rebuild_all(kind);
         } else {
@@ -150,7 +151,7 @@ impl IndexChanges {
     }
 }
 
-/// As [`values_of`], on this thread only if the node can spare it.
+/// Like [`values_of`], but runs on another thread if the node can't risk blocking this one.
 async fn values_in_write(oversight: &Oversight, record: Option<&EntityRecord>) -> Vec<IndexValues> {
     let kind = &oversight.kind;
     let Some(record) = record.filter(|record| !record.is_deletion()) else { return values_of(kind, None) };

@@ -1,4 +1,4 @@
-//! Compares rows and entities of one partition with this program's function, while they change.
+//! Checks one partition's index rows against this program's index function, while the entities keep changing.
 
 use futures_util::future::{BoxFuture, try_join_all};
 use tumen_core::entities::EntityRecord;
@@ -14,7 +14,8 @@ use crate::table::TableError;
 
 /// Number of rows that are looked up concurrently.
 const READ_TOGETHER: usize = 16;
-/// Number of times that a difference must repeat. An entity may change and change back between two reads.
+/// Number of times that a difference must be seen before it counts. An entity may change and change back between two
+/// reads.
 const CONFIRMATIONS: usize = 8;
 
 /// One index of one partition, on this node or on another one.
@@ -32,7 +33,7 @@ pub trait IndexSource: Sync {
     /// Returns the entity with this id.
     fn entity(&self, id: String) -> BoxFuture<'_, Result<Option<EntityRecord>, CallError>>;
 
-    /// Returns up to `count` entities that follow an id, and must have their rows.
+    /// Returns up to `count` entities after the given id. The index must have the rows of these entities.
     fn entities(&self, after: String, count: usize) -> BoxFuture<'_, Result<Vec<EntityRecord>, CallError>>;
 }
 
@@ -57,9 +58,9 @@ pub struct Compared {
 /// What a comparison has read.
 #[derive(Default)]
 pub(super) struct Evidence {
-    /// These must have their rows.
+    /// Entities whose rows must exist.
     pub(crate) entities: Vec<EntityRecord>,
-    /// Each must be a value of its entity. An absent entity is a deletion here.
+    /// Rows that must match a value of their entity. A missing entity is represented by a deletion record.
     pub(crate) rows: Vec<(IndexRow, EntityRecord)>,
 }
 
@@ -77,8 +78,8 @@ impl IndexRow {
 }
 
 impl Index {
-    /// Returns the key of an entity that differs. It skips those whose values this program can't derive: their rows are those of
-    /// their last writes.
+    /// Returns the key of an entity whose rows differ. Skips entities whose values this program can't derive, because
+    /// their rows date from their last write.
     pub(super) async fn compare(
         &self,
         source: &dyn IndexSource,
@@ -86,7 +87,8 @@ impl Index {
     ) -> Result<Option<String>, RoundError> {
         let mut records = entities.clone();
         records.extend(rows.iter().map(|(_, record)| record.clone()));
-        // A primary without `Feature::IndexSamples` answers a caller with any version of the states.
+        // A primary without `Feature::IndexSamples` responds whatever the caller's state version, so the records may be
+        // too new.
         if let Some(newer) =
             records.iter().find(|it| !it.is_deletion() && it.version() > self.kind.state_version)
         {
@@ -133,7 +135,8 @@ impl Index {
     }
 }
 
-/// Returns whether a row keeps existing or missing while its entity keeps this state. Otherwise a write has interfered.
+/// Returns whether a row stays present, or stays absent, while its entity keeps this state. If not, a concurrent write
+/// has caused the difference.
 async fn stays(
     source: &dyn IndexSource,
     row: &IndexRow,

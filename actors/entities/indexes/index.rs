@@ -23,7 +23,7 @@ const COUNTED_AT_ONCE: usize = 8192;
 pub struct Index {
     /// Its kind of entity.
     pub kind: Arc<EntityKind>,
-    /// Its place among those of its kind.
+    /// The index's position among the indexes of its kind.
     pub(super) place: usize,
     pub(super) per_node: Arc<PerNode>,
 }
@@ -47,12 +47,14 @@ impl Index {
         self.info().collection()
     }
 
-    /// Its meaning in the table with this stamp.
+    /// The index's *meaning* in the table with this stamp: a number that increases when the rows have to be rebuilt for
+    /// a changed index function.
     pub(crate) fn meaning_in(&self, stamp: &Stamp) -> u32 {
         stamp.meanings.get(&self.info().unversioned()).copied().unwrap_or(0)
     }
 
-    /// Makes all partitions of the node rebuild it, and later ones if their rows have this meaning.
+    /// Makes all partitions on the node rebuild the index. Partitions that arrive later rebuild it too, if their rows
+    /// have this meaning.
     pub(super) fn distrust(&self, meaning: u32) {
         self.per_node.indexes.distrusted.send_modify(|all| {
             all.entry(self.info().fingerprint).or_default().insert(meaning);
@@ -64,7 +66,8 @@ impl Index {
         self.per_node.indexes.distrusted.borrow().get(&self.info().fingerprint).map_or(0, BTreeSet::len)
     }
 
-    /// Returns a higher meaning if rows with this one must be rebuilt. Their partition began after this many differences.
+    /// Returns a higher meaning if rows with the `stored` meaning must be rebuilt. `differences` is the number of
+    /// differences that the node had found when their partition started.
     pub(super) fn required_meaning(&self, stored: u32, differences: usize) -> u32 {
         let all = self.per_node.indexes.distrusted.borrow();
         match all.get(&self.info().fingerprint) {
@@ -75,7 +78,7 @@ impl Index {
         }
     }
 
-    /// It counts only in a table with the present epoch's stamp.
+    /// Reads the stored progress. It is valid only if the table has the current epoch's stamp.
     pub(crate) fn progress(&self, table: &Table) -> Option<Progress> {
         Progress::decode(&table.item(MARKS, &Progress::key_of(self.collection())).ok()??)
     }
@@ -84,7 +87,7 @@ impl Index {
         matches!(self.progress(table), Some(Progress::Ready { .. }))
     }
 
-    /// Answers a lookup that was admitted when the index had the progress `ready`. It may wait for the disk.
+    /// Runs a lookup that was admitted when the index had the progress `ready`. May wait for the disk.
     pub(crate) fn find(&self, table: &Table, find: &Find, ready: &Progress) -> Reply {
         let bounds = (Included(&find.range.start[..]), Excluded(&find.range.end[..]));
         let mut findings = Findings::default();

@@ -16,11 +16,11 @@ use crate::entities::kind::index_functions::{has_same_state, values_of};
 use crate::entities::scope::index_values::IndexValues;
 use crate::table::{Table, TableError};
 
-/// Length of the records after which a round ends, in bytes. The rows of a build have the same limit.
+/// A round stops once its records reach this length, in bytes. The same limit applies to the rows of a build.
 const ROUND_LEN: usize = 256 << 10;
 /// Number of entities or rows that a round reads.
 pub(crate) const ROUND_COUNT: usize = 256;
-/// Length with which a shorter row counts, in bytes.
+/// Shorter rows are counted as this many bytes.
 const ROW_LEN_MIN: usize = 64;
 
 /// The next entities of a build with their values, which another thread has derived.
@@ -37,9 +37,9 @@ pub(super) struct Derived {
 #[derive(Default)]
 pub(super) struct Built {
     pub(crate) rows: Vec<Row>,
-    /// Number of entities that have given their values.
+    /// Number of entities whose values were derived.
     pub(crate) entities: u64,
-    /// Keys and errors of some of the others.
+    /// Keys and errors of some of the entities that failed.
     pub(crate) failed: Vec<(String, String)>,
     /// The id after which the next round begins. `None`: no entity is left.
     pub(crate) next: Option<String>,
@@ -59,7 +59,7 @@ impl Index {
         Ok(Derived { after, records, values, next })
     }
 
-    /// Returns the rows of a round. They hold only if no write is logged meanwhile.
+    /// Returns the rows of a round. They are valid only if no write is logged in the meantime.
     pub(super) fn build_round(&self, table: &Table, derived: &Derived) -> Result<Built, TableError> {
         let mut built = Built { next: derived.next.clone(), ..Built::default() };
         let mut len = 0;
@@ -73,7 +73,7 @@ impl Index {
             let written;
             let values = match derived.records.binary_search(&record) {
                 Ok(at) if has_same_state(Some(&derived.records[at]), &record) => &derived.values[at],
-                // A write has just run the function on this state, so it returns.
+                // A write has just run the function on this state, so the function won't hang.
                 _ => {
                     written = values_of(&self.kind, Some(&record)).swap_remove(self.place);
                     &written
@@ -99,7 +99,7 @@ impl Index {
         Ok(built)
     }
 
-    /// Continues a check. The result holds only if the index was not rebuilt meanwhile.
+    /// Continues a check. The result is valid only if the index was not rebuilt in the meantime.
     pub(super) async fn check_round(&self, table: &Table, after: CheckCursor) -> Result<Checked, RoundError> {
         let mut evidence = Evidence::default();
         let next = match after {
@@ -120,7 +120,8 @@ impl Index {
         Ok(Checked { entities, next: if wrong.is_some() { None } else { next }, wrong })
     }
 
-    /// Takes the sample of a new primary. The result holds as that of [`Self::check_round`] does.
+    /// Takes a new primary's sample. As with [`Self::check_round`], the result is valid only if the index was not
+    /// rebuilt in the meantime.
     pub(super) async fn sample_table(&self, table: &Table, size: usize) -> Result<Checked, RoundError> {
         let _turn = self.per_node.indexes.samples.acquire().await;
         let wrong = self.sample(&Local { index: self, table }, size).await?.wrong;

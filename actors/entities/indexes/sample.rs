@@ -20,7 +20,7 @@ use crate::entities::kind::index_functions::RoundError;
 /// An entity counts once more for each such part of its length, in bytes. That bounds the memory of a sample.
 const COUNTED_LEN: usize = 32 << 10;
 
-/// The rows at both ends of a range.
+/// The first and the last row of a range.
 struct Span {
     low: IndexRow,
     high: IndexRow,
@@ -30,7 +30,7 @@ impl Index {
     /// Compares about `size` rows and half as many entities of a partition with this program's function.
     ///
     /// # Errors
-    /// The partition does not answer, or the function hangs.
+    /// The partition does not respond, or the function hangs.
     pub async fn sample(&self, source: &dyn IndexSource, size: usize) -> Result<Compared, RoundError> {
         let rows = self.sample_rows(source, size).await?;
 

@@ -39,7 +39,7 @@ use crate::table::from_caches;
 use crate::{codec, upkeep, watch};
 use tumen_core::entities::EntityRecord;
 
-/// Pause before work that has failed is tried again.
+/// Delay before failed work is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Time for which a handover waits for samples.
 const FINISH_WITHIN: Duration = Duration::from_millis(500);
@@ -48,17 +48,17 @@ const JOBS_MAX: usize = 1024;
 
 pub(crate) struct Indexes {
     all: Vec<Maintained>,
-    /// The reason why the table lacks this epoch's stamp, or has rows that the node distrusts.
+    /// Why the indexes are not open: the table doesn't have this epoch's stamp, or it has rows that the node distrusts.
     not_open: Option<CallError>,
-    /// Ends when the next round may run.
+    /// Completes when the next round may run.
     next: Option<BoxFuture<'static, Step>>,
     /// The samples, the checks that were requested, and the wait for a difference in another partition.
     jobs: FuturesUnordered<BoxFuture<'static, Step>>,
     /// True if a write has made a build begin again.
     needs_plan: bool,
-    /// True if it has opened the indexes late or again, as after damaged rows were given up.
+    /// True if the indexes were opened late or reopened, for example after damaged rows were discarded.
     may_have_lost_rows: bool,
-    /// True until it has deleted the indexes that the former primary has changed without their samples.
+    /// True until this primary has deleted the indexes that the previous primary changed without sampling them.
     was_unsampled: bool,
 }
 
@@ -103,12 +103,13 @@ impl Indexes {
         indexes
     }
 
-    /// Returns whether the program has any.
+    /// Returns whether the program has any indexes.
     pub(crate) const fn exist(&self) -> bool {
         !self.all.is_empty()
     }
 
-    /// Completes the changes of a handler. An active entity whose record was given up has no rows, and is about to be stored again.
+    /// Completes a handler's index changes. If an active entity's record was discarded as damaged, the entity has no
+    /// rows, and is about to be stored again.
     #[inline]
     pub(crate) fn complete(
         &self,
@@ -124,7 +125,7 @@ impl Indexes {
         }
     }
 
-    /// These changes are about to be logged.
+    /// Called just before these changes are logged.
     pub(crate) fn handle_changes(&mut self, changes: &mut IndexChanges, alarm: &Alarm) {
         changes.is_unsampled =
             self.all.iter().any(|it| it.sample != Sample::Passed && changes.has_rows_of(&it.index));
@@ -145,7 +146,8 @@ impl Indexes {
         }
     }
 
-    /// Lets the samples end before a handover, because the next primary rebuilds indexes that were changed without them.
+    /// Lets the samples finish before a handover. The next primary would rebuild any index that was changed without a
+    /// sample.
     pub(crate) async fn finish_samples(&mut self, partition: &Partition) {
         if !opening::has_unsampled_changes(partition) {
             return;
@@ -161,7 +163,7 @@ impl Indexes {
         partition.log.flush();
     }
 
-    /// Answers a [`Find`], or passes it to a reader thread.
+    /// Responds to a [`Find`], or passes it to a reader thread.
     pub(crate) fn handle_find(
         &mut self,
         partition: &Partition,
@@ -189,7 +191,7 @@ impl Indexes {
         None
     }
 
-    /// Begins a [`Check`], or refuses it.
+    /// Starts a [`Check`], or rejects it.
     pub(crate) fn handle_check(&mut self, partition: &Partition, delivery: Delivery) -> Option<Answer> {
         let Ok(Check { index, after }) = codec::decode_body(&delivery.body) else {
             return Some(Answer { delivery, reply: Err(malformed()) });
@@ -208,8 +210,8 @@ impl Indexes {
         Some(Answer { delivery, reply })
     }
 
-    /// Returns the place and the progress of an index that is ready. Otherwise it returns its report, or an error after which
-    /// the caller's router tries again.
+    /// If the index is ready, returns its position and progress. Otherwise returns its report, or an error that makes
+    /// the caller's router retry.
     fn admit(
         &mut self,
         partition: &Partition,

@@ -24,14 +24,14 @@ pub struct EffectKind {
     pub name: &'static str,
     /// Number of attempts that have begun on this node.
     pub attempts: AtomicU64,
-    /// Number of effects that have ended with a rejection or a final failure on this node.
+    /// Number of effects that were rejected or have permanently failed on this node.
     pub failures: AtomicU64,
     /// Its limits.
     pub policy: EffectPolicy,
     pub(crate) code: Box<dyn EffectType>,
     /// One for each attempt that may run. The node's tenants and partitions get them in turn.
     pub(crate) permits: Arc<ConcurrencyLimit>,
-    /// An attempt first needs one of its [`Rank`].
+    /// Permits for each [`Rank`]. An attempt needs one of these first.
     pub(crate) rank_permits: [Arc<ConcurrencyLimit>; Rank::ALL.len()],
 }
 
@@ -60,14 +60,14 @@ impl EffectKind {
 
 /// The code of a kind. All functions may panic.
 pub trait EffectType: Send + Sync + 'static {
-    /// Runs one attempt. Returns the message that brings its result to the entity, if that awaits one.
+    /// Runs one attempt. Returns the message that carries the result to the entity, if the entity expects a result.
     fn run<'a>(
         &'a self,
         letter: Letter<'a>,
         info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>>;
 
-    /// Returns that message for a final error, if the entity awaits one.
+    /// Returns the message that carries a final error to the entity, if the entity expects a result.
     fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError>;
 }
 
@@ -77,11 +77,11 @@ pub struct AttemptInfo {
     pub id: AttemptId,
     /// Raised when its effect is cancelled.
     pub cancelled: StopSignal,
-    /// Raised when it has only its kind's stop time left.
+    /// Raised when the attempt has only its kind's stop timeout left.
     pub stop_signal: StopSignal,
-    /// The pause that it has named, in case it fails.
+    /// The retry delay that the attempt has requested, in case it fails.
     pub next_pause: Mutex<Option<Duration>>,
-    /// The sources of its error. Operators see them, and its entity doesn't.
+    /// The source chain of the attempt's error. Operators see it, but the entity doesn't.
     pub details: Mutex<Option<String>>,
     /// The changes that it gets, if it is a projection.
     pub batch: Batch,
@@ -96,7 +96,7 @@ pub enum EffectError {
     /// The effect has returned a rejection. That is final.
     #[error("{0}")]
     Rejected(String),
-    /// The same, after an attempt that may have acted.
+    /// The effect has returned a rejection, but an earlier attempt may have acted.
     #[error("an earlier attempt may have acted, and the last one was rejected: {0}")]
     RejectedInDoubt(String),
     /// Another attempt may succeed.
@@ -117,7 +117,8 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// What its success means for the cursor, if it could have had `limit` changes.
+    /// Returns how delivering this batch advances the cursor. `limit` is the number of changes that the batch was
+    /// allowed to have.
     pub(crate) fn delivered(&self, limit: u32) -> Delivered {
         let (position, number) = self.changes.last().map_or((0, 0), |last| (last.position, last.number));
         Delivered { position, number, limit }

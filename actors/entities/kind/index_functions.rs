@@ -1,4 +1,4 @@
-//! Runs the application's index functions, so that those that hang leave the node a thread.
+//! Runs the application's index functions in such a way that functions that hang can't block all of the node's threads.
 //!
 //! ```text
 //!  a write ─┬─ the runtime has another thread, and no function hangs ─▶ here, as a part of its handler
@@ -28,14 +28,14 @@ use crate::{clock, task};
 use tumen_core::entities::indexes::{VALUE_LEN_MAX, VALUES_MAX};
 use tumen_core::partitions::request::CallError;
 
-/// Number of tries to claim a thread. They take about as long as the way to another thread and back.
+/// Number of attempts to claim a thread. Together they take about as long as a round trip to another thread.
 const CLAIM_TRIES: usize = 500;
 
 /// Number of the runtime's threads that are in a function.
 static CLAIMED: AtomicUsize = AtomicUsize::new(0);
-/// The records in whose functions threads hang.
+/// The records on which an index function is hanging.
 static HANGING: Mutex<Vec<EntityRecord>> = Mutex::new(Vec::new());
-/// Their number, which each write reads.
+/// The length of `HANGING`. Every write reads it.
 static HANGING_COUNT: AtomicUsize = AtomicUsize::new(0);
 /// The threads that have no job.
 static IDLE: Mutex<Vec<mpsc::Sender<Work>>> = Mutex::new(Vec::new());
@@ -64,7 +64,8 @@ struct Job {
 struct Hang(EntityRecord);
 
 impl Lane {
-    /// The background has one turn, so that only one thread hangs in an entity that several samples have.
+    /// The lane's concurrency limit. Background work has a limit of one, so that an entity that is in several samples
+    /// hangs only one thread.
     fn turns(self) -> &'static Semaphore {
         static WRITES: Semaphore = Semaphore::const_new(16);
         static BACKGROUND: Semaphore = Semaphore::const_new(1);
@@ -74,7 +75,7 @@ impl Lane {
         }
     }
 
-    /// Number of threads that hang in one kind, at which the lane runs no further function of that kind.
+    /// Once this many threads hang in a kind's functions, the lane runs no further function of that kind.
     const fn hanging_max(self) -> usize {
         match self {
             Self::Writes => 16,
@@ -83,11 +84,12 @@ impl Lane {
     }
 }
 
-/// `None`: the function must [`run`] on another thread.
+/// Claims the current thread for an index function. With `None`, the function must [`run`] on another thread.
 #[inline]
 pub(crate) fn claim_thread() -> Option<Claim> {
     static SPARE_THREADS: OnceLock<usize> = OnceLock::new();
-    // A runtime with one thread risks it, because another thread for each write would cost more than the write.
+    // A single-threaded runtime takes the risk, because switching threads for each write would cost more than the write
+    // itself.
     let count_spare = || Handle::current().metrics().num_workers().saturating_sub(1).max(1);
     let spare = if clock::is_seeded() { usize::MAX } else { *SPARE_THREADS.get_or_init(count_spare) };
     if HANGING_COUNT.load(Ordering::Relaxed) > 0 {
@@ -133,7 +135,8 @@ pub(crate) fn run(
         let turn = lane.turns().acquire().await;
         job.check_hanging(lane)?;
         let (reply, outcome) = oneshot::channel();
-        // A task, because a thread that hangs must be counted and reported after its caller has given up.
+        // Spawn a task, because a hanging thread must be counted and reported even after its caller has stopped
+        // waiting.
         task::spawn(async move {
             let (ended, mut end) = oneshot::channel();
             let thread = match job.start(ended) {
@@ -165,7 +168,7 @@ pub(crate) async fn try_all(kinds: &EntityKinds, records: &[EntityRecord]) {
 }
 
 impl Job {
-    /// Refuses the job if it would only lose another thread.
+    /// Rejects the job if it would only hang another thread.
     fn check_hanging(&self, lane: Lane) -> Result<(), RoundError> {
         if hanging_in(&self.kind) >= lane.hanging_max() {
             let why = "an index function hangs in too many threads of a node; `tumen actors` names the entities; \
@@ -175,7 +178,7 @@ impl Job {
         Ok(())
     }
 
-    /// Returns the job's thread, which ends once the result is dropped.
+    /// Starts the job, and returns the channel to its thread. The thread exits once that channel is dropped.
     fn start(self: &Arc<Self>, ended: oneshot::Sender<()>) -> std::io::Result<mpsc::Sender<Work>> {
         let idle = IDLE.lock().pop();
         let thread = idle.map_or_else(start_thread, Ok)?;
@@ -196,7 +199,7 @@ impl Job {
         }
     }
 
-    /// Waits for the end, or returns the record at which the job has made no progress.
+    /// Waits for the job to finish, or returns the record on which it is stuck.
     async fn watch(&self, end: &mut oneshot::Receiver<()>) -> Option<EntityRecord> {
         const TICKS: u32 = 6;
         let mut derived = 0;
@@ -243,7 +246,8 @@ impl Drop for Claim {
     }
 }
 
-/// The runtime waits for its own blocking threads when it ends, so one that hangs there would keep the process alive.
+/// Starts a plain thread. The runtime waits for its own blocking threads at shutdown, so a hang on one of those would
+/// keep the process alive.
 fn start_thread() -> std::io::Result<mpsc::Sender<Work>> {
     let (thread, jobs) = mpsc::channel::<Work>();
     let builder = std::thread::Builder::new().name("tumen-index".into());

@@ -23,7 +23,7 @@ pub enum ReadStateError {
     /// The type would take the handle of a collection for data.
     #[error("it has a collection where this version has a text or a JSON value")]
     CollectionAsText,
-    /// This program lacks the entity's type.
+    /// This program doesn't have the entity's type.
     #[error("its kind is not registered")]
     UnknownKind,
     /// The application's code panicked.

@@ -1,4 +1,4 @@
-//! Lists a partition's dead letters for an operator, and those that fail or wait.
+//! Lists a partition's dead letters, and its failing or waiting messages, for an operator.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -19,7 +19,7 @@ use crate::table::Table;
 /// Number of effects in one reply. Each has a few KiB at most.
 const EFFECTS_LISTED_MAX: u32 = 256;
 
-/// Answers a request for the backlog of the partition, or of one entity.
+/// Responds to a request for the backlog of the partition, or of one entity.
 pub(crate) fn backlog(partition: &Partition, messages: &MessageStore, id: &[u8]) -> Reply {
     match std::str::from_utf8(id).map_err(|_| malformed())? {
         "" => encode_reply(&messages.backlog(partition.records.table())),
@@ -27,7 +27,7 @@ pub(crate) fn backlog(partition: &Partition, messages: &MessageStore, id: &[u8])
     }
 }
 
-/// Answers a [`List`].
+/// Handles a [`List`].
 pub(crate) fn handle_list(partition: &Partition, messages: &MessageStore, reads: &Reads, delivery: Delivery) {
     let Ok(List { are_dead, after, limit }) = codec::decode_body(&delivery.body) else {
         return delivery.reply(Err(malformed()));
@@ -56,7 +56,7 @@ fn list_failing(messages: &MessageStore, after: Option<Number>, limit: usize) ->
     page(failing.into_iter().take(limit).map(|(number, letter)| Listed { number, letter: letter.encode() }))
 }
 
-/// Answers a [`Search`] for effects.
+/// Handles a [`Search`] for effects.
 pub(crate) fn list_effects(messages: &MessageStore, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
     let listed = |effect: &Effect| {
@@ -80,7 +80,7 @@ fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
 
 pub(crate) fn page(all: impl Iterator<Item = Listed>) -> Reply {
     let mut len = 0;
-    // The node that asks may know no ids.
+    // Strip the ids, because the requesting node may not support them.
     let all = all.map(|Listed { number, letter }| Listed { number, letter: Letter::without_id(letter) });
     let fitting = all.take_while(|listed| {
         let fits = len < PAGE_LEN_MAX;

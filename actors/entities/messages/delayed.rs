@@ -1,4 +1,4 @@
-//! Counts, lists and drops the delayed letters of a partition. They may be in files, so reader threads search them.
+//! Counts, lists and drops a partition's delayed messages. They may be on disk, so reader threads search them.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::task::Poll;
@@ -22,10 +22,10 @@ use crate::entities::partition::Partition;
 use crate::entities::replies::malformed;
 use crate::table::Table;
 
-/// Below this length no entity can have used up its share, so a new primary doesn't read the letters.
+/// Below this total length, no entity can have used up its quota, so a new primary doesn't read the messages.
 const COUNTED_FROM_LEN: usize = DELAYED_LEN_MAX / 16;
 
-/// The count of the letters that former primaries have left.
+/// Counts the delayed messages that previous primaries have left.
 pub(crate) enum DelayedCount {
     Postponed,
     Running(BoxFuture<'static, DelayedShares>),
@@ -39,7 +39,7 @@ impl DelayedCount {
 
     pub(crate) fn advance(&mut self, table: &Table, messages: &mut MessageStore, alarm: &Alarm) {
         if matches!(self, Self::Postponed) && table.read().letters_len(Tray::DELAYED) >= COUNTED_FROM_LEN {
-            // From here on the shares have only the changes since this copy.
+            // From here on, `DelayedShares` tracks only the changes made after this copy of the table.
             *messages.shared.delayed() = DelayedShares::default();
             let copy = table.copy();
             *self = Self::Running(Box::pin(async move { copy.run(count).await }));
@@ -56,7 +56,7 @@ impl DelayedCount {
     }
 }
 
-/// Letters that can't be read count only towards the partition's limit.
+/// Sums each entity's delayed messages. Unreadable messages count only towards the partition's limit.
 fn count(table: &Table) -> DelayedShares {
     let mut time_slices = DelayedShares::default();
     letters(table, Tray::DELAYED, Unbounded)
@@ -65,7 +65,7 @@ fn count(table: &Table) -> DelayedShares {
     time_slices
 }
 
-/// Answers a [`Search`]. It may wait for the disk.
+/// Handles a [`Search`]. May wait for the disk.
 pub(crate) fn list(table: &Table, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
     let key = after.map(|(due, number)| Tray::Delayed(due).key(number));
@@ -81,7 +81,7 @@ pub(crate) fn list(table: &Table, body: &[u8]) -> Reply {
     failure.map_or(reply, |error| Err(error.into()))
 }
 
-/// Reads the letter that a request is about to drop.
+/// Prefetches the message that a request is about to drop.
 pub(crate) fn prefetch(table: &Table, body: &[u8]) {
     drop(find(table, body));
 }
@@ -96,7 +96,7 @@ pub(crate) fn handle_drop(partition: &Partition, messages: &mut MessageStore, mu
     }
 }
 
-/// Returns the moves that drop the requested letter, and that letter.
+/// Returns the changes that drop the requested message, and the message itself.
 fn find(table: &Table, body: &[u8]) -> Result<(Moves, Bytes), CallError> {
     let (due, number): (UnixMillis, Number) = codec::decode_body(body).map_err(|_| malformed())?;
     let tray = Tray::Delayed(due);

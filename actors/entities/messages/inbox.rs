@@ -1,6 +1,8 @@
-//! Puts letters into a partition's inboxes: batches from other partitions, and messages from outside a handler.
+//! Puts sent messages into a partition's inboxes. They arrive in batches from other partitions, or singly from outside
+//! a handler.
 //!
-//! Among many partitions most batches have one letter. So those that wait in the mailbox together share one log entry.
+//! With many partitions, most batches contain only one message. So batches that are in the mailbox together share one
+//! log entry.
 
 use tumen_core::PartitionId;
 use tumen_core::cluster::deploys::format::needs_upgrade;
@@ -19,7 +21,7 @@ use crate::entities::partition::Partition;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::entities::scope::outgoing::{backlog_full, seal};
 
-/// Batches of letters that are not accepted yet.
+/// Batches of messages that have arrived, but are not accepted yet.
 #[derive(Default)]
 pub(crate) struct InboxWriter {
     arrived: Vec<Delivery>,
@@ -32,7 +34,7 @@ impl InboxWriter {
         messages.activate();
     }
 
-    /// Accepts the batches that have arrived. Returns the number of new letters.
+    /// Accepts the batches that have arrived. Returns the number of new messages.
     pub(crate) fn accept(
         &mut self,
         partition: &Partition,
@@ -45,7 +47,8 @@ impl InboxWriter {
             let mut moves = Moves::default();
             let mut senders = Vec::new();
             let mut len = 0;
-            // These limits keep the entry below its largest length, and below the 65,536 letters that it can number.
+            // These limits keep the entry below its maximum length, and below the 65,536 messages that one entry can
+            // number.
             while moves.added.len() < MOVED_AT_ONCE
                 && len < MOVED_LEN
                 && let Some(mut delivery) = arrived.next()
@@ -61,7 +64,8 @@ impl InboxWriter {
             match log_accepted(partition, messages, is_held, moves) {
                 Ok(receipt) => {
                     accepted += count;
-                    // A sender deletes confirmed letters, so a failover must not lose them here (O6).
+                    // Withhold the receipts until a quorum has the entry. A sender deletes confirmed messages, so a
+                    // failover must not lose them here (O6).
                     senders.into_iter().for_each(|it| messages.quorum.hold(it, Ok(receipt.clone())));
                 }
                 Err(why) => senders.into_iter().for_each(|it| it.reply(Err(why.clone()))),
@@ -71,7 +75,7 @@ impl InboxWriter {
     }
 }
 
-/// Adds the letters of a batch that neither the log nor `moves` has, and their mark.
+/// Adds the batch's messages that are neither in the log nor in `moves`, and updates the source's high-water mark.
 fn add_batch(
     partition: &Partition,
     messages: &MessageStore,
@@ -84,13 +88,13 @@ fn add_batch(
     };
 
     let offered = batch.letters.len();
-    // A batch and its repetition can meet in one entry, whose marks the log doesn't have yet (O5).
+    // A batch and its duplicate can end up in the same entry, whose marks are not in the log yet (O5).
     for marks in [messages.marks(), &moves.marks] {
         let known = batch.letters.len() - batch.new_for(marks).ok_or(CallError::Overloaded)?.len();
         batch.letters.drain(..known);
     }
 
-    // An inbox ignores a letter that it can't read, so its row would stay in the table.
+    // An inbox ignores a message that it can't decode, so the message's row would stay in the table forever.
     if batch.letters.iter().any(|(_, letter)| Letter::decode(letter).is_none()) {
         return Err(malformed());
     }
@@ -110,8 +114,9 @@ fn add_batch(
     Ok(())
 }
 
-/// Refuses a batch while the partition needs a full node. If its source needs one too, the letters only change their place,
-/// and must do so to be handled. They then enter as fast as the inboxes empty.
+/// Rejects a batch while the partition depends on a node that is out of capacity. There is an exception if the source
+/// partition depends on such a node too: the messages then only change location, and must move in order to be handled.
+/// They are admitted as fast as the inboxes drain.
 fn check_room(
     partition: &Partition,
     messages: &MessageStore,
@@ -124,10 +129,10 @@ fn check_room(
     if is_move && waiting + moves.growth() < MOVED_LEN { Ok(()) } else { Err(why) }
 }
 
-/// Logs accepted letters, and returns their receipt.
+/// Logs accepted messages, and returns their receipt.
 fn log_accepted(partition: &Partition, messages: &mut MessageStore, is_held: bool, moves: Moves) -> Reply {
     if !moves.added.is_empty() {
-        // During a cut no letter may pass from one partition's copy to another's (O9).
+        // During a consistent snapshot, no message may move from one partition's copy to another's (O9).
         if is_held || !partition.log.has_tables() {
             return Err(CallError::Overloaded);
         }
@@ -138,7 +143,7 @@ fn log_accepted(partition: &Partition, messages: &mut MessageStore, is_held: boo
     encode_reply(&Receipt { full: messages.inboxes.full().clone() })
 }
 
-/// Answers a request for the counts of the accepted letters.
+/// Responds to a request for the counts of accepted messages.
 pub(crate) fn count_received(messages: &MessageStore) -> Reply {
     let marks = messages.marks();
     encode_reply(&Received { marks: marks.accepted.clone(), tallies: marks.tallies.clone() })

@@ -1,4 +1,4 @@
-//! Carries letters to their partitions: sends batches, and deletes what was confirmed.
+//! Sends batches of messages to their target partitions, and deletes the messages that were confirmed.
 //! [`Outbox`](tumen_core::entities::messages::Outbox) decides what to send.
 
 use std::collections::BTreeMap;
@@ -26,21 +26,21 @@ use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 use tumen_core::entities::messages::Letter;
 
-/// Time for which the rows of confirmed letters may stay, so that one entry deletes many.
+/// The rows of confirmed messages may remain for this long, so that one entry can delete many of them.
 const DELETE_WITHIN: Duration = Duration::from_millis(100);
 
-/// The batches under way, and what follows from their receipts.
+/// Tracks the batches in flight, and processes their receipts.
 #[derive(Default)]
 pub(crate) struct OutboxSender {
     under_way: FuturesUnordered<BoxFuture<'static, Carried>>,
-    /// Letters whose rows are still to be deleted.
+    /// Confirmed messages whose rows are not deleted yet.
     confirmed: Vec<(Tray, Number)>,
-    /// [`Marks::confirmed`] with these letters, for the partitions that have sent this worker a receipt.
+    /// [`Marks::confirmed`] including those messages, for each partition that has sent this worker a receipt.
     counts: BTreeMap<u32, u64>,
     delete_at: Option<Instant>,
 }
 
-/// The end of a batch.
+/// The result of sending a batch.
 struct Carried {
     target: u32,
     /// `None`: it was not confirmed.
@@ -48,7 +48,7 @@ struct Carried {
 }
 
 impl OutboxSender {
-    /// Sends what a write quorum has. Returns the next time at which the couriers need the worker.
+    /// Sends the messages that a write quorum has logged. Returns when the worker must call this again.
     pub(crate) fn send(
         &mut self,
         partition: &Partition,
@@ -68,7 +68,8 @@ impl OutboxSender {
         let pause = partition.lease_guard.restore_pause();
         let stamp = stamp(fence.generation, pause.version());
         let has_lease = partition.lease_guard.is_open_at(partition.now.lease);
-        // During a restore, letters that it has yet to drop would carry a stamp that receivers accept (O11).
+        // Don't send during a restore. Messages that the restore has yet to drop would carry a stamp that receivers
+        // accept (O11).
         let may_send = !pause.blocks_calls() && !messages.is_stale() && has_lease;
 
         let mut outbox = messages.shared.outbox();
@@ -93,7 +94,8 @@ impl OutboxSender {
         // Taking receipts locks the outbox again.
         drop(outbox);
 
-        // This sends the new batches. A receipt that arrives here may leave letters behind.
+        // Polling for receipts also starts sending the new batches. If a receipt arrives here, more messages may be
+        // ready to send.
         let has_receipts = self.take_receipts(partition, messages, alarm);
         let report_at = messages.report(partition.records.table(), now);
         let next_at = messages.shared.outbox().next_at();
@@ -114,7 +116,7 @@ impl OutboxSender {
         times.into_iter().flatten().min()
     }
 
-    /// Returns whether a batch has ended.
+    /// Processes the receipts. Returns whether any batch has completed.
     pub(crate) fn take_receipts(
         &mut self,
         partition: &Partition,
@@ -141,10 +143,12 @@ impl OutboxSender {
     pub(crate) fn delete_confirmed(&mut self, partition: &Partition, messages: &mut MessageStore) {
         let is_due = self.delete_at.take_if(|at| *at <= partition.now.instant).is_some();
         while self.confirmed.len() >= if is_due { 1 } else { MOVED_AT_ONCE } {
-            // The oldest go first, so that the next primary finds a count and exactly the letters that follow it.
+            // Delete the oldest messages first, so that the next primary finds a count and exactly the messages that
+            // follow it.
             let count = self.confirmed.len().min(MOVED_AT_ONCE);
             let removed = &self.confirmed[..count];
-            // This mark is written once. With it a backup needs a cut even after the last letter has left.
+            // This mark is written once. It makes a backup take a consistent snapshot even after the last message has
+            // left.
             let mut marks = Marks { has_sent: !messages.marks().has_sent, ..Marks::default() };
             for (tray, _) in removed {
                 if let Tray::Outbox(target) = tray {
@@ -160,7 +164,7 @@ impl OutboxSender {
         }
     }
 
-    /// Answers a request for the counts of the sent letters.
+    /// Responds to a request for the counts of sent messages.
     pub(crate) fn count_sent(&self, messages: &MessageStore, body: &[u8]) -> Reply {
         let marks: BTreeMap<u32, Number> = codec::decode_body(body).map_err(|_| malformed())?;
         let outbox = messages.shared.outbox();
@@ -172,13 +176,14 @@ impl OutboxSender {
         encode_reply(&targets.map(sent).collect_map())
     }
 
-    /// Number of all letters that a partition has confirmed.
+    /// Total number of messages that the `target` partition has confirmed.
     fn count_of(&self, target: u32, logged: &Marks) -> u64 {
         self.counts.get(&target).or_else(|| logged.confirmed.get(&target)).copied().unwrap_or(0)
     }
 }
 
-/// Sends a batch to the primary of its target, and returns the receipt. `earlier` is the number of letters before it.
+/// Sends a batch to the target partition's primary, and returns the receipt. `earlier` is the number of messages that
+/// were sent before this batch.
 async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) -> Carried {
     let source = PartitionId::user(batch.source);
     let partition = PartitionId::user(target);

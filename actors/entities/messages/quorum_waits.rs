@@ -1,7 +1,8 @@
-//! Holds back letters, receipts and events until a write quorum has the log on which they depend.
+//! Withholds sent messages, receipts and events until a write quorum has the log entries on which they depend.
 //!
-//! The reply to a call waits only as long as the mode demands. These wait in `async` too, because others build on them: a
-//! failover that lost the entry would otherwise leave a message without its cause, or a reader with events that never were.
+//! The reply to a call waits only as long as the replication mode requires. These items wait even in `async` mode,
+//! because other data builds on them. If a failover lost the entry, there would be a message without its cause, or a
+//! reader would have seen events that never happened.
 
 use std::collections::VecDeque;
 use std::task::{Context, Poll};
@@ -46,17 +47,18 @@ impl QuorumWaits {
         self.is_wanted = true;
     }
 
-    /// [`Self::poll`] shall report when a write quorum has everything that is logged now.
+    /// Makes [`Self::poll`] report when a write quorum has everything that is logged now.
     pub(super) const fn want(&mut self) {
         self.is_wanted = true;
     }
 
-    /// True if the log has refused a wait, so that nothing will wake the worker for it.
+    /// True if the log has rejected a wait, so that nothing will wake the worker for it.
     pub(crate) const fn is_refused(&self) -> bool {
         self.is_wanted
     }
 
-    /// Begins the wait that is wanted, and sends the replies whose waits have ended. Returns the last sequence that was reached.
+    /// Starts the requested wait, and sends the replies whose waits have completed. Returns the last sequence number
+    /// that a quorum has reached.
     pub(crate) fn poll(&mut self, log: &WorkerLog, lease: &LeaseGuard, cx: &mut Context<'_>) -> Option<u64> {
         if std::mem::take(&mut self.is_wanted) {
             let replies = std::mem::take(&mut self.fresh);
@@ -82,10 +84,10 @@ impl QuorumWaits {
         reached
     }
 
-    /// All these requests may be repeated.
+    /// Fails these requests with `NotReady`. All of them are safe to retry.
     fn refuse(&mut self, replies: Vec<Answer>) {
         self.held -= replies.len();
-        // The outbox may depend on the same wait, and its letters would never leave without another one.
+        // The outbox may depend on the same wait, and its messages would never be sent without a new wait.
         self.is_wanted = true;
         replies.into_iter().for_each(|held| held.delivery.reply(Err(CallError::NotReady)));
     }

@@ -1,4 +1,4 @@
-//! Decides what becomes of a letter after its handler.
+//! Decides what happens to a sent message whose handler did not succeed.
 //!
 //! ```text
 //!  handler ─┬─ Ok ─────────▶ removed, in the handler's entry
@@ -23,19 +23,19 @@ use crate::clock;
 use crate::entities::partition::Partition;
 use crate::entities::partition::oversight::Ending;
 
-/// Minimum time for which a letter is tried again that the runtime refuses, for example until a deploy brings its handler.
+/// Minimum time for which a message is retried if the runtime rejects it, for example until a deploy adds its handler.
 pub(crate) const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
 
-/// The end of one try to handle a letter.
+/// The result of one attempt to handle a message.
 pub(crate) enum Verdict {
     Rejected(String),
-    /// The letter is only for a stored entity, and there is none.
+    /// The message requires an existing entity, and there is none.
     NoReceiver,
     Failed {
         why: String,
         retry_for: Duration,
     },
-    /// A node is full. An operator can make room, so the letter never expires.
+    /// A node is out of capacity. An operator can free some, so the message never expires.
     LacksRoom(String),
 }
 
@@ -61,7 +61,8 @@ impl Verdict {
     }
 }
 
-/// Returns what becomes of a letter that its receiver didn't take. `None`: it stays, and pauses.
+/// Returns the changes for a message that its receiver didn't consume. `None` means that the message stays, and is
+/// retried after a delay.
 pub(crate) fn judge(
     partition: &Partition,
     messages: &mut MessageStore,
@@ -72,7 +73,7 @@ pub(crate) fn judge(
     let dropped = || Moves { removed: [(Tray::Inbox, failed.number)].into(), ..Moves::default() };
     let lacks_room = matches!(verdict, Verdict::LacksRoom(_));
     let (why, retry_for) = match verdict {
-        // Its return would create the very entity that it must not create.
+        // Returning the message would create the very entity that it must not create.
         Verdict::NoReceiver if letter.from == letter.to => return Some(dropped()),
         Verdict::NoReceiver => {
             return Some(
@@ -117,7 +118,8 @@ pub(crate) fn judge(
     None
 }
 
-/// The policy of a kind that has set its pauses. The default ones are too short for letters, which can fail by the thousand.
+/// Returns the kind's policy if the kind has set its own retry delays. The default delays are too short for sent
+/// messages, which can fail by the thousand.
 fn own_pauses(partition: &Partition, kind: &str) -> Option<Supervision> {
     let policy = partition.records.kinds().get(kind).ok()?.supervision;
     let default = Supervision::new();
@@ -131,7 +133,7 @@ fn returning(partition: &Partition, number: Number, letter: &Letter<'_>, why: &s
     Some(Moves { removed: [(Tray::Inbox, number)].into(), added, ..Moves::default() })
 }
 
-/// Makes a letter of an inbox a dead letter. `None`: there is no room for it.
+/// Turns a message in an inbox into a dead letter. Returns `None` if there is no capacity for it.
 pub(crate) fn burying(
     partition: &Partition,
     number: Number,

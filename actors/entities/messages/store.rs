@@ -1,4 +1,5 @@
-//! The letters of a partition in its primary's memory. They follow the end of the log, so no step has to search the table.
+//! A partition's sent messages, in the primary's memory. They reflect the end of the log, so no step has to search the
+//! table.
 
 use std::ops::Bound;
 use std::ops::Bound::{Included, Unbounded};
@@ -26,25 +27,25 @@ use crate::entities::scope::outgoing::SharedMessages;
 use crate::replication::{LockedLog, NewKeys};
 use crate::table::{Table, TableError};
 
-/// Number of letters that one entry moves, without its last batch.
+/// Maximum number of messages that one entry moves, not counting the entry's last batch.
 pub(crate) const MOVED_AT_ONCE: usize = 1024;
-/// Their length without the last letter or batch, in bytes.
+/// Maximum total length of those messages in bytes, not counting the last message or batch.
 pub(crate) const MOVED_LEN: usize = 1 << 20;
-/// Minimum interval between two updates of the node's figures.
+/// Minimum interval between two updates of the node's metrics.
 const REPORT_EVERY: Duration = Duration::from_millis(250);
-/// No letter begins while this many entries wait for other replicas, so that letters leave room in the log for calls.
+/// No message starts while this many entries are waiting for other replicas. This leaves capacity in the log for calls.
 const LAG_MAX: u64 = 4096;
 
-/// A log entry that moves letters.
+/// A log entry that adds, moves or removes sent messages.
 #[derive(Default)]
 pub(crate) struct MessageEntry<'a> {
     pub(crate) answer: Option<Answer>,
-    /// The other changes. They must leave room for the moves.
+    /// The entry's other changes. They must leave space for the moves.
     pub(crate) changes: Changes,
     pub(crate) moves: Moves,
-    /// The entity whose inbox the removed letters leave.
+    /// The entity from whose inbox the messages are removed.
     pub(crate) receiver: &'a str,
-    /// The idempotency keys that a restore writes with the changes. Such an entry has no answer.
+    /// The idempotency keys that a restore writes with the changes. Such an entry has no reply.
     pub(crate) keys: Option<NewKeys<'a>>,
 }
 
@@ -52,25 +53,25 @@ pub(crate) struct MessageStore {
     pub(crate) shared: SharedMessages,
     pub(crate) inboxes: Inboxes,
     marks: Marks,
-    /// No delayed letter is due before this time. `None`: there is none.
+    /// No delayed message is due before this time. `None` if there are no delayed messages.
     next_delayed: Option<UnixMillis>,
     pub(crate) quorum: QuorumWaits,
     /// Number of entries that no write quorum had when the log was last locked.
     lag: u64,
-    /// True if the program has effects, whose ids follow from those of letters.
+    /// True if the program has effects, whose ids are derived from the ids of messages.
     derives_ids: bool,
-    /// False as long as the partition has had nothing to do with letters or events. The host then skips all work for them.
+    /// False until the partition first uses sent messages or events. Until then, the host skips all work for them.
     is_active: bool,
-    /// True if the node's figures are out of date.
+    /// True if the node's metrics are out of date.
     has_changed: bool,
-    /// True if a restore has written letters that are only in the table.
+    /// True if a restore has written messages that are only in the table, and not in memory yet.
     is_stale: bool,
-    /// True while a reader thread fetches the delayed letters that are due.
+    /// True while a reader thread fetches the delayed messages that are due.
     is_reading_delayed: bool,
     per_node: Arc<PerNode>,
-    /// This worker's number in the node's figures.
+    /// Identifies this worker in the node's metrics.
     reporter: u64,
-    /// They are not updated before this time.
+    /// The metrics are not updated before this time.
     report_at: Option<Instant>,
 }
 
@@ -126,7 +127,7 @@ impl MessageStore {
         self.has_changed = true;
     }
 
-    /// True if the letters are up to date, and the log has room for their handlers.
+    /// True if the in-memory messages are up to date, and the log has capacity for their handlers.
     pub(crate) const fn is_ready(&self) -> bool {
         self.lag < LAG_MAX && !self.is_stale
     }
@@ -135,12 +136,12 @@ impl MessageStore {
         self.lag = partition.lock_log().lag();
     }
 
-    /// The letter that an entity takes next, unless it pauses.
+    /// Returns the message that an entity handles next, unless it is waiting for a retry.
     pub(crate) fn next_of(&self, id: &str) -> Option<InboxLetter> {
         self.inboxes.next_of(id).map(|(number, bytes)| InboxLetter { number: *number, bytes: bytes.clone() })
     }
 
-    /// Time at which a letter may begin, or a delayed one is due.
+    /// When the next message may start, or a delayed message is due.
     pub(crate) fn next_at(&self, partition: &Partition) -> Option<Instant> {
         let times = [
             self.inboxes.has_ready().then_some(partition.now.instant),
@@ -155,7 +156,7 @@ impl MessageStore {
         times.into_iter().flatten().min()
     }
 
-    /// Reads everything from the table again. No batch may be under way.
+    /// Reloads everything from the table. No batch may be in flight.
     pub(crate) fn reload(&mut self, table: &Table) {
         self.is_stale = false;
         self.is_reading_delayed = false;
@@ -183,20 +184,22 @@ impl MessageStore {
             }
         }
         self.marks = Marks::of(table.all_items(MARKS).flatten().collect::<Vec<_>>().iter());
-        // With files, the first release finds the time.
+        // If delayed messages are on disk, the first release determines when the next one is due.
         self.next_delayed = Some(UnixMillis(0));
         if !table.read().has_items_in_files(Tray::DELAYED) {
             self.find_next_delayed(table);
         }
         if self.backlog(table).is_used {
-            // The former primary may have left letters in the outbox. They leave only after a wait for the quorum (O2).
+            // The previous primary may have left messages in the outbox. They are sent only after a wait for the quorum
+            // (O2).
             self.quorum.want();
             self.is_active = true;
             self.has_changed = true;
         }
     }
 
-    /// Returns the present time if delayed letters are due and in memory. Those in files come as [`Finished::Delayed`].
+    /// Returns the current time if delayed messages are due and in memory. Messages on disk are fetched first, and
+    /// reported as [`Finished::Delayed`].
     pub(crate) fn fetch_delayed(&mut self, partition: &Partition, reads: &Reads) -> Option<UnixMillis> {
         let due = self.next_delayed?;
         let now = partition.unix();
@@ -216,19 +219,19 @@ impl MessageStore {
         };
         self.is_reading_delayed = true;
         reads.start(move |_| {
-            // The further letter is for `find_next_delayed`, which would otherwise read a file on the worker's thread.
+            // Read one more message for `find_next_delayed`, which would otherwise read a file on the worker's thread.
             letters.map_while(Result::ok).take(MOVED_AT_ONCE + 1).take_while(is_released).for_each(drop);
             Finished::Delayed(now)
         });
         None
     }
 
-    /// The reader thread has ended. `false`: the letters were reloaded meanwhile.
+    /// Called when the reader thread has finished. Returns `false` if the messages were reloaded in the meantime.
     pub(crate) fn handle_fetched(&mut self) -> bool {
         std::mem::take(&mut self.is_reading_delayed)
     }
 
-    /// Moves delayed letters that are due into the outbox. `false`: the disk or the log refused that.
+    /// Moves the delayed messages that are due into the outbox. Returns `false` if the read or the log write failed.
     pub(crate) fn release_until(&mut self, partition: &Partition, now: UnixMillis) -> bool {
         let mut has_failed = false;
         let mut moves = Moves::default();
@@ -271,7 +274,8 @@ impl MessageStore {
         };
     }
 
-    /// The delayed letters. The scan begins at the first one, after the deletions of all that were released.
+    /// Iterates over the delayed messages. The scan starts at the first pending one, to skip the tombstones of those
+    /// already released.
     fn delayed(
         &self,
         table: &Table,
@@ -279,7 +283,7 @@ impl MessageStore {
         letters(table, Tray::DELAYED, Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()))
     }
 
-    /// Logs an entry that only moves letters. Those that leave an inbox belong to `receiver`.
+    /// Logs an entry that only moves messages. Any message that leaves an inbox belongs to `receiver`.
     pub(crate) fn log_moves(
         &mut self,
         partition: &Partition,
@@ -289,7 +293,8 @@ impl MessageStore {
         self.log(&mut partition.lock_log(), MessageEntry { moves, receiver, ..MessageEntry::default() })
     }
 
-    /// Logs an entry for a request, unless it repeats one, and answers it. Returns whether the entry was logged.
+    /// Logs an entry for a request, unless the request is a duplicate, and responds to it. Returns whether the entry
+    /// was logged.
     pub(crate) fn log_request(
         &mut self,
         partition: &Partition,
@@ -305,15 +310,15 @@ impl MessageStore {
         self.log(&mut log, MessageEntry { answer, ..entry }).is_ok()
     }
 
-    /// As [`LockedLog::finish`], for an entry that also moves letters.
+    /// Like [`LockedLog::finish`], for an entry that also moves messages.
     pub(crate) fn log(&mut self, log: &mut LockedLog<'_>, entry: MessageEntry<'_>) -> Result<(), CallError> {
         let MessageEntry { answer, mut changes, moves, receiver, keys } = entry;
-        // Letters are numbered by their entry's position, which is only known under the lock (O3).
+        // Messages are numbered by their entry's position, which is known only under the lock (O3).
         let first = Number::first_at(log.next_position());
         for change in moves.changes(first) {
             changes.push_payload(log.kind(), change).expect("the entry has room for its letters");
         }
-        // Memory follows the log, so a refused entry changes nothing here.
+        // Log first and update memory afterwards, so that a rejected entry changes nothing here.
         match keys {
             None => log.finish(answer, changes)?,
             Some(keys) => log.append_with_keys(changes, keys)?,
@@ -385,7 +390,7 @@ impl MessageStore {
         }
     }
 
-    /// Updates the node's figures if that is due. Returns the time at which to call this again.
+    /// Updates the node's metrics if an update is due. Returns when to call this again.
     pub(crate) fn report(&mut self, table: &Table, now: Instant) -> Option<Instant> {
         if self.has_changed && self.report_at.is_none_or(|at| at <= now) {
             self.has_changed = false;
@@ -407,13 +412,14 @@ impl Drop for MessageStore {
     }
 }
 
-/// The rows with the ids of the letters in outbox and inbox.
+/// The rows that store the ids of the messages in the outbox and the inbox.
 pub(crate) fn id_rows(table: &Table) -> impl Iterator<Item = Row> + use<> {
     let rows = table.items(MARKS, (Included(ID_PREFIX), Unbounded), false).flatten();
     rows.take_while(|row| row.key().starts_with(ID_PREFIX))
 }
 
-/// The letters in one collection from this key on, in order. Only delayed and dead ones can be in files, and fail.
+/// Iterates over the messages in one collection from `start` on. Only delayed messages and dead letters can be on disk,
+/// so only reading those can fail.
 pub(crate) fn letters(
     table: &Table,
     collection: CollectionId,
@@ -428,7 +434,7 @@ pub(crate) fn letters(
     table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(&letter).transpose())
 }
 
-/// An encoded letter, and its number in the inbox.
+/// An encoded message, and its number in the inbox.
 #[derive(Clone)]
 pub(crate) struct InboxLetter {
     pub(crate) number: Number,

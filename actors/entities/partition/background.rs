@@ -1,4 +1,5 @@
-//! The partitions of a node take turns with the rounds of their indexes and projections, so that calls keep their share.
+//! A node's partitions take turns with the background work on their indexes and projections, so that calls keep their
+//! share of the CPU.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,9 +8,9 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::Partition;
 
-/// Pause between two rounds of the builds of a node.
+/// Delay between two build rounds on a node.
 const BUILD_PAUSE: Duration = Duration::from_millis(1);
-/// Pause between two rounds of its checks.
+/// Delay between two check rounds on a node.
 const CHECK_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]

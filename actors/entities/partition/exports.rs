@@ -33,14 +33,15 @@ struct Kept {
 }
 
 impl Exports {
-    /// Answers an [`Export`]. It may wait for the disk.
+    /// Handles an [`Export`]. May wait for the disk.
     pub(crate) fn handle(&self, now: Instant, table: &Table, body: &[u8]) -> Reply {
         let Export { only, after, len_max } = codec::decode_body(body).map_err(|_| malformed())?;
         let mut page = ExportPage::default();
         let mut room = PAGE_LEN_MAX.min(len_max as usize);
 
         if let Some(PartlyRead { mark, read }) = after.within {
-            // The map's lock ends with this statement, because reading a page may wait for the disk.
+            // The map's lock must be released at the end of this statement, because reading a page may wait for the
+            // disk.
             let kept = self.0.lock().get(&mark).map(|kept| Arc::clone(&kept.pages));
             let parts = kept.as_ref().map(|it| it.lock().read(read, PAGE_LEN_MAX));
             let ((parts, has_more), pages) = parts.transpose()?.flatten().zip(kept).ok_or_else(|| {

@@ -1,4 +1,4 @@
-//! Runs an entity's activation or handler under the overseer, with the limits of its kind.
+//! Runs an entity's activation or handler under the watchdog, with the time limits of its kind.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ pub(crate) struct Oversight {
     pub(crate) watched: Watched,
     pub(crate) kind: Arc<EntityKind>,
     pub(crate) id: Arc<str>,
-    /// The arrival of its call.
+    /// When the call arrived.
     pub(crate) arrived_at: Option<Instant>,
-    /// Set if the handler needs a permit, or may be refused on full threads.
+    /// Set if the handler needs a permit, or may be shed while the threads are saturated.
     pub(crate) gate: Option<Box<Gate>>,
-    /// `None` unless the node looks for code that ends its process.
+    /// `None` unless the node is looking for code that crashes its process.
     pub(crate) noting: Option<Noting>,
 }
 
@@ -36,18 +36,19 @@ pub(crate) struct Failure {
     pub(crate) ending: Ending,
 }
 
-/// How a handler has ended.
+/// The outcome of a handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ending {
-    /// The application's handler has returned, panicked or taken too long.
+    /// The application's handler has returned, panicked or timed out.
     Handled,
-    /// It has rejected its message, so another try would be useless.
+    /// The handler has rejected its message, so a retry would be useless.
     Rejected,
-    /// The runtime has refused the message or the result.
+    /// The runtime has rejected the message or the handler's result.
     Refused,
-    /// It was not run, because it ends the process.
+    /// The handler was not run, because it is known to crash the process.
     Blocked,
-    /// It was dropped, because its partition leaves this node or the lease has ended. The next primary with a lease runs it again.
+    /// The handler was dropped, because its partition is leaving this node or the lease has expired. The next primary
+    /// with a lease runs it again.
     Abandoned,
 }
 
@@ -58,7 +59,7 @@ impl From<CallError> for Failure {
 }
 
 impl Oversight {
-    /// Runs `code`, unless it is known to end the process. For `content` see [`Work::content`].
+    /// Runs `code`, unless it is known to crash the process. For `content`, see [`Work::content`].
     pub(crate) async fn run<T>(
         &self,
         activity: Activity,
@@ -90,13 +91,13 @@ impl Oversight {
                 ended = &mut run => ended,
                 () = Box::pin(self.wait_for_kill()) => Err(Interrupted::Killed),
             },
-            // Borrowed, because each handler's future would otherwise have room for it twice.
+            // Borrowed, because every handler's future would otherwise contain it twice.
             Poll::Pending => (&mut run).await,
         };
         ended.map_err(|why| self.interrupted(activity, why))
     }
 
-    /// Health names a kind whose activations keep failing.
+    /// Records a failed activation, so that health can report a kind whose activations keep failing.
     pub(crate) fn record_failed_start(&self, why: &dyn std::fmt::Display) {
         let actor = ActorName::entity(&self.id);
         self.watched.overseer().count(&actor, Count::FailedStart);
@@ -119,7 +120,8 @@ impl Oversight {
         }
     }
 
-    /// The partition ends handlers only after the longest stop time of all its kinds, and no deactivation that began earlier.
+    /// Returns whether this activity needs its own stop timeout. The partition aborts handlers only after the longest
+    /// stop timeout among its kinds, and that doesn't cover a deactivation that started before the partition's stop.
     fn has_own_stop_time(&self, activity: Activity) -> bool {
         activity == Activity::Stop || self.kind.supervision.stop_limit() < self.watched.policy().stop_limit()
     }
@@ -159,7 +161,7 @@ impl Oversight {
 }
 
 impl Failure {
-    /// The application's handler has begun, and has not returned.
+    /// Creates the failure for a handler that started but did not return.
     pub(crate) fn rolled_back(why: &str) -> Self {
         let error = CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged").into());
         Self { error, ending: Ending::Handled }
@@ -172,7 +174,8 @@ struct Limit {
     name: &'static str,
 }
 
-/// Only a message that is the culprit itself is blocked. The others wait for a deploy.
+/// Creates the failure for suspended work. A message is blocked only if it is the culprit itself. Other messages wait
+/// for a deploy.
 #[cold]
 fn suspended(activity: Activity, why: &Suspension) -> Failure {
     match (activity, why) {

@@ -1,5 +1,5 @@
-//! The place of an active entity, by which its partition's parts refer to it.
+//! The slot of an active entity, by which the partition's components refer to the entity.
 
-/// The place of an entity while it is active. Another one may get it afterwards.
+/// An entity's slot in the table of active entities. Another entity may reuse the slot after this one is deactivated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ActivationPlace(pub(crate) usize);

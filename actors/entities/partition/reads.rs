@@ -1,4 +1,4 @@
-//! Lets reader threads do what may wait for the disk, so that the other entities of the partition continue.
+//! Runs anything that may wait for the disk on reader threads, so that the partition's other entities can continue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const JOBS_MAX: usize = 4096;
 pub(crate) struct Reads {
     table: Table,
     jobs: FuturesUnordered<BoxFuture<'static, Finished>>,
-    /// Entities whose records no job has yet.
+    /// Entities whose records are needed, but not assigned to a job yet.
     unloaded: Vec<Unloaded>,
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum Finished {
     },
     /// Entities whose states are to be checked.
     Unchecked(Vec<EntityRecord>),
-    /// The delayed letters that are due until this time are in the caches.
+    /// The delayed messages that are due by this time are now in the caches.
     Delayed(UnixMillis),
     Reminders(Fetched),
 }
@@ -77,7 +77,8 @@ impl Reads {
         self.start_then(job, |finished| finished);
     }
 
-    /// Requests stay in `then`, so that they are answered at once if the worker ends while the disk hangs.
+    /// Like `start`, and then runs `then` on the result. Requests are kept in `then`, so that they fail immediately if
+    /// the worker exits while the disk hangs.
     fn start_then<T: Send + 'static>(
         &self,
         job: impl FnOnce(&Table) -> T + Send + 'static,
@@ -106,7 +107,7 @@ impl Reads {
         }));
     }
 
-    /// Answers a request with the result of a job.
+    /// Responds to a request with the result of a job.
     pub(crate) fn answer_later(
         &self,
         delivery: Delivery,
@@ -118,7 +119,7 @@ impl Reads {
         self.start_then(job, |reply| Finished::Answers(vec![Answer { delivery, reply }]));
     }
 
-    /// Answers requests of the store or for an export that may have to read files.
+    /// Handles queries and export requests that may have to read files.
     pub(crate) fn answer_from_files(&self, partition: &Partition, mut requests: Vec<Delivery>) {
         while !requests.is_empty() {
             let group = requests.split_off(requests.len().saturating_sub(READ_TOGETHER));
@@ -175,7 +176,7 @@ impl Reads {
     }
 
     pub(crate) fn next_finished(&mut self, alarm: &Alarm) -> Option<Finished> {
-        // Polling registers the waker, which most events can spare.
+        // Polling registers the waker, which most events don't need.
         if self.jobs.is_empty() {
             return None;
         }

@@ -1,4 +1,4 @@
-//! The primary's entities at the end of the log.
+//! The primary's view of its entities, as of the end of the log.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -26,12 +26,13 @@ use crate::entities::kind::EntityKinds;
 use crate::entities::replies::malformed;
 use crate::table::{Lookup, Reader, Table, from_caches};
 
-/// Maximum length of a partition's entities and collections that have to fit into a state snapshot beside the other workers, in
-/// bytes.
+/// Maximum length of a partition's entities and collections, in bytes, if they have to fit into a state snapshot
+/// together with the other workers.
 pub(crate) const PARTITION_LEN_MAX: usize = STATE_LEN_MAX / 2;
 /// Number of queries whose records are looked up together.
 const LOOKUPS_TOGETHER: usize = 16;
-/// Counting reads files, so a new primary serves first. It waits up to three times as long, so that its node's partitions take turns.
+/// Delay before a new primary recounts its entities. Counting reads files, so serving comes first. The actual delay is
+/// up to three times this, so that a node's partitions don't all count together.
 const RECOUNT_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Records {
@@ -42,7 +43,7 @@ pub(crate) struct Records {
     pub(crate) exports: Exports,
     /// This partition's share of each kind's counter of stored entities.
     counts: Vec<i64>,
-    /// The time at which they are corrected, if they began with those of the table's last checkpoint.
+    /// When the counts are corrected, if they started as estimates from the table's last checkpoint.
     recount_at: Option<Instant>,
 }
 
@@ -64,7 +65,7 @@ impl Records {
         self.recount_at.take_if(|at| now >= *at).map(|_| self.counts.clone())
     }
 
-    /// The table had `exact` when the counts were `former`.
+    /// Corrects the counts. `exact` is what the table contained when the counts were `former`.
     pub(crate) fn correct_counts(&mut self, former: Vec<i64>, exact: &BTreeMap<String, u64>) {
         for ((kind, count), former) in self.store.kinds.all.iter().zip(&mut self.counts).zip(former) {
             let change = exact.get(kind.name).map_or(0, |exact| *exact as i64) - former;
@@ -91,8 +92,8 @@ impl Records {
         self.store.table.read()
     }
 
-    /// Answers queries. Their lookups run back to back, so that the processor waits for their memory at the same time.
-    /// `None`: the query has to wait for the disk.
+    /// Runs a batch of queries. Their lookups run back to back, so that the cache misses overlap. `None` means that the
+    /// query has to wait for the disk.
     pub(crate) fn query_all(&self, batch: &[Delivery]) -> Vec<Option<Reply>> {
         let mut replies = Vec::with_capacity(batch.len());
         for group in batch.chunks(LOOKUPS_TOGETHER) {
@@ -130,7 +131,7 @@ impl Records {
         Some(reply.inspect_err(|_| self.check_readable(stored.as_ref())))
     }
 
-    /// Answers a request that only reads.
+    /// Handles a read-only request.
     pub(crate) fn handle_read(&self, now: Instant, message: MessageId, body: Bytes) -> Reply {
         match message {
             QUERY => {
@@ -152,7 +153,7 @@ impl Records {
         stored.into_iter().for_each(|stored| self.unreadable.check(stored));
     }
 
-    /// Continues the check of all states, and ends idle exports. Returns the time at which to call this again.
+    /// Continues the check of all states, and expires idle exports. Returns when to call this again.
     pub(crate) fn handle_time(&mut self, now: Instant) -> Option<Instant> {
         let next_check = self.unreadable.check_next(&self.store.table, now);
         [next_check, self.exports.expire(now), self.recount_at].into_iter().flatten().min()
@@ -168,7 +169,7 @@ impl Records {
         Transaction::begin(&self.kind, room)
     }
 
-    /// The log has the change from `former` to `record`.
+    /// Updates the counts after the change from `former` to `record` was logged.
     pub(crate) fn handle_logged(&mut self, former: Option<&EntityRecord>, record: &EntityRecord) {
         self.unreadable.handle_replaced(record);
         if former.is_some() == record.is_deletion() {

@@ -1,4 +1,4 @@
-//! Reads the next few reminders of the entities that are only in files.
+//! Reads ahead the next few reminders of entities that are only on disk.
 
 use crate::table::{Reader, ReminderOrder, Table, TableError};
 use std::collections::VecDeque;
@@ -10,12 +10,12 @@ const FETCHED_MAX: usize = 256;
 
 const FETCHED_LEN_MAX: usize = 512 << 10;
 
-/// Number of entities that one fetch passes, so that other jobs get the reader thread.
+/// Maximum number of entities that one fetch scans, so that other jobs get the reader thread too.
 const PASSED_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct Window {
-    /// Its entities count while the table has this many checkpoints, and no newer record of them.
+    /// The window's entities are valid while the table has this number of checkpoints, and no newer record for them.
     pub(crate) checkpoints: u64,
     pub(crate) records: VecDeque<(UnixMillis, EntityRecord)>,
     /// The last one that was fetched.
@@ -56,7 +56,7 @@ impl Window {
         self.records.iter().take(valid_len).filter(|(_, record)| !reader.is_unsaved(record.id()))
     }
 
-    /// Drops what no longer counts.
+    /// Drops the entries that are no longer valid.
     pub(crate) fn refresh(&mut self, reader: &Reader<'_>) {
         if self.checkpoints != reader.checkpoints() {
             *self =

@@ -44,7 +44,7 @@ use crate::usage::Receiver;
 /// Returns the kind of worker that runs these kinds of entity.
 pub fn worker_kind(kinds: EntityKinds) -> WorkerKind {
     let queries = vec![QUERY, GET, SCAN, COUNT, WAITERS, EXPORT, LIST_DELAYED, LIST_EFFECTS, FIND];
-    // These need no client session either, because they can be repeated.
+    // These requests need no client session either, because they are safe to retry.
     let queries = [
         queries,
         vec![DELIVER, BACKLOG, COUNT_RECEIVED, COUNT_SENT, LIST, CUT, WATCH, QUERY_FOR_WATCH, CHECK, REPORT],
@@ -88,7 +88,7 @@ pub(crate) fn kinds_in(workers: &Kinds) -> EntityKinds {
 pub(crate) struct EntityStore {
     pub(crate) kinds: EntityKinds,
     pub(crate) table: Table,
-    /// On the primary, the worker for which queries count.
+    /// On the primary, the worker to which the usage of queries is attributed.
     pub(crate) worker: Option<Arc<ActorName>>,
 }
 
@@ -144,7 +144,7 @@ impl EntityStore {
         })
     }
 
-    /// As [`StateMachine::query`], while the entities change.
+    /// Like [`StateMachine::query`], but safe while handlers are changing the entities.
     pub(crate) fn query_beside_handlers(&self, message: MessageId, body: Bytes) -> Reply {
         if message != QUERY {
             return self.query(message, body);

@@ -1,4 +1,5 @@
-//! Holds back letters and reminders that may [end the process](tumen_core::crashes), until the cluster can bear that.
+//! Defers sent messages and reminders that may [crash the process](tumen_core::crashes), until the cluster can tolerate
+//! another crash.
 
 use std::time::Duration;
 
@@ -14,15 +15,15 @@ use crate::clock::Clock;
 use crate::crashes::Crashes;
 use crate::supervision::Watched;
 
-/// Interval at which held work is looked at again.
+/// Interval at which deferred work is checked again.
 pub(crate) const HELD_CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Number of held reminders behind which the next one is looked for.
+/// Maximum number of deferred reminders that are skipped when looking for the next one.
 const PASSED_MAX: usize = 8;
 
 pub(crate) struct Suspects {
     watched: Watched,
     clock: Clock,
-    /// Time at which this primary began. Work that was due before may have ended the former one.
+    /// When this primary started. Work that was due before then may have crashed the previous primary.
     started_at: Moment,
 }
 
@@ -43,7 +44,7 @@ impl Suspects {
         self.crashes().is_alert() && self.holds(&work_of(letter), letter.since)
     }
 
-    /// Returns whether the first reminder of an entity is held.
+    /// Returns whether an entity's first reminder is deferred.
     pub(crate) fn holds_reminder(&self, id: &str, reminders: &Reminders) -> bool {
         let Some(first) = reminders.first() else { return false };
         if !self.crashes().is_alert() {
@@ -62,7 +63,7 @@ impl Suspects {
         reminders: impl Iterator<Item = &'a (UnixMillis, EntityRecord)>,
     ) -> Option<UnixMillis> {
         let mut recheck: Option<UnixMillis> = None;
-        // This runs after each event, so it passes only a few.
+        // This runs after each event, so it looks at only a few reminders.
         for (due, record) in reminders.take(PASSED_MAX) {
             if !self.holds_reminder_of(record) {
                 return Some(recheck.map_or(*due, |recheck| recheck.min(*due)));
@@ -72,7 +73,7 @@ impl Suspects {
         recheck
     }
 
-    /// An operator has retried or dropped this dead letter, so its crashes no longer count.
+    /// Forgets the crashes that this dead letter has caused, because an operator has retried or dropped it.
     pub(crate) fn forget_crashes_of(&self, letter: &Letter<'_>) {
         let work = work_of(letter);
         self.crashes().forget(|found| *found == work);

@@ -15,11 +15,11 @@ use crate::entities::kind::EntityKinds;
 use crate::entities::kind::state_errors::ReadStateError;
 use crate::table::Table;
 
-/// Pause between two rounds of checks. The partition handles messages meanwhile.
+/// Delay between two rounds of checks. The partition handles messages in between.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 /// Number of entities in one round.
 const CHECKED_AT_ONCE: usize = 128;
-/// Length of the states after which a round ends, in bytes.
+/// A round stops once its states reach this total length, in bytes.
 const CHECKED_LEN_MAX: usize = 128 << 10;
 /// Number of unreadable entities in one partition that are logged. A bad deploy can make all of them unreadable.
 const LOGGED_MAX: usize = 3;
@@ -28,14 +28,16 @@ const FOUND_MAX: usize = 65_536;
 
 pub(crate) struct UnreadableEntities {
     kinds: EntityKinds,
-    /// Number of places in the table that are left.
+    /// Number of slots in the table that are still to be checked.
     unchecked: usize,
-    /// Once the table has files: the entities that they lacked then, and that are left. They come before the files.
+    /// If the table has files: the unchecked entities that were not in the files yet. They are checked before the
+    /// files.
     unsaved: Vec<EntityRecord>,
-    /// Once the table has files: the id after which the check continues. It is taken while a reader thread has it.
+    /// If the table has files: the id after which the check continues. `None` while a reader thread is reading the next
+    /// round.
     after: Option<String>,
     next_round: Instant,
-    /// Their ids, each with a hash of its state.
+    /// The ids of the unreadable entities, each with a hash of its state.
     found: Mutex<foldhash::HashMap<Box<str>, u64>>,
 }
 
@@ -57,14 +59,15 @@ impl UnreadableEntities {
         one_round(table.stored_entities(after).map_while(Result::ok))
     }
 
-    /// Checks them, and continues after the last one.
+    /// Checks the records of one round, and continues after the last of them.
     pub(crate) fn handle_round(&mut self, table: &Table, now: Instant, records: &[EntityRecord]) {
         self.check_present(table, records);
         self.after = records.last().map(|last| last.id().to_owned());
         self.next_round = now + CHECK_EVERY;
     }
 
-    /// The records may have been replaced since they were read.
+    /// Checks the current version of each record that seems unreadable, because it may have been replaced since it was
+    /// read.
     fn check_present(&self, table: &Table, records: &[EntityRecord]) {
         for record in records.iter().filter(|record| !record.is_deletion() && self.error_of(record).is_some())
         {
@@ -135,7 +138,7 @@ impl UnreadableEntities {
         checked.unwrap_or(Err(ReadStateError::Panicked)).err().map(|why| why.to_string())
     }
 
-    /// An entity was changed or deleted. A change of its reminders alone leaves it unreadable.
+    /// Called when an entity was changed or deleted. If only its reminders have changed, it stays unreadable.
     pub(crate) fn handle_replaced(&mut self, record: &EntityRecord) {
         let found = self.found.get_mut();
         if !found.is_empty() && found.get(record.id()).is_some_and(|former| *former != hash_of(record)) {

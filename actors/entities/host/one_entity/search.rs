@@ -1,7 +1,7 @@
-//! Reads the letters that a step of an entity's restore needs.
+//! Reads the sent messages that a step of an entity's restore needs.
 //!
-//! A partition can have very many delayed letters in files, where each separate read is slow. So a search makes one pass over the
-//! letters and one over their ids, and a drop reads only its own letters.
+//! A partition can have a huge number of delayed messages on disk, where each separate read is slow. So a search makes
+//! one pass over the messages and one over their ids, and a drop reads only the messages that it drops.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
@@ -14,7 +14,7 @@ use tumen_core::table::CollectionId;
 use crate::calls::export_parts::with_id;
 use crate::table::{Table, TableError};
 
-/// A letter's place, and the letter with its id.
+/// A message's location and number, and its bytes including its id.
 type Placed = (Tray, Number, Bytes);
 
 pub(super) fn letters(table: &Table, entity: &str, step: &Step) -> Result<Vec<Placed>, TableError> {
@@ -36,7 +36,7 @@ pub(super) fn letters(table: &Table, entity: &str, step: &Step) -> Result<Vec<Pl
     Ok(all)
 }
 
-/// Returns the letters from and to an entity in one collection.
+/// Returns the messages from and to an entity in one collection.
 fn search(table: &Table, entity: &str, collection: CollectionId) -> Result<Vec<Placed>, TableError> {
     let mut by_id_key = BTreeMap::new();
     let mut id_collection = None;
@@ -50,7 +50,7 @@ fn search(table: &Table, entity: &str, collection: CollectionId) -> Result<Vec<P
     }
     let Some(id_collection) = id_collection else { return Ok(Vec::new()) };
 
-    // A letter whose id can't be read is listed as unknown.
+    // A message whose id can't be read is listed as unknown.
     let ids = table.items(id_collection, (Included(ID_PREFIX), Unbounded), false).map_while(Result::ok);
     for id in ids {
         if let Some((_, _, letter)) = by_id_key.get_mut(id.key()) {

@@ -30,10 +30,10 @@ const PARTITION_SAMPLE_MAX: usize = 32;
 
 pub(super) struct Maintained {
     pub(crate) index: Index,
-    /// Number of the differences that the node had found in it before it led this partition.
+    /// Number of differences that the node had found in this index before it became this partition's primary.
     earlier_differences: usize,
     pub(crate) sample: Sample,
-    /// The progress of this primary's check. `None`: it has ended, or the index is new.
+    /// The progress of this primary's check. `None` if the check has finished, or the index is new.
     pub(crate) check: Option<CheckCursor>,
     /// The entities at which the build has stopped.
     pub(crate) failed: Vec<(String, String)>,
@@ -41,16 +41,16 @@ pub(super) struct Maintained {
     pub(crate) error: Option<RoundError>,
     /// True from a round or sample that failed until [`Step::Retry`].
     pub(crate) is_paused: bool,
-    /// True if lookups are refused. Its kind counts such indexes.
+    /// True if lookups are rejected. The kind's counters include the number of such indexes.
     pub(super) is_unready: bool,
 }
 
-/// The comparison of the former primary's rows with this program. Lookups and rounds wait for it.
+/// The comparison of the previous primary's rows with this program's function. Lookups and rounds wait for it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sample {
     Due,
     Running,
-    /// It has found no difference, or those rows are gone.
+    /// The sample found no difference, or the previous primary's rows were deleted.
     Passed,
 }
 
@@ -62,7 +62,7 @@ pub(crate) enum Round {
 
 /// The result of a sample, or of one round of a check.
 pub(super) struct Comparison {
-    /// The progress at its beginning.
+    /// The index's progress when the comparison began.
     progress: Option<Progress>,
     result: Result<Checked, RoundError>,
 }
@@ -86,7 +86,7 @@ impl Maintained {
         self.index.required_meaning(stored, self.earlier_differences)
     }
 
-    /// The former primary's rows were deleted.
+    /// Called when the previous primary's rows were deleted.
     pub(super) fn handle_deleted(&mut self) {
         self.sample = Sample::Passed;
         self.check = None;
@@ -94,7 +94,7 @@ impl Maintained {
         self.is_paused = false;
     }
 
-    /// Returns whether it answers lookups, at the latest after a sample that has not failed yet.
+    /// Returns whether the index serves lookups, or will once a sample that has not failed so far is done.
     pub(super) fn may_answer(&self, partition: &Partition) -> bool {
         self.index.is_ready(partition.records.table())
             && (self.sample == Sample::Passed || self.error.is_none())
@@ -150,7 +150,7 @@ impl Maintained {
             return;
         }
         let concluded = self.conclude(partition, comparison);
-        // After a difference, the entry that deletes the rows ends the sample.
+        // After a difference, the sample stays due until the entry that deletes the rows is logged.
         let has_passed = matches!(concluded, Ok(Some(Checked { wrong: None, .. })));
         self.sample = if has_passed { Sample::Passed } else { Sample::Due };
         self.error = concluded.err();

@@ -30,8 +30,9 @@ pub(crate) fn is_open(partition: &Partition, all: &[Maintained]) -> bool {
     })
 }
 
-/// Logs the stamp. The same entry deletes each stored index that this program lacks, that may have missed a write, or that the node
-/// distrusts. `was_unsampled`: the former primary has left [changes without a sample](has_unsampled_changes).
+/// Logs the stamp. The same entry deletes each stored index that this program doesn't have, that may have missed a
+/// write, or that the node distrusts. `was_unsampled` means that the previous primary left [changes without a
+/// sample](has_unsampled_changes).
 pub(crate) fn open(
     partition: &Partition,
     all: &mut [Maintained],
@@ -88,7 +89,7 @@ pub(super) fn has_unsampled_changes(partition: &Partition) -> bool {
     matches!(partition.records.table().item(MARKS, UNSAMPLED), Ok(Some(_)))
 }
 
-/// All samples have passed, so the next primary may keep what was changed before.
+/// Logs that all samples have passed, so that the next primary may keep the changes made so far.
 pub(super) fn confirm_changes(partition: &Partition) -> Result<(), CallError> {
     if !has_unsampled_changes(partition) {
         return Ok(());
@@ -100,7 +101,8 @@ pub(super) fn confirm_changes(partition: &Partition) -> Result<(), CallError> {
 fn is_maintained(partition: &Partition, stamp: Option<&Stamp>) -> Result<bool, CallError> {
     let last_writer = partition.lock_log().former_epoch()?;
     let is_maintained = stamp.is_some_and(|stamp| stamp.epoch >= last_writer);
-    // The replicas delete the stamp before rows are given up, and it must not return until those are gone.
+    // The replicas delete the stamp before damaged rows are discarded. The stamp must not be written again until those
+    // rows are gone.
     if !is_maintained && partition.records.table().needs_repair() {
         return Err(refused("a partition has damaged files; `tumen doctor` says what to do"));
     }
