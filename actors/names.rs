@@ -113,7 +113,7 @@ pub(crate) struct Dependencies {
     pub(crate) each_side_serves: bool,
 }
 
-/// Figures of one node about names, for metrics.
+/// One node's metrics about names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Figures {
     /// Number of names in the whole cluster that this node knows, those of children included.
@@ -126,7 +126,7 @@ pub struct Figures {
     pub singletons: usize,
     /// Number of directories that this node leads.
     pub directories: usize,
-    /// Number of requests that directories refused while this node led them.
+    /// Number of requests that directories rejected while this node was their primary.
     pub refused: u64,
     /// Number of restarts, after a failure of a child or of its node, in directories while this node led them.
     pub restarts: u64,
@@ -318,7 +318,8 @@ impl Names {
         self.parts.supervisor.port()
     }
 
-    /// Applies a committed snapshot. A node that is not a member of it no longer answers under any name.
+    /// Applies a committed snapshot. If this node is not a member in the snapshot, it no longer responds under any
+    /// name.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
         // With an arbiter, a node that is no member can take over too.
         let is_alone =
@@ -337,18 +338,19 @@ impl Names {
         self.parts.reclaimer.handle_cluster_left();
     }
 
-    /// A directory lost too many of its replicas and continues with what is left. Once it serves, this node claims
-    /// again everything that it knows of it.
+    /// Called when a directory has lost too many replicas, and continues with what is left. Once the directory serves,
+    /// this node claims again everything that it knows about it.
     pub(crate) fn handle_directory_lost(&self, directory: PartitionId) {
         self.parts.reclaimer.handle_directory_lost(directory);
     }
 
-    /// Claims the names again that this node's actors lose, or informs the actors. Runs for as long as the node.
+    /// When this node's actors lose names, claims the names again or informs the actors. Runs for the node's whole
+    /// lifetime.
     pub(crate) async fn follow_losses(self) {
         self.parts.reclaimer.follow_losses().await;
     }
 
-    /// Ends and restarts the children of trees together. Runs for as long as the node.
+    /// Stops and restarts the children of a tree together. Runs for the node's whole lifetime.
     pub(crate) async fn reconcile_trees(self) {
         self.parts.trees.reconcile().await;
     }
@@ -358,7 +360,7 @@ impl Names {
         self.parts.messenger.flush_casts().await;
     }
 
-    /// Returns whether a cast of this node to another one has not ended, so that it may still return.
+    /// Returns whether a cast from this node to another node is still unfinished, and so may be returned.
     pub(crate) fn has_open_casts(&self) -> bool {
         self.parts.messenger.has_open_casts()
     }
@@ -368,30 +370,32 @@ impl Names {
         self.parts.handovers.are_pending()
     }
 
-    /// Ends all waits for a name, because this node stops.
+    /// Cancels all waits for names, because this node is stopping.
     pub(crate) fn handle_stopped(&self) {
         self.parts.messenger.handle_stopped();
         self.parts.handovers.handle_stopped();
     }
 
-    /// Returns whether this node's stop has ended its waits for names. A failure then says nothing about the name.
+    /// Returns whether this node's shutdown has cancelled its waits for names. If so, a failure reveals nothing about
+    /// the name.
     pub fn has_stopped(&self) -> bool {
         self.parts.messenger.has_stopped()
     }
 
-    /// This node begins to stop. Handlers and hooks of children that stop from now on end before `until`.
+    /// Called when this node begins to stop. From now on, the handlers and hooks of stopping children must finish
+    /// before `until`.
     pub(crate) fn stop_children_by(&self, until: tokio::time::Instant) {
         self.parts.supervisor.set_node_deadline(until);
         self.parts.mover.stop_by(until);
         *self.parts.peers.stop_stage.lock() = StopStage::Stopping;
     }
 
-    /// The children, workers and entities of this node have ended.
+    /// Called once this node's children, workers and entities have stopped.
     pub(crate) fn handle_hooks_ended(&self) {
         *self.parts.peers.stop_stage.lock() = StopStage::HooksEnded;
     }
 
-    /// Asks a node with `Mark::KeepsCopy` how far its stop has come. `None`: it did not answer in time.
+    /// Requests the shutdown progress of a node with `Mark::KeepsCopy`. Returns `None` if it did not respond in time.
     pub(crate) async fn stop_stage_of(&self, node: &NodeName, within: Duration) -> Option<StopStage> {
         match tokio::time::timeout(within, self.parts.peers.send(node, &PeerRequest::StopStage)).await {
             Ok(Some(PeerReply::StopStage(stage))) => Some(stage),
@@ -399,11 +403,11 @@ impl Names {
         }
     }
 
-    /// Ends the children that run here, because this node stops, and waits for their hooks.
+    /// Stops the children on this node for its shutdown, and waits for their hooks.
     pub(crate) async fn stop_children(&self) {
         let (done, ended) = tokio::sync::oneshot::channel();
         self.supervisor_port().cast(DistributedSupervisorMsg::NodeStopping(done));
-        // The channel is dropped when all have ended, or at once if no supervisor runs.
+        // The channel is dropped when all children have stopped, or immediately if no supervisor is running.
         let _ = ended.await;
     }
 

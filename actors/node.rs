@@ -11,7 +11,7 @@
 //! Each folder is one feature, and carries out the decisions of the folder with the same name in [`tumen_core::cluster`]. The other
 //! modules serve all features: `assembly` starts the node, `supervision` runs its actors, `stopping` stops it, and [`Runtime`] is its handle.
 //!
-//! The files form no circle, which `tests/runtime/layers.rs` checks. Each layer uses only those below it:
+//! The modules have no dependency cycles, which `tests/runtime/layers.rs` checks. Each layer uses only those below it:
 //!
 //! ```text
 //!  handle      runtime                                         the public methods

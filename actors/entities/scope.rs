@@ -42,17 +42,18 @@ pub struct EntityScope {
     pub reminders: Reminders,
     /// True if the entity is deleted if the handler succeeds.
     pub is_deleted: bool,
-    /// Timers of the former object, which a rollback dropped. They replace those with the same names after `on_activate`.
+    /// The timers of the previous object, which a rollback has dropped. After `on_activate`, they replace the timers
+    /// with the same names.
     pub former_timers: Option<Arc<dyn EntityTimers>>,
     /// True once the application's handler has received the present message.
     pub has_handler_begun: bool,
-    /// True if the application's handler has rejected the present message, so that another try would be useless.
+    /// True if the application's handler has rejected the current message, so that a retry would be useless.
     pub has_rejected: bool,
-    /// The messages and events that leave if the handler succeeds.
+    /// The messages and events that are sent if the handler succeeds.
     pub outgoing: Outgoing,
     /// Raised when the partition is about to leave this node.
     pub stop_signal: StopSignal,
-    /// Raised earlier, when the partition's tasks and streams have to end.
+    /// Raised earlier than `stop_signal`, when the partition's tasks and streams have to stop.
     pub tasks_signal: StopSignal,
     /// The tasks that begin if the handler succeeds.
     pub spawner: Spawner,

@@ -90,10 +90,10 @@ impl Actor for EntityWorker {
             (PartitionWorkerMsg::HandOver(done), Some(host)) => {
                 host.hand_over().await;
                 state.host = None;
-                // Dropping it reports the end of the handover, so the host goes first.
+                // Dropping `done` reports that the handover is complete, so the host must be dropped first.
                 drop(done);
             }
-            // Dropped deliveries answer `NotReady`.
+            // A dropped delivery responds with `NotReady`.
             (_, None) => {}
         }
 
@@ -108,7 +108,8 @@ impl Actor for EntityWorker {
         _: ActorRef<Self::Msg>,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        // ractor passes the state to the supervisor. The waiting callers must not depend on that.
+        // Drop the host now, so that waiting callers get their responses. ractor passes the state on to the supervisor,
+        // which may drop it much later.
         state.host = None;
         Ok(())
     }

@@ -1,8 +1,8 @@
 //! Supervised children and singletons.
 //!
-//! The way of a child:
+//! A child's life goes through these steps:
 //!
-//! 1. `requests` asks the child's directory to start it. [`trees`] does that for a child with a parent.
+//! 1. `requests` tells the child's directory to start it. [`trees`] does that for a child with a parent.
 //! 2. The [`directory_agent`] on the directory's primary picks a node, and sends it a command over the [`supervision_link`].
 //! 3. The [`distributed_supervisor`] of that node waits at the `start_gate`, and runs the [`child`].
 //! 4. `child_reports` tells the directory when the child has started or exited. `child_problems` reports children that don't run.

@@ -1,6 +1,6 @@
 //! Delivers calls and casts to the actor under a name.
 //!
-//! The way of a call:
+//! A call goes through these steps:
 //!
 //! 1. The `messenger` looks the name up in the node's table.
 //! 2. If the actor is starting or moving, the call waits in the name's `queue`, which keeps the order.

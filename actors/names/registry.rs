@@ -6,7 +6,7 @@
 //!                  └─ its cell ended, reason unknown ───────────┘
 //! ```
 //!
-//! The way of a registration:
+//! A registration goes through these steps:
 //!
 //! 1. `local_actors` notes that the actor wants the name, and `directory_client` sends the claim to the name's directory.
 //! 2. The [`directory_worker`] on the primary logs the claim.
@@ -57,10 +57,10 @@ use crate::clock::Clock;
 use crate::cluster::LeaseGuard;
 use crate::task;
 
-/// Maximum time for releasing a name of an actor that has ended. After it the directory releases the name when it next
+/// Timeout for releasing a name of an actor that has exited. If it passes, the directory releases the name when it next
 /// checks this node.
 const RELEASE_WITHIN: Duration = Duration::from_secs(5);
-/// Maximum time for releasing a name that was claimed for an actor that ended meanwhile.
+/// Timeout for releasing a name whose actor exited during the claim.
 const UNDO_WITHIN: Duration = Duration::from_secs(2);
 
 /// Hosts actors on this node, and claims names for them. Cheap to clone.
@@ -78,7 +78,7 @@ struct RegistryParts {
     clock: Clock,
     /// The monitored actors, each with the numbers under which it is hosted.
     monitored: DashMap<ActorId, (ActorCell, Vec<u64>)>,
-    /// Runtime for the tasks that wait for the end of an actor. A user's thread may have none.
+    /// Runtime for the tasks that wait for an actor to exit. A user's thread may have no runtime.
     runtime: tokio::runtime::Handle,
 }
 
@@ -107,7 +107,7 @@ impl Registry {
         self.add(self.shared.actors.next_number(), Arc::default(), deliver)
     }
 
-    /// Does the same for a ractor actor, whose mailbox and handlers are watched under `kind`.
+    /// Like `host`, for a ractor actor whose mailbox and handlers are supervised under `kind`.
     pub(super) fn host_watched(
         &self,
         cell: ActorCell,
@@ -121,7 +121,7 @@ impl Registry {
         let hosted = Arc::new(HostedMailbox::new(cell, kind, actor, Arc::clone(&mailbox), overseer, runtime));
         let entrance = Arc::clone(&hosted);
         let deliver = move |delivery: Delivery| {
-            // A panic would end a batch with casts for other actors halfway.
+            // Catch panics, which would abort a batch halfway although it has casts for other actors.
             match catch_unwind(AssertUnwindSafe(|| convert(&delivery))) {
                 Ok(Ok(converted)) => entrance.deliver(delivery, converted),
                 Ok(Err(why)) => delivery.reply(Err(why)),
@@ -147,12 +147,12 @@ impl Registry {
         self.address(actor)
     }
 
-    /// An actor of this node ended, so its names are released.
+    /// Releases the names of a local actor that has exited.
     pub(super) fn unhost(&self, actor: u64, reason: Reason) {
         self.shared.port.cast(RegistryMsg::ActorEnded { actor, reason });
     }
 
-    /// Monitors a hosted actor until `until` completes. If the actor ends before that, its names are released.
+    /// Monitors a hosted actor until `until` completes. If the actor exits before that, its names are released.
     pub(super) fn monitor_hosted(
         &self,
         cell: &ActorCell,
@@ -201,7 +201,8 @@ impl Registry {
         let request =
             Request::Claim { name: name.clone(), holder: self.address(actor), value: value.clone() };
         let mut claimed = self.shared.directories.send(&request, deadline).await;
-        // A supervisor may register a restarted actor before the directory has learnt that the former one ended.
+        // A supervisor may register a restarted actor before the directory has learnt that the previous instance has
+        // exited.
         if let Err(NameFailure::Refused(Refused::AlreadyRegistered { holder: Some(former), .. })) = &claimed
             && let Some(reason) = self.wait_if_ending(former, deadline).await
         {
@@ -217,8 +218,8 @@ impl Registry {
                 if self.shared.actors.holds(name, actor) {
                     return Ok(number);
                 }
-                // The actor ended or released the name meanwhile. That release may have reached the directory before
-                // the claim.
+                // The actor has exited or released the name during the claim. That release may have reached the
+                // directory before the claim did.
                 drop(self.send_release(name, actor, Reason::Normal, UNDO_WITHIN).await);
                 Err(NameFailure::NoSuchActor)
             }
@@ -236,7 +237,7 @@ impl Registry {
         }
     }
 
-    /// Returns the exit reason of an actor of this node that has ended or is ending.
+    /// Returns the exit reason of a local actor that has exited or is exiting.
     async fn wait_if_ending(&self, holder: &ActorAddress, deadline: Instant) -> Option<Reason> {
         let actors = &self.shared.actors;
         if holder.node != self.shared.me || actors.is_running(holder.actor) {
@@ -297,7 +298,7 @@ impl Registry {
     }
 }
 
-/// Returns the same call, whose reply leaves only while the node has a lease.
+/// Wraps a call so that its reply is sent only while the node has a lease.
 fn guard_reply(mut call: Delivery, lease_guard: LeaseGuard) -> Delivery {
     let Delivery { message, deadline, .. } = call;
     let place = call.place.take();
@@ -320,14 +321,15 @@ pub enum RegistryMsg {
     Snapshot(Arc<Snapshot>),
     /// This node left its cluster.
     LeftCluster,
-    /// An actor of this node ended.
+    /// An actor on this node has exited.
     ActorEnded {
         /// Number of the actor.
         actor: u64,
-        /// Reason for its end.
+        /// The exit reason.
         reason: Reason,
     },
-    /// An actor of the user's ended. The registry ignores this if a supervision event has already given the reason.
+    /// One of the user's actors has exited. The registry ignores this if a supervision event has already given the
+    /// reason.
     EndedWithoutReason(ActorId),
     /// An actor may hold a name that it doesn't want.
     ReleaseName {
@@ -345,7 +347,8 @@ pub struct RegistryState {
     followers: LogFollowers,
 }
 
-/// The actor that follows directories without a replica on this node, and releases the names of actors that ended.
+/// The actor that follows the directories without a replica on this node, and releases the names of actors that have
+/// exited.
 pub struct RegistryActor {
     registry: Registry,
     follower: LogFollower,
@@ -442,7 +445,7 @@ impl Actor for RegistryActor {
     }
 }
 
-/// Reason for an actor's end, if the event reports one.
+/// Returns the actor's exit reason, if the event reports one.
 fn exit_reason(event: SupervisionEvent) -> Option<(ActorId, Reason)> {
     match event {
         SupervisionEvent::ActorFailed(actor, why) => Some((actor.get_id(), Reason::Crashed(why.to_string()))),

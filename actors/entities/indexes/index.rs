@@ -47,8 +47,8 @@ impl Index {
         self.info().collection()
     }
 
-    /// The index's *meaning* in the table with this stamp: a number that increases when the rows have to be rebuilt for
-    /// a changed index function.
+    /// The index's *meaning* in the table with this stamp: a counter that increases with each rebuild after a mismatch
+    /// or a state migration.
     pub(crate) fn meaning_in(&self, stamp: &Stamp) -> u32 {
         stamp.meanings.get(&self.info().unversioned()).copied().unwrap_or(0)
     }

@@ -1,11 +1,11 @@
-//! Figures about the letters of the partitions that a node leads, for metrics and health.
+//! Statistics about the sent messages of the partitions whose primary is this node, for metrics and health.
 
 use parking_lot::Mutex;
 use tumen_core::entities::messages::requests::Backlog;
 use tumen_core::entities::projections::{Lag, Missing};
 use tumen_core::{SortedMap, UnixMillis};
 
-/// The last report of each running entity worker that has to do with letters, by a number of its own.
+/// The latest report from each running entity worker that uses sent messages, keyed by the number from `register`.
 #[derive(Debug, Default)]
 pub struct Backlogs(Mutex<Reports>);
 
@@ -22,7 +22,7 @@ struct Report {
     messages: Backlog,
     /// The effects and projections.
     effects: Backlog,
-    /// The used part of the limit of its fullest kind of effect.
+    /// The utilisation of the partition's fullest kind of effect, relative to its limit.
     effects_ratio: f64,
     lags: Vec<Lag>,
 }
@@ -43,7 +43,7 @@ impl Backlogs {
         Lag::total(name, self.0.lock().by_worker.values().flat_map(|report| &report.lags))
     }
 
-    /// The projections that primaries lack, in the whole cluster.
+    /// The projections that some primary's program doesn't have, across the whole cluster.
     pub fn missing(&self) -> Vec<Missing> {
         self.0.lock().missing.clone()
     }
@@ -52,7 +52,7 @@ impl Backlogs {
         self.0.lock().missing = missing;
     }
 
-    /// The used part of the limit of the fullest kind of effect in any partition.
+    /// The highest utilisation of any kind of effect in any partition, relative to its limit.
     pub(crate) fn effects_ratio(&self) -> f64 {
         self.0.lock().by_worker.values().map(|report| report.effects_ratio).fold(0.0, f64::max)
     }

@@ -1,7 +1,8 @@
-//! The decoded states that a node keeps for queries, for the kinds that ask for it.
+//! A node-wide cache of decoded entity states for queries, for the kinds that opt in.
 //!
-//! A copy is used only for a record with the bytes from which it was decoded. So no write, failover or restore has to
-//! remove one, and it shows nothing that the query's own record lacks.
+//! A cached state is used only if the query's record has the same bytes from which the state was decoded. So writes,
+//! failovers and restores never have to invalidate the cache, and a query never sees anything that isn't in its own
+//! record.
 
 use std::any::Any;
 use std::fmt;
@@ -27,7 +28,7 @@ type DecodedState = Arc<dyn Any + Send + Sync>;
 #[derive(Default)]
 pub struct DecodedStates {
     len_max: AtomicU64,
-    /// Most programs never create it.
+    /// Created lazily, because most programs never use the cache.
     copies: OnceLock<Cache<String, Kept, ByLength, FixedState>>,
 }
 
@@ -60,7 +61,7 @@ impl DecodedStates {
         is_same.then_some(kept.state)
     }
 
-    /// Keeps the state that was decoded from this record, in place of those that were used least.
+    /// Caches the state that was decoded from this record, and evicts the least used states if necessary.
     pub fn keep(&self, record: &EntityRecord, state: DecodedState) {
         let copies = self.copies.get_or_init(|| new_cache(self.len_max.load(Ordering::Relaxed)));
         copies.insert(record.id().to_owned(), Kept { record: record.clone(), state });
@@ -76,7 +77,7 @@ impl DecodedStates {
 
 fn new_cache(len_max: u64) -> Cache<String, Kept, ByLength, FixedState> {
     let mut options = OptionsBuilder::new();
-    // A copy must fit into its shard.
+    // Use a single shard, because each cached state must fit into one shard.
     options.shards(1).weight_capacity(len_max).estimated_items_capacity((len_max / TYPICAL_LEN) as usize);
     let options = options.build().expect("both capacities are set");
     // A simulation evicts the same copies in each run.
@@ -84,7 +85,7 @@ fn new_cache(len_max: u64) -> Cache<String, Kept, ByLength, FixedState> {
 }
 
 impl Weighter<String, Kept> for ByLength {
-    /// The object takes about as much as its record, as that of an active entity does.
+    /// As with an active entity, the object takes about as much memory as its record.
     fn weight(&self, _: &String, kept: &Kept) -> u64 {
         ENTRY_LEN + 2 * kept.record.as_bytes().len() as u64
     }

@@ -1,4 +1,4 @@
-//! The attempts of one node that finish in place. Its stop waits for them.
+//! Tracks a node's attempts of effects that finish in place. The node's shutdown waits for them.
 
 use std::time::Duration;
 
@@ -11,30 +11,31 @@ use crate::alarm::LEASE_CHECK_EVERY;
 use crate::cluster::LeaseGuard;
 use crate::{task, watch};
 
-/// Attempts pause without a lease. A stopping node that had none for this long no longer waits for them.
+/// Attempts are paused while there is no lease. A stopping node no longer waits for them once it has been without a
+/// lease for this long.
 const LEASE_RETURNS_WITHIN: Duration = Duration::from_secs(3);
 
 /// See the module.
 #[derive(Debug, Default)]
 pub struct InPlace {
     attempts: TaskTracker,
-    /// Time at which they are dropped. `None` until the node stops.
+    /// When the attempts are aborted. `None` until the node begins to stop.
     deadline: watch::Sender<Option<Instant>>,
     node_ended: CancellationToken,
 }
 
 impl InPlace {
-    /// The node stops. No further attempt begins, and the running ones end by this time.
+    /// Called when the node begins to stop. No new attempt starts, and running attempts must finish by `deadline`.
     pub(crate) fn end_by(&self, deadline: Instant) {
         self.deadline.send_replace(Some(deadline));
     }
 
-    /// Returns whether any attempt runs, or its outcome is on the way to its primary.
+    /// Returns whether any attempt is running, or is still reporting its outcome to its primary.
     pub(crate) fn has_attempts(&self) -> bool {
         !self.attempts.is_empty()
     }
 
-    /// Waits until the attempts have ended and their primaries have the outcomes.
+    /// Waits until the attempts have finished and their primaries have the outcomes.
     pub(crate) async fn wait(&self, lease_guard: &LeaseGuard, until: Instant) {
         if !self.attempts.is_empty() {
             tracing::info!(
@@ -50,7 +51,7 @@ impl InPlace {
         }
     }
 
-    /// Returns a future that never ends. Dropping it drops the detached attempts.
+    /// Returns a future that never completes. Dropping it aborts the detached attempts.
     pub(crate) fn keep_alive(&self) -> impl Future<Output = ()> + Send + use<> {
         let guard = self.node_ended.clone().drop_guard();
         async move {

@@ -13,7 +13,7 @@ const SAMPLED_TOGETHER: usize = 8;
 pub struct SharedIndexes {
     /// Locked during each round of a build, so that the partitions take turns.
     pub(crate) builds: Arc<Mutex<()>>,
-    /// The same for the checks of new primaries.
+    /// Like `builds`, for the checks that new primaries run.
     pub(crate) checks: Arc<Mutex<()>>,
     pub(crate) samples: Semaphore,
     pub(crate) distrusted: watch::Sender<Distrusted>,

@@ -1,4 +1,5 @@
-//! Counts the memory of the letters that wait in the partitions which a node leads. [`BudgetUse`] decides who may add one.
+//! Accounts for the memory of the sent messages that wait in the partitions whose primary is this node. [`BudgetUse`]
+//! decides who may add a message.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,7 +9,7 @@ use parking_lot::Mutex;
 use tumen_core::entities::messages::{BudgetUse, LETTER_OVERHEAD, Letter};
 use tumen_core::wire::stable_hash;
 
-/// While less than the limit divided by this is used, a letter counts only in the total, which takes no lock.
+/// While less than `limit / ANONYMOUS_PART` is used, a message is counted only in the total, which takes no lock.
 const ANONYMOUS_PART: usize = 16;
 
 /// The bytes of the waiting messages and effects, and their limit.
@@ -16,18 +17,18 @@ const ANONYMOUS_PART: usize = 16;
 pub struct LetterBudget {
     limit: AtomicUsize,
     total: AtomicUsize,
-    /// The bytes of each sender and name that has letters.
+    /// The bytes used by each sender, and by each message name.
     time_slices: Mutex<foldhash::HashMap<Share, usize>>,
 }
 
-/// The hash of a sender's id, or of a letter's name.
+/// The hash of a sender's id, or of a message's name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Share {
     Sender(u64),
     Name(u64),
 }
 
-/// A letter that counts until its last copy is dropped.
+/// A message that is charged to the budget until its last copy is dropped.
 struct Charged {
     letter: Bytes,
     budget: Arc<LetterBudget>,
@@ -49,12 +50,12 @@ impl LetterBudget {
         self.limit.store(limit, Ordering::Relaxed);
     }
 
-    /// The used part of the limit.
+    /// The utilisation of the limit.
     pub(crate) fn used_ratio(&self) -> f64 {
         self.total.load(Ordering::Relaxed) as f64 / self.limit.load(Ordering::Relaxed) as f64
     }
 
-    /// Number of the senders and names whose next letter would be refused.
+    /// Number of senders and names whose next message would be rejected.
     pub(crate) fn full_count(&self) -> usize {
         let unused = self.use_by_nobody();
         // No share exceeds the total.
@@ -70,14 +71,15 @@ impl LetterBudget {
         self.time_slices.lock().iter().filter(|(share, len)| is_full(share, **len)).count()
     }
 
-    /// Returns the same letter, which counts for as long as it exists.
+    /// Returns the same message, wrapped so that it is charged to the budget for as long as it exists.
     pub(crate) fn charge(self: &Arc<Self>, letter: Bytes) -> Bytes {
         let size = letter.len() + LETTER_OVERHEAD;
         let mut time_slices = None;
         if self.total.fetch_add(size, Ordering::Relaxed)
             >= self.limit.load(Ordering::Relaxed) / ANONYMOUS_PART
         {
-            // Letters that wait for an entity itself must not keep its handlers from sending.
+            // An entity's messages to itself aren't charged to it as a sender, so that they can't keep its handlers
+            // from sending.
             time_slices = Letter::decode(&letter)
                 .map(|Letter { from, to, name, .. }| shares_of(if from == to { "" } else { from }, name));
         }
@@ -89,7 +91,8 @@ impl LetterBudget {
         Bytes::from_owner(Charged { letter, budget: Arc::clone(self), time_slices })
     }
 
-    /// Returns the figures for a further letter with this sender and name. The sender is empty outside a handler.
+    /// Returns the current usage that applies to a new message with this sender and name. The sender is empty outside a
+    /// handler.
     pub(crate) fn use_by(&self, sender: &str, name: &str) -> BudgetUse {
         let unused = self.use_by_nobody();
         if unused.total < unused.limit / ANONYMOUS_PART {

@@ -1,7 +1,7 @@
-//! Plans the moves of the effects that hold the [cursors](Cursor) of projections.
+//! Computes the log changes for the effects that store the [cursors](Cursor) of projections.
 //!
-//! Handlers, rounds and attempts all change a cursor. So each plan reads the present one, and must be logged before the worker
-//! plans anything else for that entity (J3).
+//! Handlers, rebuild rounds and attempts all change cursors. So each change is computed from the current cursor, and
+//! must be logged before the worker computes another change for that entity (J3).
 
 use bytes::Bytes;
 use tumen_core::encoding::Encoding;
@@ -23,7 +23,7 @@ use crate::entities::partition::Partition;
 use crate::entities::watches::events::last_id;
 use crate::table::TableError;
 
-/// One entity in one projection, at the end of the log.
+/// The state of one entity in one projection, as of the end of the log.
 pub(crate) struct Follower<'a> {
     partition: &'a Partition,
     messages: &'a MessageStore,
@@ -44,7 +44,8 @@ impl<'a> Follower<'a> {
         Self { partition, messages, name, id, effect }
     }
 
-    /// The entity has emitted events after those that this record has in the table. It has no cursor yet.
+    /// Creates the cursor for an entity that has just emitted events. The cursor starts after the events that the
+    /// `stored` record has in the table.
     pub(crate) fn begin(&self, stored: Option<&EntityRecord>, moves: &mut Moves) -> Result<(), CallError> {
         let after = last_id(self.partition.records.table(), stored)?.number();
         self.write_within_share(&Cursor::new(self.unused_position(), after, self.partition.unix()), moves)
@@ -55,7 +56,8 @@ impl<'a> Follower<'a> {
         self.write_within_share(&self.new_start(), moves)
     }
 
-    /// The entity has emitted events, and has a cursor. If that is a rebuild, it no longer yields to other work.
+    /// Called when an entity that has a cursor emits events. If the cursor belongs to a rebuild, it no longer yields to
+    /// other work.
     pub(super) fn hasten(&self, moves: &mut Moves) {
         if self.effect.as_ref().is_some_and(|effect| effect.is_rebuild)
             && let Some(mut cursor) = self.cursor()
@@ -65,7 +67,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// A round has reached the entity.
+    /// Gives the entity a cursor that starts over, because a rebuild round has reached it.
     pub(super) fn rebuild(&self, moves: &mut Moves) {
         if self.effect.is_some() {
             return self.start_over(Vec::new(), moves);
@@ -75,7 +77,8 @@ impl<'a> Follower<'a> {
         self.put(self.letter_with(&cursor), moves);
     }
 
-    /// Lets the projection start over with the entity. `held` replaces the changes of earlier entities, if there is no cursor.
+    /// Makes the projection start over with the entity. If there is no cursor, the new cursor gets `held`: the unread
+    /// changes of deleted entities with the same key.
     pub(crate) fn start_over(&self, held: Vec<Unread>, moves: &mut Moves) {
         let above_held = held.last().map_or(0, |last| last.position + 1);
         let mut cursor = self.cursor().unwrap_or_else(|| {
@@ -87,8 +90,8 @@ impl<'a> Follower<'a> {
         self.put(self.letter_with(&cursor), moves);
     }
 
-    /// The entity is being deleted with its events, so the cursor takes over the unread ones. Backups then have them too.
-    /// `is_owed`: the projection has yet to start over with the entity.
+    /// Copies the unread events into the cursor, because the entity is being deleted together with its events. Backups
+    /// then contain the unread events too. `is_owed` means that the projection has yet to start over with the entity.
     pub(crate) fn delete(
         &self,
         info: ProjectionInfo,
@@ -109,7 +112,8 @@ impl<'a> Follower<'a> {
         let mut cursor = reader.cursor;
         let fits = cursor.held.iter().chain(&unread.changes).map(Unread::counted_len).sum::<usize>()
             <= CHANGES_LEN_MAX;
-        // No event is promised to a projection that has yet to start over, so that need not refuse the deletion.
+        // A projection that has yet to start over isn't promised any events, so it can skip them instead of rejecting
+        // the deletion.
         let has_gap = unread.state.is_some()
             || is_unreadable
             || (!fits && cursor.starts_over && cursor.held.is_empty());
@@ -178,7 +182,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Returns a new effect, or the present one with its attempts.
+    /// Encodes the effect that stores `cursor`. An existing effect keeps its count of attempts.
     fn letter_with(&self, cursor: &Cursor) -> Bytes {
         let body = &cursor.encode();
         if let Some(effect) = &self.effect {
@@ -217,7 +221,7 @@ fn remove(messages: &MessageStore, effect: &Effect, position: u64, moves: &mut M
     }
 }
 
-/// Moves a cursor behind a batch, and ends its effect if nothing is left.
+/// Moves a cursor past a delivered batch, and removes its effect if nothing is left to read.
 pub(crate) fn advancing(
     partition: &Partition,
     messages: &MessageStore,
@@ -246,8 +250,8 @@ pub(crate) fn advancing(
     moves
 }
 
-/// Makes the change at which a projection fails a dead letter, and moves the cursor behind it. `None`: there is no room
-/// for a dead letter.
+/// Turns the change on which a projection keeps failing into a dead letter, and moves the cursor past it. Returns
+/// `None` if there is no capacity for a dead letter.
 pub(crate) fn skipping(
     partition: &Partition,
     messages: &MessageStore,
@@ -255,7 +259,7 @@ pub(crate) fn skipping(
 ) -> Result<Option<Moves>, CallError> {
     let letter = effect.letter();
     let attempts = effect.progress.attempts;
-    // Only a repetition has a single change.
+    // Only a retry has a batch with a single change, which identifies the culprit.
     let reader =
         reader_of(partition, effect).filter(|_| effect.is_failing() && attempts > 1).ok_or_else(|| {
             CallError::Rejected(
@@ -279,13 +283,13 @@ pub(crate) fn skipping(
 
 /// Returns whether the log must count the next attempt before it runs (J9).
 ///
-/// The usual attempt is the first at some new events, whose positions don't depend on its number. An inherited cursor is
-/// counted too, because its last attempt may have ended the process.
+/// Normally it need not: the first attempt at new events uses positions that don't depend on the attempt's number. An
+/// attempt on an inherited cursor is counted, because the previous attempt may have crashed the process.
 pub(crate) fn needs_count(effect: &Effect, cursor: &Cursor) -> bool {
     effect.progress.attempts > 0 || effect.is_inherited || cursor.starts_over || !cursor.held.is_empty()
 }
 
-/// `None`: the effect is no projection of this program.
+/// Returns `None` if the effect is not one of this program's projections.
 pub(crate) fn reader_of(partition: &Partition, effect: &Effect) -> Option<Reader> {
     let letter = effect.letter();
     let kind = partition.records.kinds().get(split_id(letter.from)?.0).ok()?;
@@ -293,7 +297,7 @@ pub(crate) fn reader_of(partition: &Partition, effect: &Effect) -> Option<Reader
     Some(Reader { id: letter.from.to_owned(), info, cursor: Cursor::of(&letter) })
 }
 
-/// The change by which a projection owes these entities a new start.
+/// Returns the change that marks these entities as owed, so that the projection will start over with them.
 pub(super) fn owing<'a>(name: &str, ids: impl IntoIterator<Item = &'a str>) -> ItemChanges {
     ItemChanges::of(owed_collection(name), ids.into_iter().map(|id| Row::put(id.as_bytes(), &[b"."])))
 }
@@ -318,7 +322,8 @@ pub(crate) fn log_abandoned(
     messages.log(&mut partition.lock_log(), entry)
 }
 
-/// Gives the letters that attempts have planned the cursors that are now present, and drops those of removed effects.
+/// Updates the rewrites that attempts have planned, so that they carry the current cursors. Drops the rewrites of
+/// effects that were removed in the meantime.
 pub(crate) fn refresh(messages: &MessageStore, moves: &mut Moves) {
     moves.rewritten.retain_mut(|(_, number, bytes)| {
         let Some(planned) = Letter::decode(bytes).filter(|letter| is_projection(letter.name)) else {

@@ -1,4 +1,4 @@
-//! Reads the changes behind the [cursor](Cursor) of a projection, and keeps them from being trimmed.
+//! Reads the changes after a projection's [cursor](Cursor), and keeps unread events from being trimmed.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -25,7 +25,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Returns one for each projection of which the entity has unread changes.
+    /// Returns a reader for each projection that has unread changes of this entity.
     fn all(messages: &SharedMessages, kind: &EntityKind, id: &str) -> Vec<Self> {
         let ledger = messages.effects();
         let reader = |info: &ProjectionInfo| {
@@ -38,7 +38,8 @@ impl Reader {
     /// Reads the batch of the attempt with this number.
     pub(crate) fn read_batch(&self, table: &Table, attempt: u32) -> Result<Batch, TableError> {
         let limit = self.cursor.limit_of(attempt, self.info.batch) as usize;
-        // Their success resets the count of attempts, on which the positions of a start depend. So they come alone (J2).
+        // Deliver the changes of deleted entities in a batch of their own. Delivering them resets the count of
+        // attempts, on which the positions of a new start depend (J2).
         if !self.cursor.held.is_empty() {
             return Ok(Batch { changes: self.read_held(limit), state: None });
         }
@@ -96,7 +97,7 @@ impl Reader {
     pub(super) fn read_stored(&self, table: &Table, start: u64, limit: usize) -> Result<Batch, TableError> {
         let Cursor { position, after, starts_over, .. } = self.cursor;
         let first = |number, change| Unread { position: start, number, change, version: None };
-        // A handler may be logged meanwhile, so record and events are taken at one moment.
+        // A handler may be logged concurrently, so the record and its events are read atomically.
         let Some((record, table)) = table.entity_with_items(&self.id)? else {
             let deletion = (starts_over || after > 0).then(|| first(0, Change::DeletedAfterGap));
             return Ok(Batch { changes: deletion.into_iter().collect(), state: None });
@@ -122,7 +123,7 @@ impl Reader {
     }
 }
 
-/// Returns the events that follow the number `after` without a gap. That number has this position.
+/// Returns the consecutive events after the event number `after`, which has the given position.
 fn events_after(
     table: &Table,
     record: &EntityRecord,
@@ -166,7 +167,7 @@ pub(crate) async fn count_kept(
     for Reader { id, info, cursor } in Reader::all(&scope.outgoing.messages, kind, &scope.id) {
         let stored = stored.cloned();
         let read = move |table: &Table| -> Result<u64, TableError> {
-            // Without the next event the projection gets the state, and needs no later one.
+            // If the next event is gone, the projection gets the state instead, and needs no later events.
             let has_next = table.item(collection, &EventId::key_of(cursor.after + 1))?.is_some();
             let reads_events = has_next && !(cursor.starts_over && info.from_state);
             Ok(if reads_events { last_id(table, stored.as_ref())?.number() - cursor.after } else { 0 })

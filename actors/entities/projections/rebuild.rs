@@ -1,4 +1,5 @@
-//! Gives owed entities a cursor that starts over, in rounds as those that build an index.
+//! Rebuilds a projection by giving each owed entity a cursor that starts over. Like an index build, this runs in rounds
+//! of a few entities.
 //!
 //! ```text
 //!  few cursors wait ─▶ the node's turn ─▶ a reader thread fills the caches ─▶ the worker reads again, and logs
@@ -28,12 +29,12 @@ use crate::upkeep;
 
 /// No round begins while a projection has this many rebuilds in the partition.
 const CURSORS_MAX: usize = 1024;
-/// Nor while they take more than the node's memory for letters divided by this.
+/// No round begins while the rebuild cursors take more than `1 / BUDGET_PART` of the node's memory for sent messages.
 const BUDGET_PART: usize = 8;
 
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// Ends when a round may be logged, or when the pause after a failure is over.
+    /// Completes when a round may be logged, or when the delay after a failure is over.
     next: Option<BoxFuture<'static, Option<Turn>>>,
 }
 
@@ -50,7 +51,7 @@ struct Round {
 }
 
 impl Rounds {
-    /// Logs the round that is ready, and prepares the next. `false`: one is due, and may not begin yet.
+    /// Logs the round that is ready, and prepares the next. Returns `false` if a round is due but may not begin yet.
     pub(crate) fn advance(
         &mut self,
         partition: &Partition,
@@ -60,7 +61,7 @@ impl Rounds {
         may_begin: bool,
     ) -> bool {
         loop {
-            // It is polled even if no round may begin, because it may have the node's turn.
+            // Poll the future even if no round may begin, because it may be holding the node's turn.
             let turn = match self.next.as_mut().map(|next| next.poll_unpin(&mut alarm.context())) {
                 Some(Poll::Pending) => return true,
                 Some(Poll::Ready(turn)) => turn,
@@ -88,7 +89,8 @@ impl Rounds {
     }
 }
 
-/// Cursors stay in memory, and those of rounds must leave room for those of handlers.
+/// Returns whether there is capacity for another round. Cursors stay in memory, and rebuilds must leave capacity for
+/// the cursors of handlers.
 fn has_room(
     partition: &Partition,
     messages: &MessageStore,
@@ -111,7 +113,7 @@ fn prepare(partition: &Partition, followed: &Followed) -> BoxFuture<'static, Opt
     })
 }
 
-/// The stored entities come first, and then those that are owed one by one.
+/// Reads the next round's entities: first the stored entities, and then those that are individually marked as owed.
 fn read_round(
     table: &Table,
     registration: &Registration,
@@ -131,7 +133,7 @@ fn read_round(
     Ok(Round { ids, is_last: rows.len() < ROUND_COUNT })
 }
 
-/// One entry has the cursors and the progress, so that a failover neither misses nor repeats an entity.
+/// Logs the cursors and the progress in one entry, so that a failover neither skips nor duplicates an entity.
 fn log_round(
     partition: &Partition,
     messages: &mut MessageStore,

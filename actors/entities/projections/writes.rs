@@ -31,33 +31,35 @@ use crate::entities::partition::Partition;
 use crate::entities::scope::outgoing::after;
 use crate::table::{Table, TableError, from_caches};
 
-/// Pause before work that could not be done is tried again.
+/// Delay before work that could not be done is retried.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Beyond this many in a partition, an entity starts over with each write until its round has come.
+/// Maximum size of `started_early` in a partition. Any further entity starts over with each write, until its round has
+/// come.
 const STARTED_EARLY_MAX: usize = 16_384;
 
 pub(crate) struct Projections {
     followed: Vec<Followed>,
     /// The program's projections that the partition has never had, with their kinds. They wait for the upgrade of all nodes.
     new: Vec<(&'static str, ProjectionInfo)>,
-    /// True if the table lacks the present registrations.
+    /// True if the current registrations are not in the table yet.
     is_unlogged: bool,
     rounds: Rounds,
 }
 
 pub(super) struct Followed {
     pub(super) registration: Registration,
-    /// `None`: this program lacks it.
+    /// `None` if this program doesn't have the projection.
     pub(super) info: Option<ProjectionInfo>,
-    /// Set while entities may be owed: none of them has an id up to this one.
+    /// Set while some entities may be owed. All owed entities have ids after this one.
     pub(super) owed_after: Option<String>,
-    /// The entities ahead of the rounds with which a write has let it start over. The next primary only repeats that.
+    /// The entities that a write has made start over before their round. This isn't stored, because the next primary
+    /// would merely start over with them again.
     pub(super) started_early: BTreeSet<String>,
-    /// Those whose writes the log may yet refuse.
+    /// Entities that are starting early, but whose writes the log may still reject.
     starting_early: Vec<String>,
 }
 
-/// What projections add to a log entry. The letters that they remove are effects.
+/// What projections add to a log entry. The messages that they remove are effects.
 pub(crate) struct Additions<'a> {
     pub(crate) items: &'a mut Vec<ItemChanges>,
     pub(crate) moves: &'a mut Moves,
@@ -93,7 +95,8 @@ impl Projections {
         self.follow(partition, registration, info);
     }
 
-    /// No handler may have ended without being logged, because it has not counted for these.
+    /// Registers the new projections, once the cluster allows them. All finished handlers must be logged first, because
+    /// they didn't take these projections into account.
     fn add_new(&mut self, partition: &Partition) {
         if self.new.is_empty()
             || !partition.log.has_tables()
@@ -138,7 +141,7 @@ impl Projections {
         let fence = partition.slot.fence();
         let last_writer = partition.lock_log().former_epoch()?;
         for Followed { registration, .. } in &mut self.followed {
-            // A release without projections leaves the row as it is, and deletes unread events (J5).
+            // A version without projections leaves the registration untouched, and deletes unread events (J5).
             if registration.epoch < last_writer {
                 let projection = &registration.name;
                 tracing::info!(partition = %fence.partition, projection, "projection may have missed writes, and starts over");
@@ -156,13 +159,13 @@ impl Projections {
         Ok(())
     }
 
-    /// Returns whether the program or the partition has any.
+    /// Returns whether the program or the partition has any projections.
     #[inline]
     pub(crate) const fn exist(&self) -> bool {
         !self.followed.is_empty() || !self.new.is_empty()
     }
 
-    /// A handler replaces `stored` by `record`, with the items that `entry` has so far.
+    /// Updates the cursors for a handler that replaces `stored` with `record`. `entry` has the handler's items so far.
     ///
     /// # Errors
     /// A projection has too much to read. The handler must change nothing.
@@ -200,7 +203,7 @@ impl Projections {
         Ok(())
     }
 
-    /// A restore or an operator replaces or deletes an entity. No projection refuses that.
+    /// Called when a restore or an operator replaces or deletes an entity. A projection never rejects that.
     pub(crate) fn handle_replaced(
         &mut self,
         partition: &Partition,
@@ -212,7 +215,7 @@ impl Projections {
         if stored.is_none() && record.is_deletion() {
             return;
         }
-        // A restore deletes more entities than memory has room for cursors.
+        // A restore deletes so many entities that cursors for all of them wouldn't fit into memory.
         let is_restoring = partition.lease_guard.restore_pause().blocks_calls();
         let deleted = stored.filter(|_| record.is_deletion() && !is_restoring);
 
@@ -230,7 +233,7 @@ impl Projections {
         }
     }
 
-    /// A restore is about to drop all letters. The cursors among them go first, so that their entities become owed.
+    /// Drops the cursors before a restore drops all sent messages, so that their entities become owed.
     pub(crate) fn abandon_cursors(
         &mut self,
         partition: &Partition,
@@ -246,7 +249,7 @@ impl Projections {
         Ok(())
     }
 
-    /// Answers a request for the lags.
+    /// Returns how far each projection is behind.
     pub(crate) fn lags(&self, messages: &MessageStore) -> Vec<Lag> {
         let lags = messages.shared.effects().lags();
         let running = self.followed.iter().filter(|followed| followed.info.is_some());
@@ -255,7 +258,7 @@ impl Projections {
             .collect()
     }
 
-    /// Does the work that is due. No handler may have ended without being logged.
+    /// Does the work that is due. All finished handlers must be logged first.
     pub(crate) fn advance(
         &mut self,
         partition: &Partition,
@@ -300,8 +303,8 @@ impl Projections {
     }
 }
 
-/// Takes over a letter of a backup if it is a cursor, and returns whether it is. Its entity starts over anyway, so only the
-/// changes of deleted entities matter.
+/// If this message from a backup is a cursor, restores it and returns true. The cursor's entity starts over anyway, so
+/// only the changes of deleted entities matter.
 pub(crate) fn restore_cursor(
     partition: &Partition,
     messages: &MessageStore,
@@ -341,9 +344,9 @@ impl Followed {
         self.registration.started_until.as_deref().is_some_and(|until| id > until)
     }
 
-    /// Gives an owed entity that has emitted events its turn at once.
+    /// Starts over immediately with an owed entity that has emitted events, instead of waiting for its round.
     fn start_early(&mut self, follower: &Follower<'_>, id: &str, entry: &mut Additions<'_>) {
-        // Without room for a cursor it stays owed, which need not refuse the write.
+        // Without capacity for a cursor, the entity just stays owed. The write can still succeed.
         if follower.begin_owed(entry.moves).is_err() {
             return;
         }
@@ -355,7 +358,8 @@ impl Followed {
         }
     }
 
-    /// The rounds may leave out only an entity whose cursor the log has taken (J8). No attempt has begun since its write.
+    /// Confirms the early starts whose cursors were logged, because only those entities may be skipped by the rounds
+    /// (J8). No attempt has begun since their writes.
     fn confirm_early_starts(&mut self, partition: &Partition, messages: &MessageStore) {
         for id in self.starting_early.drain(..) {
             let cursor = Follower::find(partition, messages, &self.registration.name, &id).cursor();
@@ -366,7 +370,7 @@ impl Followed {
         }
     }
 
-    /// The change by which this entity is no longer owed one by one.
+    /// Returns the change that removes this entity's individual mark as owed.
     fn settle(&self, id: &str) -> ItemChanges {
         ItemChanges::of(owed_collection(&self.registration.name), [Row::deletion(id.as_bytes())])
     }

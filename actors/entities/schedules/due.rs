@@ -21,20 +21,21 @@ use crate::table::Reader;
 
 /// Number of reminders, and of timers, that begin before the worker handles messages again.
 const DUE_AT_ONCE: usize = 128;
-/// Pause between two searches behind the reminders of a kind whose lane is full.
+/// Delay between two searches that skip the reminders of kinds whose lane is full.
 const SEARCH_EVERY: Duration = Duration::from_millis(50);
-/// It grows by this for each reminder that was passed, so that a long backlog takes a bounded share of the worker's time.
+/// The delay grows by this much for each skipped reminder, so that a long backlog takes a bounded share of the worker's
+/// time.
 const PAUSE_PER_PASSED: Duration = Duration::from_micros(2);
 
 pub(crate) struct Schedule {
     /// Times at which active entities may have a due timer or be idle.
     checks: BTreeSet<Check>,
     stored_reminders: StoredReminders,
-    /// No reminder, timer or letter begins before this time.
+    /// No reminder, timer or sent message starts before this time.
     paused_until: Instant,
     /// Time at which the reminders were last compared with the wall clock.
     compared_at: Instant,
-    /// Time of the next search behind a full lane.
+    /// Time of the next search that skips full lanes.
     search_at: Instant,
 }
 
@@ -63,7 +64,8 @@ impl Schedule {
         }
     }
 
-    /// The log or the disk has refused work that is still due. Without a pause the worker would spin.
+    /// Pauses briefly after the log or the disk has rejected work that is still due. Without a pause, the worker would
+    /// spin.
     pub(crate) fn pause(&mut self, now: Instant) {
         self.paused_until = now + LEASE_CHECK_EVERY;
     }
@@ -72,7 +74,7 @@ impl Schedule {
         now < self.paused_until
     }
 
-    /// Replaces the time at which the host looks at an entity again.
+    /// Sets when the host next checks an entity.
     pub(crate) fn set_check(
         &mut self,
         active: &mut Activations,
@@ -185,11 +187,13 @@ impl Schedule {
         let reader = partition.records.read();
         reader.scheduled_after(UnixMillis(0)).chain(self.stored_reminders.late(&reader)).next()?;
         let now = partition.unix();
-        // The clock may have jumped at any time since the last check. A period that has ended since then is not skipped.
+        // The clock may have jumped at any time since the last check. A period that has elapsed since then is not
+        // skipped.
         let unchecked_ms =
             u64::try_from((partition.now.instant - checked_at).as_millis()).unwrap_or(u64::MAX);
         let since = UnixMillis(now.0.saturating_sub(unchecked_ms));
-        // A running handler would overwrite the record. Its entity follows when it has ended.
+        // Skip busy entities, because a running handler would overwrite the record. They are corrected once the handler
+        // has finished.
         let late = reader
             .scheduled_after(now)
             .chain(self.stored_reminders.late(&reader))

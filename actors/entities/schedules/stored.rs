@@ -1,4 +1,4 @@
-//! The next reminders of the entities that are only in files. A reader thread fetches a few at a time.
+//! The upcoming reminders of entities that are only on disk. A reader thread fetches a few at a time.
 
 use tumen_core::UnixMillis;
 use tumen_core::entities::EntityRecord;
@@ -8,17 +8,18 @@ use crate::entities::partition::Partition;
 use crate::entities::partition::reminder_windows::{Fetch, Fetched, Position, Window};
 use crate::table::{Reader, ReminderOrder, TableError};
 
-/// A fetch ends with the first reminder that is due later than this, in milliseconds.
+/// A fetch stops at the first reminder that is due more than this many milliseconds from now.
 const AHEAD_MS: u64 = 1000;
 #[derive(Default)]
 pub(super) struct StoredReminders {
     /// By the time of their first reminder.
     due: Window,
-    /// Those that a clock scheduled that was ahead of this one.
+    /// Entities whose reminders were set by a clock that was ahead of this node's clock.
     late: Window,
-    /// Replaces `due` while the lanes of some kinds are full. It passes their entities, which would otherwise fill the memory.
+    /// Used instead of `due` while the lanes of some kinds are full. It skips the entities of those kinds, which would
+    /// otherwise fill the memory.
     behind_crowded: Window,
-    /// These kinds.
+    /// The kinds whose lanes are full.
     crowded: Vec<&'static str>,
 }
 
@@ -36,7 +37,8 @@ impl StoredReminders {
         self.late.valid(reader).map(|(_, record)| record)
     }
 
-    /// The time of the first reminder in files, if a checkpoint has come since the last look and no fetch is under way.
+    /// Returns the time of the first reminder on disk, if there was a checkpoint since the last fetch and no fetch is
+    /// in progress.
     pub(super) fn unfetched(&self, reader: &Reader<'_>) -> Option<UnixMillis> {
         let (first, _) = reader.stored_reminder_times()?;
         let is_unknown = self.due.checkpoints != reader.checkpoints()
@@ -59,7 +61,7 @@ impl StoredReminders {
 
         if !crowded.is_empty() && self.crowded != crowded {
             self.crowded = crowded.to_vec();
-            // `is_fetching` stays, because a second fetch beside the running one could add the same records again.
+            // Keep `is_fetching`, because a second, concurrent fetch could add the same records again.
             self.behind_crowded =
                 Window { is_fetching: self.behind_crowded.is_fetching, ..Window::default() };
         }
@@ -91,7 +93,7 @@ impl StoredReminders {
             let checkpoints = window.checkpoints;
             let after = window.last.clone().unwrap_or(Position { time: first, id: String::new() });
             let until = UnixMillis(if order == ReminderOrder::Due { now.0 + AHEAD_MS } else { u64::MAX });
-            // The last fetch ended at a passed reminder that is not due yet. The next search comes here again.
+            // The last fetch stopped at a skipped reminder that is not due yet. The next search gets here again.
             if !crowded.is_empty() && after.time > until {
                 continue;
             }

@@ -28,7 +28,7 @@ impl EntityScope {
     /// Prepares for the result of an effect, and returns the incarnation to which it belongs.
     ///
     /// # Errors
-    /// The entity's own backlog is full, or the cluster's format has no letters.
+    /// The entity's own backlog is full, or the cluster's format doesn't support sent messages.
     pub fn prepare_for_result(&mut self) -> Result<CollectionId, CallError> {
         self.check_format()?;
         // The result enters the entity's inbox without a check, so the limit has to apply here.
@@ -66,7 +66,8 @@ impl EntityScope {
         self.outgoing.add_letter(Tray::Inbox, letter)
     }
 
-    /// Records that an effect was added whose result the entity takes. The handler may then not delete the entity.
+    /// Records that the handler has started an effect whose result goes to the entity. The handler may then not delete
+    /// the entity.
     pub fn await_result(&mut self) {
         self.outgoing.produced.get_or_insert_default().awaits_result = true;
     }
@@ -126,7 +127,8 @@ impl EntityScope {
     }
 }
 
-/// Changes the cancellations of a handler that deletes its entity. Each result would otherwise be a dead letter.
+/// Marks the cancellations of a handler that deletes its entity, so that the effects' results are dropped. Each result
+/// would otherwise become a dead letter.
 pub(crate) fn drop_cancelled_results(letters: &mut [(Tray, Bytes)]) {
     for (_, bytes) in letters.iter_mut().filter(|(tray, _)| *tray == Tray::Inbox) {
         if let Some(letter) = Letter::decode(bytes)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 use tumen_core::entities::indexes::{VALUE_LEN_MAX, VALUES_MAX};
 
-/// Time after which a function hangs. A handler blocks its thread after the same time.
+/// An index function counts as hanging after this time. The same time applies to a handler that blocks its thread.
 pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(3);
 
 /// The encoded values of one entity in one index.

@@ -32,7 +32,7 @@ use crate::table::Table;
 /// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.
 const OUTGOING_LEN_MAX: usize = 4 << 20;
 
-/// The letters whose limits handlers check. The partition's worker changes them.
+/// The stored messages against which handlers check their limits. Only the partition's worker changes them.
 #[derive(Clone, Debug)]
 pub(crate) struct SharedMessages(Arc<Trays>);
 
@@ -51,12 +51,12 @@ impl SharedMessages {
         Self(Arc::new(Trays { budget: Arc::clone(budget), ..Trays::default() }))
     }
 
-    /// Returns the same letter, which counts in the node's budget for as long as it exists.
+    /// Returns the same message, wrapped so that it is charged to the node's budget for as long as it exists.
     pub(crate) fn charge(&self, letter: Bytes) -> Bytes {
         self.0.budget.charge(letter)
     }
 
-    /// Checks that the node has memory for a further letter with this sender and name.
+    /// Checks that the node has memory for another message with this sender and name.
     pub(crate) fn check_budget(&self, sender: &str, name: &str, is_draining: bool) -> Result<(), CallError> {
         let used = self.0.budget.use_by(sender, name);
         let has_room = if is_draining { used.has_room_to_drain() } else { used.has_room() };
@@ -84,7 +84,7 @@ impl SharedMessages {
         self.0.full_inboxes.lock()
     }
 
-    /// Checks that an entity may have `len` further bytes of delayed letters.
+    /// Checks that an entity may have `len` more bytes of delayed messages.
     pub(crate) fn check_delayed(&self, table: &Table, entity: &str, len: usize) -> Result<(), CallError> {
         let used = table.read().letters_len(Tray::DELAYED);
         if self.delayed().has_room(entity, len, used) {
@@ -100,17 +100,17 @@ impl SharedMessages {
 #[derive(Debug)]
 pub struct Outgoing {
     pub(crate) messages: SharedMessages,
-    /// Hash of the name of the letter that the present handler takes.
+    /// Hash of the name of the sent message that the current handler is consuming.
     taken: Option<u64>,
     /// The stored work for which the present handler runs, if the program has effects.
     pub(super) origin: Option<Box<Origin>>,
     /// The stored entity's collection with the origins of its reminders.
     pub(crate) origins: Option<CollectionId>,
-    /// True if the ids of letters and effects follow from the origin. Otherwise they are random.
+    /// True if the ids of messages and effects are derived from the origin. Otherwise they are random.
     derives_ids: bool,
     /// See [`EntityScope::incarnation`].
     pub(crate) incarnation: Option<CollectionId>,
-    /// `None` until there is something, because most handlers have nothing.
+    /// `None` until the handler produces something, because most handlers produce nothing.
     pub(crate) produced: Option<Box<Produced>>,
 }
 
@@ -124,7 +124,7 @@ pub(crate) struct Produced {
     pub(crate) awaits_result: bool,
     /// Items for the collection of origins.
     pub(crate) origins: Vec<Row>,
-    /// Keeps the effects that the handler has cancelled from beginning.
+    /// Keeps the effects that the handler has cancelled from starting.
     pub(super) claim: Option<Arc<()>>,
     len: usize,
 }
@@ -151,13 +151,13 @@ impl Outgoing {
         *self.incarnation.get_or_insert_with(|| new_collection(random_u128()))
     }
 
-    /// Prepares for a handler, which may take this letter. `origin` is asked only if it is needed.
+    /// Prepares for a handler, which may be consuming a sent message. `origin` is called only if it is needed.
     pub(crate) fn begin(&mut self, letter: Option<&[u8]>, origin: impl FnOnce() -> Option<Origin>) {
         self.origin = if self.derives_ids { origin().map(Box::new) } else { None };
         self.taken = letter.and_then(Letter::decode).map(|letter| stable_hash(letter.name.as_bytes()));
     }
 
-    /// Returns the id for a letter of the present handler.
+    /// Returns the id for a message that the current handler sends.
     fn next_id(&mut self, posted: &Posted<'_>, parameters: &dyn Fn() -> Option<u64>) -> u128 {
         let origin = self.origin.as_mut();
         let derived =
@@ -165,13 +165,14 @@ impl Outgoing {
         derived.unwrap_or_else(random_u128)
     }
 
-    /// The fullest backlog to which the present handler may add. The handler of a letter may add to a fuller one than a call,
-    /// so that backlogs can drain through each other.
+    /// The fullest backlog to which the current handler may add. The handler of a sent message may add to a fuller
+    /// backlog than the handler of a call, so that backlogs can drain into each other.
     pub(super) const fn allowed(&self) -> Fill {
         if self.taken.is_some() { Fill::Full } else { Fill::Open }
     }
 
-    /// Checks that the node has memory for a letter. One that only passes the handler's own letter on needs none.
+    /// Checks that the node has memory for a message. A message that only forwards the message being handled needs no
+    /// extra memory.
     pub(super) fn check_budget(&self, sender: &str, name: &str) -> Result<(), CallError> {
         let is_first = self.produced.as_ref().is_none_or(|produced| produced.letters.is_empty());
         if is_first && self.taken.is_some_and(|taken| taken == stable_hash(name.as_bytes())) {
@@ -185,7 +186,7 @@ impl Outgoing {
         self.produced.as_ref().map_or(0, |produced| produced.len)
     }
 
-    /// Returns the place for something of this length.
+    /// Checks that the handler may produce `len` more bytes, and returns the collection to add them to.
     fn reserve(&mut self, len: usize) -> Result<&mut Produced, CallError> {
         let produced = self.produced.get_or_insert_default();
         if produced.len + len > OUTGOING_LEN_MAX {
@@ -247,16 +248,17 @@ impl EntityScope {
         self.outgoing.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
     }
 
-    /// Returns the id for an effect of the present handler. `parameters` is asked for their fingerprint if the handler has an
-    /// [`Origin`].
+    /// Returns the id for an effect of the current handler. If the handler has an [`Origin`], `parameters` is called to
+    /// get the fingerprint of the effect's parameters.
     pub fn next_effect_id(&mut self, name: &str, parameters: &dyn Fn() -> Option<u64>) -> u128 {
         let derived =
             self.outgoing.origin.as_mut().and_then(|origin| Some(origin.next_effect(name, parameters()?)));
         derived.unwrap_or_else(random_u128)
     }
 
-    /// Tells this entity from earlier and later ones with its id, once it has emitted an event or awaited an effect. It is the
-    /// random id of its collection of events, which every version keeps, backs up, and deletes with the entity.
+    /// Distinguishes this entity from earlier and later entities with the same id. It exists once the entity has
+    /// emitted an event or awaited an effect. The value is the random id of the entity's collection of events, which
+    /// every version keeps, backs up, and deletes with the entity.
     pub const fn incarnation(&self) -> Option<CollectionId> {
         self.outgoing.incarnation
     }
@@ -281,7 +283,7 @@ impl EntityScope {
                 "a handler may emit as many events as its entity keeps: {kept} (EVENTS_KEPT); nothing changed"
             )
         } else {
-            // Short events count with their rows.
+            // Add the row overhead, which matters for short events.
             let produced = self.outgoing.reserve(event.len() + 32)?;
             produced.events_kept = kept;
             produced.events.push(event);
@@ -291,7 +293,7 @@ impl EntityScope {
     }
 }
 
-/// Creates the letter for a message. Also returns its due time, if it is delayed.
+/// Encodes a message for storage. Also returns its due time, if it is delayed.
 pub(crate) fn seal(
     &Posted { to, message, name, delay, body }: &Posted<'_>,
     id: Option<u128>,

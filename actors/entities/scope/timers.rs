@@ -9,7 +9,7 @@ pub trait EntityTimers: Any + Send + Sync {
     /// Time at which the first timer is due.
     fn next_due(&self) -> Option<Instant>;
 
-    /// The concurrency limit that the method of the first timer names.
+    /// The concurrency limit that is declared for the first timer's method.
     fn limit_of_next(&self) -> Option<&'static str>;
 
     /// Name of the first timer.

@@ -1,5 +1,5 @@
-//! Answers the readers of events that have no [line](super::waits), as in a cluster with older nodes. A request for events
-//! that don't exist yet waits here for a few seconds.
+//! Serves readers of events that have no [subscription](super::waits), as in a cluster with older nodes. A request for
+//! events that don't exist yet waits here for a few seconds.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::table::Table;
 
 /// Number of requests that can wait in a partition. Further ones are `Overloaded`, and their readers ask again after a pause.
 const PARKED_MAX: usize = 4096;
-/// A request waits once to twice this long, and then returns an empty page.
+/// A request waits for one to two times this duration, and then returns an empty page.
 const PARKED_FOR: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ impl LongPolls {
         self.count > 0
     }
 
-    /// Answers the requests that have waited long enough. Returns the time at which to call this again.
+    /// Responds to the requests that have waited long enough. Returns when to call this again.
     pub(crate) fn expire(&mut self, now: Instant) -> Option<Instant> {
         if self.sweep_at.take_if(|at| *at <= now).is_some() {
             self.by_id.retain(|_, all| {
@@ -57,7 +57,7 @@ impl LongPolls {
         (self.count > 0).then(|| *self.sweep_at.get_or_insert(now + PARKED_FOR))
     }
 
-    /// Answers a [`Watch`], or lets it wait.
+    /// Responds to a [`Watch`], or parks it.
     pub(crate) fn handle_watch(
         &mut self,
         partition: &Partition,
@@ -67,7 +67,7 @@ impl LongPolls {
         let Ok(Watch { id, after, waits }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
-        // Otherwise the host may skip `send_letters`, which sends the held replies and ends the waits.
+        // Otherwise the host may skip `send_letters`, which sends the withheld replies and expires the waits.
         messages.activate();
         let page = match events::page(partition.records.table(), &id, after) {
             Ok(page) => page,
@@ -87,7 +87,7 @@ impl LongPolls {
         }
     }
 
-    /// An entity has changed. Answers the requests that wait for it, if it has new events.
+    /// Called when an entity has changed. If it has new events, responds to the requests that wait for them.
     pub(crate) fn wake(&mut self, partition: &Partition, messages: &mut MessageStore, id: &str) {
         // All requests of an entity wait for the same event.
         let Some(first) = self.by_id.get(id).and_then(|all| all.first()) else { return };
@@ -103,7 +103,7 @@ impl LongPolls {
     }
 }
 
-/// Answers a query, and adds the id of the entity's last event. No handler can be logged between the two.
+/// Runs a query, and adds the id of the entity's last event to the reply. No handler can be logged between the two.
 pub(crate) fn handle_query(partition: &Partition, messages: &mut MessageStore, mut delivery: Delivery) {
     let body = delivery.take_body();
     let last = Envelope::decode(&body).map(|query| {

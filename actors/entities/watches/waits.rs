@@ -1,4 +1,6 @@
-//! Keeps the [waits](tumen_core::entities::watches::waits) of a partition, and asks their questions again after each change.
+//! Keeps the [waits](tumen_core::entities::watches::waits) of a partition, and evaluates them again after each change.
+//! Each wait has a *question*: a query, or a request for further events. All waits from one node share a
+//! *subscription*, on which the node keeps one request open to collect the results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,18 +31,19 @@ use crate::{call_chain, codec};
 const WAIT_LEN: usize = 512;
 /// Number of different questions that wait for one entity. Each runs after each of its changes.
 const QUESTIONS_MAX: usize = 4096;
-/// Length of the answers that a line holds, in bytes. The readers of further ones ask again.
+/// Maximum length of the results that a subscription buffers, in bytes. If there are more, their readers have to ask
+/// again.
 const ANSWERS_LEN_MAX: usize = 2 << 20;
-/// A request for answers waits once to twice this long, and then returns none.
+/// A request to collect results waits for one to two times this duration, and then returns none.
 const COLLECT_FOR: Duration = Duration::from_secs(2);
-/// A line ends if its node has sent no request for this time.
+/// A subscription is closed if its node has sent no request for this long.
 const LINE_KEPT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(crate) struct Waits {
     lines: SortedMap<u64, WaitChannel>,
     by_entity: foldhash::HashMap<String, Vec<Group>>,
-    /// True if a line may have both answers and a request for them.
+    /// True if some subscription may have both results and an open request for them.
     has_answers: bool,
     sweep_at: Option<Instant>,
 }
@@ -54,10 +57,10 @@ struct WaitChannel {
     answers_len: usize,
 }
 
-/// The waits that get the same answer, so their question runs once for all.
+/// Waits that have the same question, which therefore runs only once for all of them.
 struct Group {
     asked: Arc<Asked>,
-    /// Each with its line and its number.
+    /// Each wait's subscription id and number.
     waits: BTreeSet<(u64, u64)>,
 }
 
@@ -80,14 +83,14 @@ impl Waits {
         !self.by_entity.is_empty()
     }
 
-    /// Answers a [`Wait`], or parks it.
+    /// Responds to a [`Wait`], or parks it.
     pub(crate) fn handle_wait(
         &mut self,
         partition: &Partition,
         messages: &mut MessageStore,
         mut delivery: Delivery,
     ) {
-        // Its node has reported it as dropped already, so it would stay parked.
+        // The caller's node has already reported this call as dropped, so nothing would ever unpark it.
         if delivery.is_abandoned() {
             return delivery.reply(Err(CallError::Timeout { maybe_applied: false }));
         }
@@ -107,7 +110,7 @@ impl Waits {
     ) -> Result<Accepted, CallError> {
         let Wait { line, number, question, was_stored } =
             codec::decode_body(body).map_err(|_| malformed())?;
-        // The router may have repeated this request.
+        // The router may have retried this request.
         self.unpark(line, number);
 
         let is_query = matches!(question, Question::Query(_));
@@ -123,7 +126,7 @@ impl Waits {
             return Ok(Accepted::Answered(answer));
         }
         if is_query {
-            // The entity can't change while its own handler waits.
+            // Check for a cycle: the entity can't change while its own handler is waiting for this query.
             callers.check(id)?;
         }
 
@@ -147,7 +150,7 @@ impl Waits {
         Ok(Accepted::Parked { is_stored })
     }
 
-    /// Opens a line, or keeps a [`Collect`] until its line has answers.
+    /// Opens a subscription, or keeps a [`Collect`] waiting until its subscription has results.
     pub(crate) fn handle_collect(
         &mut self,
         partition: &Partition,
@@ -157,7 +160,7 @@ impl Waits {
         let Ok(Collect { line, round, dropped }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
-        // Otherwise the host may skip `send_letters`, which sends the answers and ends the lines.
+        // Otherwise the host may skip `send_letters`, which sends the results and closes idle subscriptions.
         messages.activate();
         let now = partition.now.instant;
 
@@ -180,7 +183,7 @@ impl Waits {
         }
     }
 
-    /// An entity has changed. Ends the waits whose questions have an answer now.
+    /// Called when an entity has changed. Completes the waits whose questions now have a result.
     pub(crate) fn wake(&mut self, partition: &Partition, id: &str) {
         let Some(groups) = self.by_entity.get_mut(id) else { return };
         let is_deleted = matches!(partition.records.table().entity(id), Ok(None));
@@ -197,7 +200,7 @@ impl Waits {
                     answer => answer.and_then(Result::transpose),
                 },
             };
-            // Each node that has lines reads tagged fields.
+            // Every node that uses subscriptions can read tagged fields.
             let answer = answer.map(|reply| reply.map_err(|error| error.for_peer(true)));
 
             let waits: Vec<_> = group.waits.iter().copied().collect();
@@ -214,7 +217,7 @@ impl Waits {
         }
     }
 
-    /// Sends the answers, each once a write quorum has its change. Returns the time at which to call this again.
+    /// Sends the results, each once a write quorum has its change. Returns when to call this again.
     pub(crate) fn send_answers(&mut self, messages: &mut MessageStore, now: Instant) -> Option<Instant> {
         let is_sweep = self.sweep_at.take_if(|at| *at <= now).is_some();
         if std::mem::take(&mut self.has_answers) || is_sweep {
@@ -275,7 +278,7 @@ impl WaitChannel {
         }
     }
 
-    /// Without an answer, the readers ask again.
+    /// Completes these waits. If there is no result, their readers ask again.
     fn end_waits(&mut self, numbers: Vec<u64>, answer: Option<Reply>) {
         for number in &numbers {
             self.parked.remove(number);

@@ -1,4 +1,5 @@
-//! Leads this node's messages for a singleton to the name under which it runs until its rename.
+//! While a singleton is being renamed, redirects this node's messages for the new name to the old name, under which the
+//! singleton still runs.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,16 +11,16 @@ use tumen_core::names::children::tree::Stage;
 
 use crate::names::registry::table::NameTable;
 
-/// The former names, by the names that this node's program uses.
+/// Maps the names that this node's program uses to the singletons' previous names.
 #[derive(Debug, Default)]
 pub struct Aliases {
-    /// Each message reads this, so it has no lock.
+    /// Every message reads this flag, so it is outside the lock.
     is_used: AtomicBool,
     former_names: Mutex<SortedMap<Name, Name>>,
 }
 
 impl Aliases {
-    /// Sets or removes the former name of a singleton.
+    /// Sets or removes a singleton's previous name.
     pub fn set(&self, name: &Name, former: Option<&Name>) {
         let mut former_names = self.former_names.lock();
         match former {
@@ -29,7 +30,7 @@ impl Aliases {
         self.is_used.store(!former_names.is_empty(), Ordering::Release);
     }
 
-    /// Returns the former name of a singleton that waits for its rename.
+    /// Returns the previous name of a singleton that has not been renamed yet.
     #[inline]
     pub fn get(&self, name: &Name) -> Option<Name> {
         if !self.is_used.load(Ordering::Acquire) {
@@ -39,7 +40,7 @@ impl Aliases {
     }
 }
 
-/// Returns the name under which the singleton exists, and waits while it is between the two.
+/// Returns the name under which the singleton currently exists. Waits while it has neither name.
 pub(crate) async fn resolve<'a>(
     table: &NameTable,
     name: &'a Name,

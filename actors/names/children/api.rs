@@ -20,7 +20,7 @@ impl Names {
     /// Starts a child under a name on some node, and waits until it runs. Repeating the request has no further effect.
     ///
     /// # Errors
-    /// As [`Self::start_with_timeouts`]. It also fails if the child has already ended, because there is no holder then.
+    /// As [`Self::start_with_timeouts`]. It also fails if the child has already exited, because there is no holder then.
     pub fn start<'a>(
         &'a self,
         name: &'a Name,
@@ -34,8 +34,8 @@ impl Names {
         })
     }
 
-    /// Like [`Self::start`], with a limit of its own for the directory's answer: `request_within`. The limit for the
-    /// whole start is `within`. `None`: the child has started, and has already ended.
+    /// Like [`Self::start`], with two timeouts: `request_within` for the directory's response, and `within` for the
+    /// whole start. Returns `None` if the child has started and already exited.
     ///
     /// # Errors
     /// See [`NameFailure`]: the name is taken, no node can start the child, its factory failed or decided that it
@@ -64,7 +64,7 @@ impl Names {
         Box::pin(self.parts.children.keep_running(name, spec, within))
     }
 
-    /// Ends a child for good, and waits until it no longer runs.
+    /// Terminates a child permanently, and waits until it no longer runs.
     ///
     /// # Errors
     /// There is no child of that name, or the directory was unreachable.
@@ -89,7 +89,8 @@ impl Names {
         Box::pin(self.parts.children.relocate(name, within))
     }
 
-    /// Restarts a child in good order with another specification. It keeps its records. Needs [`Self::is_upgraded`].
+    /// Gracefully restarts a child with a new specification. The child keeps its records. Requires
+    /// [`Self::is_upgraded`].
     ///
     /// # Errors
     /// The directory was unreachable, or the present instance did not end in time.
@@ -112,17 +113,18 @@ impl Names {
         &self.parts.mover
     }
 
-    /// Returns the former names of the singletons that wait for their rename.
+    /// Returns the previous names of the singletons that have not been renamed yet.
     pub fn aliases(&self) -> &Aliases {
         &self.parts.aliases
     }
 
-    /// Returns the children that own children.
+    /// Returns the part that manages trees: children that are the parents of other children.
     pub fn trees(&self) -> &Trees {
         &self.parts.trees
     }
 
-    /// The kinds of this node that keep the states of ended children only for a time, each with that time.
+    /// Returns this node's kinds that keep the state of a terminated child only for a limited time, each with that
+    /// time.
     pub fn state_retentions(&self) -> Vec<(Kind, Duration)> {
         let kinds = &self.parts.children.kinds;
         kinds.iter().filter_map(|kind| Some((kind.clone(), kinds.policy(kind).state_retention()?))).collect()
@@ -148,7 +150,7 @@ impl Names {
         self.parts.children.fitting_hosts(spec)
     }
 
-    /// Says for people which node a child waits for, if it requires labels and no member accepts it.
+    /// If a child requires labels and no member accepts it, returns a readable description of the node that it needs.
     pub fn missing_labels(&self, spec: &Specification) -> Option<String> {
         self.parts.children.missing_labels(spec)
     }
@@ -156,7 +158,7 @@ impl Names {
     /// Checks that all members would respect a child's labels and zone.
     ///
     /// # Errors
-    /// It has some, and a member's version knows none.
+    /// The child has labels or a zone, and a member's version doesn't support them.
     pub fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
         self.parts.children.check_needs(spec)
     }

@@ -44,13 +44,13 @@ pub fn actor_name(name: &Name, spec: &Specification) -> ActorName {
 pub struct ChildStartInfo {
     /// Name of the child.
     pub name: Name,
-    /// Number of this start in its directory.
+    /// The sequence number of this start in the child's directory.
     pub number: FencingToken,
     /// The fencing token of this start. It is set before the factory runs.
     pub fence: FencingToken,
     /// Boot of the node on which it runs.
     pub node: NodeBoot,
-    /// Number of its actor on that boot.
+    /// The number of the child's actor on that boot.
     pub actor: u64,
     /// Arguments of the child.
     pub args: Bytes,
@@ -67,28 +67,28 @@ pub trait ChildHost: Send + 'static {
     /// Handles one message completely. The runtime never runs two handlers of a child at the same time.
     fn handle<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply>;
 
-    /// The same for a cast: the body of its reply may be missing.
+    /// Like `handle`, for a cast. The reply's body may be omitted.
     fn handle_cast<'a>(&'a mut self, message: MessageId, body: Bytes) -> BoxFuture<'a, Reply> {
         self.handle(message, body)
     }
 
-    /// Returns the reply that the last handler has kept for later. The error that it has returned is void then.
+    /// Returns the reply that the last handler has kept for later. If there is one, the handler's error is ignored.
     fn take_kept_reply(&mut self) -> Option<Arc<KeptReply>> {
         None
     }
 
-    /// Returns the work that the last handler has left after its kept reply. The next message waits for it.
+    /// Returns the work that the last handler still has to do after its reply. The next message waits for that work.
     fn remaining_work(&mut self) -> Option<BoxFuture<'_, ()>> {
         None
     }
 
-    /// Returns `Some` if the child wants to end after the last message: `Ok` in good order, `Err` with the reason of a
-    /// failure.
+    /// Returns `Some` if the child wants to exit after the last message: `Ok` for a normal exit, or `Err` with the
+    /// reason for a failure.
     fn exit_request(&mut self) -> Option<Result<(), Failure>> {
         None
     }
 
-    /// The start has succeeded. `waker` makes the actor read [`Self::next_timer`] again.
+    /// Called once the start has succeeded. `waker` makes the actor read [`Self::next_timer`] again.
     fn handle_started(&mut self, waker: Waker) {
         drop(waker);
     }
@@ -98,7 +98,7 @@ pub trait ChildHost: Send + 'static {
         None
     }
 
-    /// The concurrency limit that the method of the first timer names.
+    /// The concurrency limit that is declared for the first timer's method.
     fn limit_of_next_timer(&self) -> Option<&'static str> {
         None
     }
@@ -113,17 +113,18 @@ pub trait ChildHost: Send + 'static {
         Box::pin(async { Ok(Bytes::new()) })
     }
 
-    /// Returns whether the last handler has requested an end in good order. [`Self::stop`] then runs before its reply is sent.
+    /// Returns whether the last handler has requested a normal exit. [`Self::stop`] then runs before the handler's
+    /// reply is sent.
     fn wants_to_stop(&self) -> bool {
         false
     }
 
-    /// The child moves. The next instance receives the returned data.
+    /// Called when the child moves. The next instance receives the returned data.
     fn hand_over(&mut self) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async { None })
     }
 
-    /// The child ends in good order.
+    /// Called when the child stops gracefully.
     fn stop(&mut self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
@@ -136,7 +137,7 @@ pub enum FactoryError {
     Ignored,
     /// The factory failed, for this reason.
     Failed(String),
-    /// The factory passed on this refusal of tumen, which a later try may not meet.
+    /// The factory has passed on a rejection by tumen, which may not recur on a later attempt.
     Refused(String),
 }
 

@@ -1,4 +1,4 @@
-//! Reports the children of one directory that do not run to the overseer of its primary.
+//! Reports a directory's children that are not running to the watchdog on the directory's primary.
 
 use ractor::ActorRef;
 use tumen_core::SortedMap;
@@ -10,7 +10,7 @@ use super::child::actor_name;
 use super::supervision_link::DirectoryAgentMsg;
 use crate::supervision::{Count, Overseer, Reported};
 
-/// The reports end with this value. The directory's next primary makes its own.
+/// Dropping this value withdraws its reports. The directory's next primary makes its own.
 pub(crate) struct ChildTroubles {
     overseer: Overseer,
     agent: ActorRef<DirectoryAgentMsg>,

@@ -21,7 +21,7 @@ pub(crate) struct ReportSender<'a> {
 }
 
 impl ReportSender<'_> {
-    /// Sends these reports to the primary of each directory, as far as this node knows it. Lost reports are repeated.
+    /// Sends these reports to each directory's primary, if this node knows it. Lost reports are sent again.
     pub(crate) fn send(&self, reports: SortedMap<PartitionId, Vec<NodeReport>>) {
         if reports.is_empty() {
             return;

@@ -1,4 +1,5 @@
-//! Runs beside the primary of a directory, and makes the nodes run the children that the directory records.
+//! The actor that makes the nodes run the children that a directory has recorded. It runs alongside the directory's
+//! primary.
 //!
 //! ```text
 //!  NameTable ─── committed steps ───▶ StartCommands (core) ─ Send ─▶ DistributedSupervisor of a node ─ reports ─┐
@@ -44,8 +45,8 @@ use crate::names::registry::table::{NameTable, Step};
 use crate::partitions::{Router, WorkerTable};
 use crate::{task, upkeep};
 
-/// Number of steps that can wait for the agent. If it falls behind by more, it restarts with the directory's present
-/// contents.
+/// Number of steps (committed log entries) that can wait for the agent. If the agent falls further behind, it restarts
+/// from the directory's current contents.
 const STEPS_MAX: usize = 65_536;
 /// Number of steps that the agent applies before it acts on them together.
 const STEPS_TOGETHER_MAX: usize = 256;
@@ -97,7 +98,7 @@ pub struct DirectoryAgentState {
     _opening: AbortOnDropHandle<()>,
 }
 
-/// Steps that wait for the agent. While it isn't empty, a [`DirectoryAgentMsg::Steps`] is on its way.
+/// Steps that wait for the agent. While the queue isn't empty, a [`DirectoryAgentMsg::Steps`] is in flight.
 type StepQueue = Arc<Mutex<VecDeque<Arc<Step>>>>;
 
 /// Logs where a child is started, and why it needs another start.
@@ -112,7 +113,7 @@ fn log_placement(change: &Change) {
 }
 
 impl DirectoryAgent {
-    /// Creates the agent beside the primary of this partition, which is this boot.
+    /// Creates the agent for a directory whose primary is this boot.
     pub(crate) const fn new(context: SupervisionContext, fence: Fence) -> Self {
         Self { context, fence }
     }
@@ -191,7 +192,7 @@ impl DirectoryAgent {
         self.context.link.send(&to.clone(), SupervisionMessage::Commands { cluster, to, batch });
     }
 
-    /// Asks the directory's worker to log changes, in the given order.
+    /// Tells the directory's worker to log changes, in the given order.
     fn log(&self, myself: &ActorRef<DirectoryAgentMsg>, changes: Vec<Change>) {
         let slot = self.context.worker_table.slot(self.fence.partition);
         let slot = slot.filter(|slot| slot.fence() == self.fence && slot.is_open());
@@ -199,7 +200,7 @@ impl DirectoryAgent {
         let deadline = Instant::now() + LOG_WITHIN;
         let delivery = Delivery::local(log_message(), encode_body(&changes), deadline, None, done);
         if let Some(mailbox) = slot.as_ref().and_then(|slot| slot.workers().first()) {
-            // If the mailbox is full, the dropped delivery answers.
+            // If the mailbox is full, the dropped delivery reports the failure.
             drop(mailbox.deliver(vec![delivery]));
         }
 
@@ -213,7 +214,7 @@ impl DirectoryAgent {
     }
 }
 
-/// Follows the steps of a directory for an agent. Dropping it informs the agent that no further steps will arrive.
+/// Forwards a directory's steps to an agent. Dropping it informs the agent that no further steps will arrive.
 struct StepForwarder {
     agent: ActorRef<DirectoryAgentMsg>,
     queue: StepQueue,

@@ -7,8 +7,8 @@
 //!  snapshot ─▶ DirectoryAgent × directories led here
 //! ```
 //!
-//! The record of running children (`RunningChildren`) belongs to the node, so a restarted supervisor still knows its
-//! commands. The children themselves end with the supervisor, and their directories start them again.
+//! The record of running children (`RunningChildren`) belongs to the node, so a restarted supervisor still knows the
+//! commands that it has received. The children themselves exit with the supervisor, and their directories restart them.
 
 mod offers;
 mod strays;
@@ -48,11 +48,11 @@ use crate::task;
 use crate::tasks::Tasks;
 use crate::upkeep;
 
-/// Interval at which unanswered messages are repeated.
+/// Interval at which unacknowledged messages are resent.
 const RESEND_EVERY: Duration = Duration::from_millis(500);
 /// Interval at which the running children are compared with their directories.
 const CHECK_INSTANCES_EVERY: Duration = Duration::from_secs(2);
-/// Pause before a failed agent is restarted.
+/// Delay before a failed agent is restarted.
 const AGENT_RESTART_AFTER: Duration = Duration::from_millis(100);
 
 /// Called when this node's names and children match a snapshot.
@@ -89,7 +89,7 @@ struct Instance {
 impl Instance {
     fn stop(&self, moves: bool) {
         self.control.order_stop(moves);
-        // A child that just ended drops the message.
+        // A child that has just exited drops the message.
         drop(self.child.cast(ChildMsg::Stop { moves }));
     }
 
@@ -109,7 +109,7 @@ pub struct DistributedSupervisorState {
     instances: SortedMap<InstanceId, Instance>,
     by_actor: SortedMap<ActorId, InstanceId>,
     agents: SortedMap<PartitionId, Agent>,
-    /// Instances that lacked their claim at the last check.
+    /// Instances that had no claim in the name table at the last check.
     suspects: BTreeSet<InstanceId>,
     /// Reports that are not sent yet.
     reports: SortedMap<PartitionId, Vec<NodeReport>>,
@@ -157,7 +157,7 @@ impl DistributedSupervisor {
         &self.shared.link.supervisor
     }
 
-    /// This node stops. Children that stop from now on end before `until`.
+    /// Called when this node begins to stop. From now on, stopping children must exit before `until`.
     pub(crate) fn set_node_deadline(&self, until: Instant) {
         self.shared.node_deadline.set(until);
     }
@@ -176,7 +176,8 @@ impl DistributedSupervisor {
         act(&mut self.shared.running_children.lock())
     }
 
-    /// Reports the snapshot as applied. A node that may not serve by it waits until its pending claims are answered.
+    /// Reports the snapshot as applied. If the snapshot doesn't let this node serve, first waits for the pending claims
+    /// to complete.
     fn report_applied(&self, snapshot: &Arc<Snapshot>) {
         if self.may_serve(snapshot) {
             return (self.shared.on_applied)(snapshot);
@@ -209,14 +210,14 @@ impl DistributedSupervisor {
             let myself = myself.clone();
             task::spawn(async move {
                 tokio::task::yield_now().await;
-                // The supervisor may have ended by now.
+                // The supervisor may have exited by now.
                 drop(myself.cast(DistributedSupervisorMsg::SendReports));
             });
         }
         self.perform_without_sending(myself, state, effects);
     }
 
-    /// Carries out effects, and only collects their reports.
+    /// Performs the state machine's actions, but only collects the resulting reports instead of sending them.
     fn perform_without_sending(
         &self,
         myself: &Myself,
@@ -311,7 +312,8 @@ impl DistributedSupervisor {
         };
         let actor = start_info.actor;
 
-        // The start takes this lock first. So the child is a local actor before it can join a group.
+        // The child's start takes this lock first. Holding it here ensures that the child is registered as a local
+        // actor before it can join a group.
         let before_start = control.outcome.lock();
         // `spawn_linked_instant` doesn't wait for the start, so a slow child doesn't delay the others.
         match ractor::ActorRuntime::spawn_linked_instant(None, child, start_info, myself.get_cell()) {
@@ -353,7 +355,7 @@ impl DistributedSupervisor {
         state: &mut DistributedSupervisorState,
         mut batch: CommandBatch,
     ) {
-        // A child that started now would end without its hooks. It waits for the next node instead.
+        // A child that started now would be killed without running its hooks. It waits for another node instead.
         if state.is_node_stopping {
             batch.commands.retain(|command| !matches!(command, ChildCommand::Start { .. }));
         }
@@ -370,7 +372,8 @@ impl DistributedSupervisor {
         let effects = self.with_children(|children| children.handle_commands(batch, holds));
         self.perform(myself, state, effects);
 
-        // A start sees the signal too, and has no more time than a handler.
+        // Stop children that are still starting, too. A start sees the stop signal, and gets no more time than a
+        // handler.
         for id in stopped {
             if let Some(moves) = self.with_children(|children| children.pending_stop(id))
                 && let Some(starting) = state.instances.get(&id)
@@ -405,7 +408,7 @@ impl DistributedSupervisor {
         self.perform(myself, state, effects);
     }
 
-    /// Drops the handlers and starts of all children that their directories replace.
+    /// Aborts the handlers and starts of all children that their directories will replace.
     fn replace_all(&self, state: &DistributedSupervisorState) {
         for (id, running) in &state.instances {
             if !self.with_children(|children| children.is_orphan(*id)) {
@@ -480,14 +483,14 @@ impl DistributedSupervisor {
         }
         self.perform(myself, state, effects);
 
-        // If children have to end first, the snapshot counts as applied once they have ended.
+        // If children have to stop first, the snapshot counts as applied only once they have exited.
         if !is_stopping {
             self.report_applied(snapshot);
         }
         self.update_agents(myself, state);
     }
 
-    /// Ends all children of the former cluster and informs their watchers of the reason.
+    /// Stops all children of the previous cluster, and tells their watchers the reason.
     fn handle_cluster_left(&self, myself: &Myself, state: &mut DistributedSupervisorState) {
         state.snapshot = None;
         // The next cluster uses the same numbers for other children.
@@ -513,7 +516,7 @@ impl DistributedSupervisor {
         self.perform(myself, state, effects);
     }
 
-    /// Carries out the `Renumber` effects, which give running children their new ids. Returns the other effects.
+    /// Performs the `Renumber` actions, which give running children their new ids. Returns the other actions.
     fn renumber(&self, state: &mut DistributedSupervisorState, effects: Vec<Effect>) -> Vec<Effect> {
         let mut carry_out = |effect: &Effect| {
             let Effect::Renumber { from, to } = effect else { return false };
@@ -526,7 +529,7 @@ impl DistributedSupervisor {
         effects.into_iter().filter(|effect| !carry_out(effect)).collect()
     }
 
-    /// Ends a child whose name has another holder.
+    /// Stops a child whose name now has another holder.
     fn end_lost_children(
         &self,
         myself: &Myself,
@@ -539,14 +542,14 @@ impl DistributedSupervisor {
                 if let Some(running) = state.instances.get(instance) {
                     running.control.watched.replace();
                 }
-                // Watchers learn the reason before the child ends.
+                // Tell the watchers the reason before the child exits.
                 self.shared.actors.remove(*actor, why.clone());
             }
         }
         self.perform(myself, state, effects);
     }
 
-    /// Ends the children with outdated claim numbers, because another side of the cluster has their names.
+    /// Stops the children with outdated claim numbers, whose names belong to another side of the cluster.
     fn end_outdated_children(&self, myself: &Myself, state: &mut DistributedSupervisorState) {
         let table = &self.shared.context.table;
         let outdated = |(name, id, _): (&Name, InstanceId, u64)| {
@@ -601,8 +604,8 @@ impl DistributedSupervisor {
     }
 }
 
-/// Ends all children, and drops `done` when they have ended. Their directories receive no report: a child that ended in good
-/// order might not be started again, but one whose node has gone is.
+/// Stops all children, and drops `done` when they have exited. The exits are not reported to the directories: a child
+/// that exited normally might not be restarted, whereas a child whose node is gone is.
 fn stop_unreported(state: &mut DistributedSupervisorState, done: oneshot::Sender<()>) {
     state.is_node_stopping = true;
     let children: Vec<_> = state.instances.values().map(|running| running.child.clone()).collect();
@@ -629,7 +632,7 @@ async fn report_not_started<T>(
         Err(error) => error.to_string(),
     };
     let why = ChildStartError::Failed(text);
-    // The supervisor may have ended by now.
+    // The supervisor may have exited by now.
     drop(supervisor.cast(DistributedSupervisorMsg::StartFailed(instance, why)));
 }
 
@@ -640,7 +643,7 @@ impl Actor for DistributedSupervisor {
     type Arguments = ();
 
     async fn pre_start(&self, myself: Myself, (): ()) -> Result<Self::State, ActorProcessingErr> {
-        // The timer ends with this actor.
+        // The timer stops when this actor exits.
         upkeep::send_every(myself.clone(), RESEND_EVERY, || DistributedSupervisorMsg::Tick);
         if !self.shared.each_side_serves {
             upkeep::send_every(myself.clone(), CHECK_INSTANCES_EVERY, || {
@@ -658,7 +661,7 @@ impl Actor for DistributedSupervisor {
         };
         self.shared.link.agents.clear();
 
-        // The children of a former run of this actor ended with it.
+        // The children of this actor's previous instance exited together with it.
         let failed = Exit::Failed("the supervisor failed".into());
         let former = self.with_children(|children| children.instance_ids());
         for instance in former {

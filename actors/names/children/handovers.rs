@@ -1,11 +1,12 @@
-//! Carries the bytes of `on_handover` to the next instance. Up to 16 KiB travel in the directory's log. For more:
+//! Carries the bytes from `on_handover` to the next instance. Up to 16 KiB travel in the directory's log. Larger
+//! handovers work like this:
 //!
 //! ```text
-//!  the former node   keeps the bytes, logs a record ─▶ reports the end ············▶ a later instance runs: drops them
+//!  the old node      keeps the bytes, logs a record ─▶ reports the exit ···········▶ a later instance runs: drops them
 //!  the next node                                       reads the record ─▶ fetches ─▶ starts ─▶ removes the record
 //! ```
 //!
-//! The next node reports a loss in health, because the former one may have stopped by then.
+//! If a handover is lost, the next node reports that in health, because the old node may have stopped by then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::names::registry::peer_requests::{KeptHandover, PeerReply, PeerRequest
 use crate::supervision::{Count, Overseer};
 use crate::task;
 
-/// Number of fetches at a time, each with one piece under way. They share the data lane with calls.
+/// Maximum number of concurrent fetches, each with one piece in flight. They share the data lane with calls.
 const FETCHES_MAX: usize = 4;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Deadline for the removal of a record.
@@ -45,7 +46,7 @@ impl Handovers {
         Self { peers, directories, overseer, fetches: Semaphore::new(FETCHES_MAX) }
     }
 
-    /// Takes the bytes of a moving child. Returns those that belong into the report of its end.
+    /// Takes the handover of a moving child. Returns the bytes to include in the report of the child's exit.
     pub(crate) async fn send(
         self: &Arc<Self>,
         actor: &ActorName,
@@ -92,7 +93,7 @@ impl Handovers {
         None
     }
 
-    /// An instance has started, so no later one may receive the same bytes.
+    /// Removes the handover's record once an instance has started, so that no later instance receives the same bytes.
     pub(crate) async fn handle_started(&self, name: &Name) {
         if self.record_of(name).is_some() {
             self.remove_record(name).await;
@@ -109,7 +110,7 @@ impl Handovers {
         self.peers.lost_until.lock().get(kind).is_some_and(|until| Instant::now() < *until)
     }
 
-    /// This node stops.
+    /// Called when this node stops. Any handover that it still has counts as lost.
     pub(crate) fn handle_stopped(&self) {
         let all = std::mem::take(&mut *self.peers.handovers.lock());
         for kept in all.values() {
@@ -152,7 +153,7 @@ impl Handovers {
         logged.map(drop).map_err(|error| format!("its name directory did not record the handover: {error}"))
     }
 
-    /// Waits until a later instance runs, or the child has ended.
+    /// Drops the bytes once a later instance is running, or the child has terminated.
     async fn drop_after_use(self: Arc<Self>, name: Name, number: FencingToken) {
         let table = &self.peers.table;
         let is_recorded = || self.record_of(&name).is_some_and(|record| record.number == number);
@@ -191,7 +192,7 @@ impl Handovers {
     }
 
     fn report_loss(&self, actor: &ActorName, why: &str) {
-        // An older node drops a whole report if it doesn't know one of its troubles.
+        // An older node drops a whole report if it doesn't know one of the problems in it.
         if !self.peers.snapshots.newest().is_some_and(|it| it.all_have(Feature::KeptState)) {
             return;
         }

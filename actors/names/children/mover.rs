@@ -8,7 +8,7 @@
 //! A node that [leaves](leaving) moves its own children. One node [rebalances the rest](balancing), and an operator's request
 //! runs where it arrives. Nothing is stored: after a change of members the next plan starts from the table.
 //!
-//! An [optional] move goes to the child's node as an offer, and that node orders it between two handlers.
+//! An [optional] move is sent to the child's node as an offer, and that node orders the move between two handlers.
 
 mod balancing;
 mod by_load;
@@ -41,15 +41,15 @@ use crate::names::registry::table::NameTable;
 use crate::restore_pause::RestorePause;
 use crate::task;
 
-/// Interval at which moves are followed.
+/// Interval at which the progress of moves is checked.
 const TICK_EVERY: Duration = Duration::from_millis(10);
-/// Interval at which moves look for the end of a restore.
+/// Interval at which paused moves check whether a restore has finished.
 const RESTORE_CHECK_EVERY: Duration = Duration::from_millis(500);
-/// Time in which one step of an operator's rebalance begins moves, once the first has ended.
+/// How long one step of an operator's rebalance keeps starting moves, after its first move has completed.
 const STEP_FOR: Duration = Duration::from_secs(2);
-/// Time for that first move. Busy children may decline it.
+/// Timeout for that first move. Busy children may decline it.
 const FIRST_MOVE_WITHIN: Duration = Duration::from_secs(8);
-/// Number of moves in such a step for primaries of older versions, which take no orders.
+/// Number of moves in one such step for primaries with older versions, which don't accept move orders.
 const OLDER_MOVES_MAX: usize = 25;
 
 /// The mover of one node. Cheap to clone.
@@ -71,11 +71,11 @@ pub struct Mover {
 /// The distribution of the children.
 #[derive(Clone, Debug, Default)]
 pub struct Balance {
-    /// Their number on each node that accepts children, or has some.
+    /// The number of children on each node that accepts children or has some.
     pub counts: BTreeMap<NodeName, usize>,
     /// The moves that rebalance them.
     pub moves: Vec<Move>,
-    /// A child that runs nowhere, and so holds back some of these moves.
+    /// A child that is not running anywhere, and so blocks some of these moves.
     pub waits_for: Option<Name>,
 }
 
@@ -124,7 +124,7 @@ impl Mover {
         Balance { counts, moves, waits_for }
     }
 
-    /// Begins the moves of [`Self::balance`] for some seconds, and waits for those.
+    /// Starts the moves of [`Self::balance`] for a few seconds, and waits for the started moves.
     pub async fn take_rebalance_step(&self) -> Outcome {
         let Some(snapshot) = self.link.snapshots.newest() else { return Outcome::default() };
         let members = member_facts(&snapshot);
@@ -150,7 +150,8 @@ impl Mover {
         let mut pace = Pace::new(self.clock.now(), moves);
         while !pace.is_done() {
             for order in self.tick(&mut pace, None).await {
-                // A repeated request would move the child again. The pace notices one that has failed.
+                // Send each request only once, because a duplicate would move the child again. `Pace` notices if a
+                // request has failed.
                 if let Some(at) = requests.iter().position(|name| **name == order.name) {
                     drop(self.children.relocate(requests.swap_remove(at), STEP_FOR).await);
                 }
@@ -170,7 +171,7 @@ impl Mover {
         self.begin_move(name, to, true)
     }
 
-    /// The same as an optional move, which a busy child may decline.
+    /// Like `move_to`, but as an optional move, which a busy child may decline.
     pub fn offer_move_to(&self, name: &Name, to: NodeBoot) -> bool {
         self.begin_move(name, to, false)
     }
@@ -190,11 +191,11 @@ impl Mover {
         true
     }
 
-    /// Moves a shard, and others in exchange if the sets would be unbalanced. Returns true once its directory has recorded the move,
-    /// and false if that has not answered.
+    /// Moves a shard, and swaps other shards if the sets would otherwise be unbalanced. Returns true once the directory
+    /// has recorded the move, and false if the directory has not responded.
     ///
     /// # Errors
-    /// Why no move was ordered, for people.
+    /// A readable reason why no move was ordered.
     pub async fn swap_shard(&self, name: &Name) -> Result<bool, &'static str> {
         let snapshot = self.link.snapshots.newest().ok_or("this node is in no cluster")?;
         if !takes_orders(&snapshot, name) {
@@ -210,7 +211,7 @@ impl Mover {
         let shards = pin_older_sets(&snapshot, self.table.shard_facts());
         let mut moves = planner::plan_swap(&member_facts(&snapshot), &shards, name, &self.pins())
             .ok_or("no other node can take it while the sets stay balanced; add a node, or drain this one")?;
-        // Half of a swap would be undone.
+        // Force all moves, because rebalancing would undo a half-finished swap.
         moves.iter_mut().for_each(|planned| planned.is_forced = true);
 
         let mover = self.clone();
@@ -233,11 +234,12 @@ impl Mover {
             return Duty::Leave(members);
         }
 
-        // Unlike the leader, this node has a mover as soon as any directory relies on one.
+        // The balancer is a directory's primary instead of the leader, because such a node has a mover as soon as any
+        // directory relies on one.
         let mut primaries = directories()
             .filter_map(|id| primary_for_orders(&snapshot, id))
             .filter(|it| it.status.may_lead());
-        // The oldest knows best which members have stayed. Older versions expect the first.
+        // Pick the oldest node, which knows best which members have stayed. Older versions expect the first primary.
         let balancer = match snapshot.all_have(Feature::OptionalMoves) {
             true => primaries.min_by_key(|it| it.id().boot),
             false => primaries.next(),
@@ -268,7 +270,7 @@ impl Mover {
         moves
     }
 
-    /// Makes those of these optional moves that do no harm, and waits for them.
+    /// Performs those optional moves that do no harm, and waits for them.
     pub async fn carry_out(&self, mut moves: Vec<Move>) -> Outcome {
         let lossy = self.hold_back_lossy(&mut moves).await;
         let down = self.hold_back(&mut moves).await;
@@ -279,7 +281,7 @@ impl Mover {
     async fn follow(&self, moves: Vec<Move>) -> Outcome {
         let mut pace = Pace::new(self.clock.now(), moves);
         while !pace.is_done() {
-            // The hooks of a child could neither save nor send.
+            // Wait for the restore, because a child's hooks could neither save nor send during it.
             while self.restore_pause.blocks_timers() {
                 sleep(RESTORE_CHECK_EVERY).await;
             }
@@ -288,7 +290,7 @@ impl Mover {
         pace.outcome().clone()
     }
 
-    /// Sends the next orders, and pauses. Returns those that no primary takes.
+    /// Sends the next move orders, and sleeps. Returns the orders that no primary accepts.
     async fn tick(&self, pace: &mut Pace, stop: Option<StopTime>) -> Vec<MoveOrder> {
         let mut begun = Instant::now();
         let proven = pace.proven_kinds();
@@ -305,7 +307,7 @@ impl Mover {
         }
         let unsent = self.link.send_orders(orders);
 
-        // Following many moves must leave the CPU to them.
+        // Sleep longer if this tick was slow, so that tracking many moves leaves CPU time for the moves themselves.
         sleep(TICK_EVERY.max(begun.elapsed() * 2)).await;
         unsent
     }
@@ -315,7 +317,8 @@ fn takes_orders(snapshot: &Snapshot, name: &Name) -> bool {
     primary_for_orders(snapshot, directory_of(name)).is_some()
 }
 
-/// A primary of an older version breaks the ties of its sets in its own way.
+/// Pins the shards whose directory's primary has an older version, because that version breaks ties between placements
+/// differently.
 fn pin_older_sets(snapshot: &Snapshot, mut children: Vec<ChildFacts>) -> Vec<ChildFacts> {
     for child in &mut children {
         child.is_pinned |= shards::parse(&child.name).is_some() && !takes_orders(snapshot, &child.name);

@@ -1,4 +1,4 @@
-//! Starts, moves and ends children, wherever they run. Their directories choose the nodes.
+//! Starts, moves and terminates children, wherever they run. The children's directories choose the nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,8 @@ use crate::names::failure::NameFailure;
 use crate::names::registry::directory_client::DirectoryClient;
 use crate::names::registry::table::{NameHolder, NameTable, NameWatch};
 
-/// Pauses between the requests for a new specification. A primary keeps that only in memory until the child has stopped.
+/// Delays between resending a new specification. It is resent because the primary keeps it only in memory until the
+/// child has stopped.
 const RESPECIFY_PAUSES: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 
 /// The children of the cluster, as one node controls them.
@@ -46,9 +47,9 @@ pub(crate) struct Children {
 }
 
 impl Children {
-    /// Starts a child under a name on some node, and waits until it runs. The limit for the directory's answer is
-    /// `request_within`. If no member has the child's labels, the child stays and `StartTimeout` returns at once.
-    /// `None`: the child has started, and has already ended.
+    /// Starts a child under a name on some node, and waits until it runs. `request_within` is the timeout for the
+    /// directory's response. If no member has the child's labels, the child stays recorded and `StartTimeout` is
+    /// returned immediately. Returns `None` if the child has started and already exited.
     pub(crate) async fn start(
         &self,
         name: &Name,
@@ -74,7 +75,8 @@ impl Children {
             None => self.for_all_members(spec)?,
         };
         let request = if self.missing_labels(&spec).is_some() {
-            // No caller waits when a node with the labels joins, so a failed first start must not end the child.
+            // By the time a node with the labels joins, no caller is waiting, so a failed first start must not
+            // terminate the child.
             Request::KeepRunning { name: name.clone(), spec: Arc::clone(&spec), value, from: self.me.clone() }
         } else {
             Request::Start { name: name.clone(), spec: Arc::clone(&spec), value }
@@ -128,7 +130,7 @@ impl Children {
         self.directories.send(&request, Instant::now() + within).await.map(drop)
     }
 
-    /// Restarts a child in good order with another specification, and waits until its directory has that.
+    /// Gracefully restarts a child with a new specification, and waits until its directory has recorded it.
     pub(crate) async fn respecify(
         &self,
         name: &Name,
@@ -160,7 +162,8 @@ impl Children {
         self.snapshots.newest().is_some_and(|snapshot| snapshot.all_have(Feature::Singletons))
     }
 
-    /// An older node recognises a child only by the bytes that it would write itself.
+    /// Encodes a specification so that all members can read it. An older node recognises a child only by the exact
+    /// bytes that it would write itself.
     fn for_all_members(&self, mut spec: Specification) -> Result<Arc<Specification>, NameFailure> {
         self.check_needs(&spec)?;
         if !self.is_upgraded() {
@@ -169,7 +172,7 @@ impl Children {
         Ok(Arc::new(spec))
     }
 
-    /// Refuses labels and zones beside an older node, which would ignore them as a directory's primary.
+    /// Rejects labels and zones while the cluster has an older node, which would ignore them as a directory's primary.
     pub(crate) fn check_needs(&self, spec: &Specification) -> Result<(), NameFailure> {
         if spec.needs().is_empty() {
             return Ok(());
@@ -185,7 +188,7 @@ impl Children {
         )))
     }
 
-    /// Says for people which node a child waits for, if it requires labels and no member accepts it.
+    /// If a child requires labels and no member accepts it, returns a readable description of the node that it needs.
     pub(crate) fn missing_labels(&self, spec: &Specification) -> Option<String> {
         if spec.needs().requires.is_empty() {
             return None;
@@ -201,7 +204,8 @@ impl Children {
         fitting_hosts(&members, spec).into_iter().map(|member| member.node.node.clone()).collect()
     }
 
-    /// Ends a child for good, and waits until it no longer runs, unless it waits for the caller. Dismisses one that was given up.
+    /// Terminates a child permanently, and waits until it no longer runs, unless the child is itself waiting for the
+    /// caller. Also dismisses a child that has permanently failed.
     pub(crate) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
         let record = given_up::key_of(name);
@@ -229,7 +233,7 @@ impl Children {
         self.directories.send(&Request::Move { name: name.clone() }, Instant::now() + within).await.map(drop)
     }
 
-    /// Kinds of children for which some member has a factory, sorted.
+    /// Returns whether this node has the code for a child.
     pub(crate) fn can_run(&self, kind: &Kind, child: &Name) -> bool {
         self.kinds.factory_of(kind, child).is_some()
     }
@@ -267,13 +271,13 @@ impl Children {
     }
 }
 
-/// Returns why a child that no longer has its name has never started, if that is so.
+/// For a child that no longer has its name, returns an error if it never started.
 fn check_ended(watch: &NameWatch, since: Option<FencingToken>, restart: Restart) -> Result<(), NameFailure> {
     if watch.has_run(since) {
         return Ok(());
     }
 
-    // The report of an end can overtake that of the start. A permanent child doesn't end by itself.
+    // The report of an exit can overtake the report of the start. A permanent child never terminates on its own.
     match watch.exit_reason(since) {
         Some(Reason::Normal | Reason::Crashed(_)) if restart != Restart::Permanent => Ok(()),
         Some(Reason::Ignored) => Err(NameFailure::Ignored),

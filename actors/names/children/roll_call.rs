@@ -1,5 +1,5 @@
-//! After a [loss](tumen_core::names::registry::era), a directory starts no child until each node has ended its former instances, and has
-//! brought back what it knew of the directory.
+//! After a directory has [lost data](tumen_core::names::registry::era), it starts no child until each node has stopped
+//! its old instances, and has resubmitted what it knew of the directory. This exchange is the *roll call*.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use crate::{task, upkeep};
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 const REOPEN_WITHIN: Duration = Duration::from_secs(5);
 
-/// Asks the nodes for a directory's primary. Cheap to clone.
+/// Runs the roll call for a directory's primary. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct RollCall {
     pub(crate) peers: PeerRequests,
@@ -55,7 +55,7 @@ impl RollCall {
         }
     }
 
-    /// Waits for a node's answer or its removal. Returns the node if it has no instance.
+    /// Waits until a node responds or is removed. Returns the node if it has no instance.
     async fn ask(&self, node: &NodeBoot, fence: Fence, era: Era) -> Option<NodeBoot> {
         while self.peers.table.is_member(node) {
             let reply = if *node == self.peers.me {

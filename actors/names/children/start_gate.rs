@@ -1,11 +1,13 @@
-//! Limits the starts of each kind on this node, by `Supervision::starts_max`.
+//! Limits the number of concurrent starts of each kind on this node to `Supervision::starts_max`. Waiting starts are
+//! admitted in this order:
 //!
 //! ```text
 //!  an actor waits for it ─▶ a call waits for it ─▶ the others      each in the order of arrival
 //! ```
 //!
-//! A start that waits for another child lends its place to the first group, so starts don't deadlock. The gate can't see a wait
-//! that leads through another node, so that group also gets one further place while nothing else happens.
+//! A start that is waiting for another child lends its slot to the first group, so starts don't deadlock. The gate
+//! can't see a wait that leads through another node, so the first group also gets one extra slot while no start makes
+//! progress.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +20,7 @@ use tumen_core::SortedMap;
 use tumen_core::call_chain::{ActorLabel, CallChain};
 use tumen_core::ids::Kind;
 
-/// There is a further place if no start has begun or ended for this time.
+/// The extra slot opens if no start has begun or finished for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// Who waits for a start. The most urgent comes first.
@@ -34,7 +36,7 @@ pub(crate) enum Urgency {
 pub(crate) struct StartGate(Arc<Mutex<SortedMap<Kind, Starts>>>);
 
 impl StartGate {
-    /// Waits until a child may start. It has its place until the result is dropped.
+    /// Waits until a child may start. The child keeps its slot until the returned guard is dropped.
     pub(crate) async fn enter(self, kind: Kind, limit: usize, child: ActorLabel) -> Place {
         let (admit, admitted) = oneshot::channel();
         let ticket = self.0.lock().entry(kind.clone()).or_default().add(limit, child.clone(), admit);
@@ -43,7 +45,8 @@ impl StartGate {
         place
     }
 
-    /// Somebody waits for this child. That is repeated for as long as it is so.
+    /// Raises the priority of a child's start, because somebody is waiting for it. This is called repeatedly for as
+    /// long as they wait.
     pub(crate) fn urge(&self, child: &ActorLabel, urgency: Urgency) {
         for starts in self.0.lock().values_mut() {
             if let Some(turn) = starts.turns.get_mut(child)
@@ -56,7 +59,8 @@ impl StartGate {
         }
     }
 
-    /// The actors of a chain wait for a child until the result is dropped.
+    /// Records that the actors of a call chain are waiting for a child. A start among them lends its slot until the
+    /// result is dropped.
     pub(crate) fn lend(&self, chain: &CallChain) -> Arc<()> {
         for starts in self.0.lock().values_mut() {
             if let Some(start) = starts.running.values().find(|start| chain.actors().contains(&start.child)) {
@@ -67,7 +71,7 @@ impl StartGate {
     }
 }
 
-/// The place of one start in the queue, and then among those that run.
+/// One start's slot, first in the queue and then among the running starts.
 pub(crate) struct Place {
     gate: StartGate,
     kind: Kind,
@@ -106,7 +110,7 @@ struct Starts {
 
 struct Start {
     child: ActorLabel,
-    /// Each of its waits for another child holds a clone.
+    /// Each time the start waits for another child, the wait holds a clone of this.
     loans: Arc<()>,
 }
 
@@ -127,7 +131,7 @@ impl Starts {
         {
             self.running.insert(ticket, Start { child, loans: Arc::default() });
             self.changed_at = Some(Instant::now());
-            // A child that has just ended returns the place itself.
+            // If the child has just exited, it frees the slot itself.
             let _ = admit.send(());
         }
     }

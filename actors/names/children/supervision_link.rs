@@ -36,7 +36,7 @@ use crate::{call_chain, codec};
 
 /// Deadline for sending a message.
 const SEND_WITHIN: Duration = Duration::from_secs(2);
-/// Pauses between the reports that somebody waits for a child.
+/// Delays between the notifications that somebody is waiting for a child.
 const URGE_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Maximum number of orders in one message.
 pub(crate) const ORDERS_MAX: usize = 1024;
@@ -73,35 +73,35 @@ pub(crate) enum SupervisionMessage {
 /// Messages of the distributed supervisor.
 #[derive(Debug)]
 pub enum DistributedSupervisorMsg {
-    /// This node stops. The supervisor ends its children, and then drops the channel.
+    /// This node is stopping. The supervisor stops its children, and then drops the channel.
     NodeStopping(tokio::sync::oneshot::Sender<()>),
     /// A snapshot was committed.
     Snapshot(Arc<Snapshot>),
     /// This node left its cluster.
     LeftCluster,
-    /// This directory continues with less than it had.
+    /// This directory has lost data, and continues with what is left.
     DirectoryLost(PartitionId),
     /// The directory of a name has adopted the child that continues to run here under it.
     Adopted(Name, FencingToken),
-    /// Another holder has this name, so the child that continues to run here under it must end.
+    /// Another holder has this name, so the child that still runs here under the name must stop.
     NameLost(Name, Reason),
     /// Check whether another side of the cluster has the names of children that run here.
     CheckConflicts,
     /// A directory's primary sent commands.
     Commands(CommandBatch),
-    /// A child did not start. ractor sends a supervisor no event for a child that ends before it has started.
+    /// A child did not start. ractor doesn't notify a supervisor about a child that exits before it has started.
     StartFailed(InstanceId, ChildStartError),
     /// Check that the directories have each instance that runs here.
     CheckInstances,
     /// The interval timer has expired.
     Tick,
-    /// The pause after an agent's failure has ended.
+    /// The delay after an agent's failure is over.
     RestartAgents,
     /// Reports of started children wait to be sent.
     SendReports,
     /// A mover offers these moves.
     Offers(Vec<MoveOrder>),
-    /// A mover requests the children that have long work under way.
+    /// A mover requests the list of children that have long work in progress.
     ListBusy(tokio::sync::oneshot::Sender<Vec<Name>>),
 }
 
@@ -124,7 +124,7 @@ pub enum DirectoryAgentMsg {
     CommitFailed(Vec<Change>),
     /// The state machine's timer has expired.
     Wake,
-    /// An operator wants a child to start now that pauses or was given up.
+    /// An operator wants a child to start now, although it is in backoff or has permanently failed.
     Restart(Name),
     /// A mover sent orders.
     Moves(Vec<MoveOrder>),
@@ -187,7 +187,8 @@ impl SupervisionLink {
         unsent
     }
 
-    /// Runs a wait for a child. If that child waits for its turn to start, it goes before those that nobody waits for.
+    /// Runs `wait`, a wait for a child. If that child is queued to start, it is moved ahead of the children that nobody
+    /// waits for.
     pub(crate) async fn urging<T>(&self, table: &NameTable, name: &Name, wait: impl Future<Output = T>) -> T {
         tokio::select! {
             biased;
@@ -212,7 +213,7 @@ impl SupervisionLink {
             {
                 self.send(&node, SupervisionMessage::Awaited { name: name.clone(), urgency });
             }
-            // After a change the report may reach the node before the command to start, so it is repeated soon.
+            // After a change, the notification may reach the node before the start command does, so it is resent soon.
             let has_changed = tokio::time::timeout(pause, watch.changed()).await.is_ok();
             pause = if has_changed { URGE_PAUSES.first } else { URGE_PAUSES.next(pause) };
         }

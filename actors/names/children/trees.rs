@@ -1,4 +1,5 @@
-//! Starts children that belong to other children. The [`reconciler`] ends and restarts them together.
+//! Starts children that have another child as their parent, which the code calls their *owner*. The [`reconciler`]
+//! stops and restarts the children of a tree together.
 
 mod reconciler;
 
@@ -32,7 +33,7 @@ use crate::names::registry::table::NameTable;
 use crate::restore_pause::RestorePause;
 use crate::task;
 
-/// Pauses between the orders that end the former holder of a name, while nothing changes.
+/// Delays between the orders that stop a name's previous holder, while nothing changes.
 const ORDER_PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 
 /// The trees of the cluster, as one node controls them.
@@ -67,7 +68,7 @@ pub enum TreeFailure {
     /// The instance that wants the child is no longer the owner.
     #[error("this instance of the owner is ending, and cannot start children; nothing changed")]
     OwnerEnds,
-    /// The end of a former owner has not reached the directories of all its children.
+    /// The termination of a previous owner has not reached the directories of all its children yet.
     #[error(
         "the former children of this owner have not ended yet; nothing changed; retry, and see `tumen doctor`"
     )]
@@ -117,18 +118,19 @@ impl Trees {
                 claim.as_ref().and_then(Claim::child).filter(|it| is_same_child(&it.spec, &wanted.spec));
 
             if entry.stage == Stage::Ending {
-                // The name is free in a moment.
+                // The name will be free in a moment.
             } else if let Some(child) = same
                 && present.matches(&link)
             {
-                // The owner doesn't wait for a restart, whose pause may be longer than its own start may take.
+                // The owner doesn't wait for a restart, because the backoff may be longer than the owner's own start
+                // timeout.
                 if child.restarts > 0 || entry.stage == Stage::Running {
                     return Ok(());
                 }
                 break;
             } else if present.owner == owner.name {
                 self.check_members()?;
-                // An instance that was replaced must not end the children of its successor.
+                // An instance that was replaced must not stop its successor's children.
                 self.directories.catch_up(directory_of(&owner.name), deadline).await?;
                 self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
                 if present.matches(&link)
@@ -154,7 +156,8 @@ impl Trees {
         self.start_linked(wanted, link, deadline).await
     }
 
-    /// Returns how a child ends whose name its owner needs. Another kind could not read its state.
+    /// Returns how to stop an existing child whose name the owner needs for a new child. A different kind couldn't read
+    /// the existing child's state.
     fn replacement_for(&self, WantedChild { name, spec, .. }: &WantedChild) -> Action {
         if self.older_member().is_some() {
             return Action::End;
@@ -163,7 +166,8 @@ impl Trees {
         Action::Stop(if has_other_kind { Cause::Replaced } else { Cause::Suspended })
     }
 
-    /// Returns an older member, if the replacement of a child by the same kind would delete state because of it.
+    /// Returns a member whose older version would cause state to be deleted if a child were replaced by one of the same
+    /// kind.
     fn member_that_drops(&self, WantedChild { name, spec, .. }: &WantedChild) -> Option<NodeName> {
         let older = self.older_member()?;
         let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
@@ -177,8 +181,9 @@ impl Trees {
         ending::older_member(&snapshot).cloned()
     }
 
-    /// Returns whether a child only restarts for a new specification. An owner without any saved state is replaced with its
-    /// tree instead, because its former arguments may have decided which children it has.
+    /// Returns whether a child is merely restarted for a new specification, keeping its records. An owner without any
+    /// saved state is instead replaced together with its tree, because its previous arguments may have determined which
+    /// children it has.
     fn keeps_records(&self, WantedChild { name, spec, .. }: &WantedChild) -> bool {
         let has_same_kind = self.table.claim(name).is_some_and(|claim| claim.kind() == Some(&spec.kind));
         let has_state = self.table.saved_state(name).is_some() || self.has_saved_state_below(name);
@@ -190,7 +195,8 @@ impl Trees {
         self.descendants(owner).keys().any(|name| self.table.saved_state(name).is_some())
     }
 
-    /// Starts a child of a backup, unless it exists. It belongs to the child that has its owner's name when the restore ends.
+    /// Starts a child from a backup, unless it exists. Its owner is whichever child has the owner's name when the
+    /// restore finishes.
     ///
     /// # Errors
     /// See [`TreeFailure`].
@@ -229,7 +235,7 @@ impl Trees {
         older.filter(|older| !older.is_empty()).map_or(Ok(()), |older| Err(TreeFailure::OlderNodes(older)))
     }
 
-    /// Ends a child for good, and uses the rest of the time to wait for the children below it.
+    /// Terminates a child permanently, and uses the remaining time to wait for its descendants.
     pub(crate) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
         let below = self.descendants(name);
@@ -242,9 +248,11 @@ impl Trees {
         Ok(())
     }
 
-    /// Waits until the children that were below a terminated owner have ended with their state, at most until the deadline.
+    /// Waits until the descendants of a terminated owner have stopped and their state is deleted, or until the
+    /// deadline.
     pub async fn wait_for_end(&self, below: SortedMap<Name, Option<u64>>, deadline: Instant) {
-        // A handler may belong to one of these children, and a restore keeps them.
+        // Don't wait inside a handler, which may belong to one of these children, or during a restore, which keeps
+        // them.
         if !crate::call_chain::current().actors().is_empty() || self.restore_pause.blocks_timers() {
             return;
         }
@@ -279,7 +287,8 @@ impl Trees {
         Ok(())
     }
 
-    /// Returns a link to an instance's child. That child has a record before any link names it.
+    /// Returns the link from a new child to the instance that owns it. The owner gets its tree record before any link
+    /// refers to it.
     async fn link_to(
         &self,
         owner: &ChildStartInfo,
@@ -287,7 +296,7 @@ impl Trees {
         deadline: Instant,
     ) -> Result<Link, TreeFailure> {
         self.wait_for_claim(owner, deadline).await?;
-        // Otherwise a new child could get a state that is to end with the owner's predecessor.
+        // Otherwise a new child could inherit state that is meant to be deleted with the owner's predecessor.
         self.wait_until_cleared(&owner.name, deadline).await?;
 
         let claim = self.claim_of(owner).ok_or(TreeFailure::OwnerEnds)?;
@@ -307,8 +316,8 @@ impl Trees {
         Ok(Link { owner: record.name, owner_id: Some(record.id), depth, rules })
     }
 
-    /// Waits until each child that is ending for good has ended, and each such end has reached the children below. Until then
-    /// they would delete the states that a restore writes. Returns a child that was not done in time.
+    /// Waits until every child that is being terminated has stopped, and each termination has reached the descendants.
+    /// Until then, they would delete the states that a restore writes. Returns a child that didn't finish in time.
     ///
     /// # Errors
     /// A directory was unreachable.
@@ -317,7 +326,7 @@ impl Trees {
         let caught_up = directories().map(|directory| self.directories.catch_up(directory, deadline));
         task::join_all(caught_up).await.into_iter().collect::<Result<(), _>>()?;
 
-        // One end leads to those below it, so the search is repeated.
+        // Each termination causes further terminations below it, so search again.
         loop {
             let mut ending = self.table.forest(Forest::clearing);
             ending.extend(self.table.all_claims().into_iter().map(|(name, _)| name));
@@ -342,12 +351,13 @@ impl Trees {
         matches!(status, Some((_, ChildStatus::Stopping { moves: false, .. }))) || self.is_clearing(name)
     }
 
-    /// Beside an older member, an end may never reach all children.
+    /// Returns whether an owner's termination is still spreading to its children. With an older member in the cluster,
+    /// it may never reach all of them.
     fn is_clearing(&self, owner: &Name) -> bool {
         self.table.forest(|forest| forest.is_clearing(owner)) && self.older_member().is_none()
     }
 
-    /// Waits until the end of a former owner with this name has reached all its children.
+    /// Waits until the termination of a previous owner with this name has reached all its children.
     async fn wait_until_cleared(&self, owner: &Name, deadline: Instant) -> Result<(), TreeFailure> {
         let mut watch = self.table.watch(owner);
         while self.is_clearing(owner) {

@@ -35,8 +35,8 @@ impl Names {
         self.call_with(name, message, body, CallOptions { within, ..CallOptions::default() })
     }
 
-    /// Like [`Self::call`], with options. If they declare the message idempotent, it is also sent again after a try
-    /// that may have been handled. Such a message may be handled after later ones.
+    /// Like [`Self::call`], with options. If the options declare the message idempotent, it is also retried after an
+    /// attempt that may have been handled. Such a message may be handled after later ones.
     ///
     /// # Errors
     /// [`CallError::NoPartition`]: the name is not registered. [`NameFailure::QueueFull`] and [`NameFailure::Overtaken`]:
@@ -66,7 +66,7 @@ impl Names {
         self.call_for(CallChain::EMPTY, to, message, body, options)
     }
 
-    /// As [`Self::call_to`], for the handlers that wait for this call.
+    /// Like [`Self::call_to`], with an explicit call chain: the handlers that are waiting for this call.
     ///
     /// # Errors
     /// As [`Self::call_with`].
@@ -92,9 +92,9 @@ impl Names {
         })
     }
 
-    /// Sends a message to the holder of a name without waiting for an answer. `Ok`: the message is on its way to the
-    /// holder's node, or waits for the next instance, without a deadline. Casts and calls of one sender
-    /// keep their order. The sender doesn't learn whether the message was handled.
+    /// Sends a message to the holder of a name without waiting for a reply. `Ok` means that the message is in flight to
+    /// the holder's node, or is queued for the next instance without a deadline. Casts and calls from one sender keep
+    /// their order. The sender doesn't learn whether the message was handled.
     ///
     /// # Errors
     /// As [`Self::call_with`], if the failure is known immediately. The message was not sent.
@@ -109,7 +109,8 @@ impl Names {
         self.cast_to(name.into(), message, body, options)
     }
 
-    /// The quick way of [`Self::cast_to`], for a running child with room, behind no waiting message.
+    /// The fast path of [`Self::cast_to`]. It applies if the child is running and has capacity, and no earlier message
+    /// is queued.
     ///
     /// # Errors
     /// Returns the body in any other case.
@@ -156,7 +157,7 @@ impl Names {
         Box::pin(self.parts.messenger.call_actor(holder, message, body, deadline))
     }
 
-    /// Sends a message to one actor on one boot of a node without waiting for an answer.
+    /// Sends a message to one actor on one boot of a node without waiting for a reply.
     ///
     /// # Errors
     /// The message was not sent; see [`CallError`].
@@ -175,7 +176,7 @@ impl Names {
         self.parts.messenger.expect_set(set);
     }
 
-    /// Returns each receiver of this node's casts that have not ended, with their number, in any order.
+    /// Returns each receiver of this node's unfinished casts with the number of those casts, in no particular order.
     pub fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
         self.parts.messenger.waiting_casts()
     }

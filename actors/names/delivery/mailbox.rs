@@ -6,8 +6,8 @@ pub use tumen_core::names::queue::outbox::MAILBOX_LEN_MAX;
 
 use crate::cluster::LeaseGuard;
 
-/// Waits until the node has a lease, and no restore blocks handlers. A cast waits so, because later messages in the mailbox could
-/// overtake one that was returned.
+/// Waits until the node has a lease, and no restore blocks handlers. A cast waits like this instead of being returned,
+/// because later messages in the mailbox could overtake it.
 pub async fn wait_until_allowed(lease_guard: &LeaseGuard) {
     loop {
         if lease_guard.restore_pause().blocks_calls() {

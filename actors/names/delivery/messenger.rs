@@ -1,4 +1,4 @@
-//! Messages to an actor, by its name or by its number on its node.
+//! Sends calls and casts to an actor, which is addressed either by its name or by its number on its node.
 //!
 //! ```text
 //!  call(name) ─▶ NameTable ─┬─ here ──────────────────▶ LocalActors ─▶ mailbox ─┐
@@ -6,8 +6,8 @@
 //!                           └─ it moves or is starting ─▶ NameQueue: waits for the next holder, in order
 //! ```
 //!
-//! A call to another node is one request. Casts travel in batches over [`links`], and most are [`direct_casts`].
-//! A message to a shard takes the same way, once [`sets`] has picked its queue.
+//! A call to another node is one request. Casts travel in batches over [`links`], and most of them take the fast path
+//! in [`direct_casts`]. A message to a shard takes the same path, once [`sets`] has picked its queue.
 
 mod arrivals;
 mod cast_batch;
@@ -74,11 +74,12 @@ use crate::task;
 use crate::transport::{Deadline, IncomingRequest, LaneError, Serve, ServeError, Service, Transport};
 use crate::watch;
 
-/// A call that waited receives its answer at most this long after its deadline.
+/// A queued call gets its response at most this long after its deadline.
 const REPLY_GRACE: Duration = Duration::from_millis(20);
-/// With less time left, a message that its receiver found expired is not sent again.
+/// A message that the receiver reports as expired is retried only if at least this much time is left.
 const RETRY_NEEDS: Duration = Duration::from_millis(50);
-/// Pauses between the checks whether a name that the table lacks may still return. Its return itself ends the pause.
+/// Delays between checks of whether a name that is missing from the table may still be claimed again. The name's return
+/// interrupts the delay.
 const RECLAIM_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 /// Interval at which a stopping node checks for casts that have not reached their mailboxes.
 const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
@@ -88,7 +89,7 @@ const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(5);
 pub struct Recipient<'a> {
     /// Name of the actor or of the set.
     pub name: &'a Name,
-    /// The shard, which each delivery finds anew.
+    /// The shard, which is resolved again for each attempt.
     pub shard: Option<Target>,
 }
 
@@ -98,7 +99,8 @@ impl<'a> From<&'a Name> for Recipient<'a> {
     }
 }
 
-/// What a call brings to its receiver. The chain is encoded only for another node or a queue.
+/// What a call carries to its receiver. The call chain is encoded only if the call goes to another node or into a
+/// queue.
 struct Content<'a> {
     message: MessageId,
     body: Bytes,
@@ -128,7 +130,7 @@ struct MessengerParts {
     call_ids: CallIds,
     outcomes: Arc<CallOutcomes>,
     queue_usage: Arc<QueueUsage>,
-    /// The casts whose names may be on their way back.
+    /// Accounts for the casts whose names are missing, but may be about to be claimed again.
     without_queue: Arc<QueueLoad>,
     /// Notified about each new snapshot. `true`: this node stops, so nothing waits for a name any longer.
     wakeups: watch::Sender<bool>,
@@ -183,7 +185,7 @@ impl Messenger {
         self.shared.wakeups.send_if_modified(|stops| !*stops);
     }
 
-    /// Ends all waits for a name, because this node stops.
+    /// Cancels all waits for names, because this node is stopping.
     pub(crate) fn handle_stopped(&self) {
         self.shared.wakeups.send_replace(true);
         self.shared.links.handle_stopped();
@@ -201,7 +203,7 @@ impl Messenger {
         }
     }
 
-    /// Returns whether a cast waits here, or has not ended on another node.
+    /// Returns whether a cast is queued here, or is unfinished on another node.
     pub(crate) fn has_open_casts(&self) -> bool {
         self.shared.links.has_unfinished() || self.shared.queue_usage.has_casts()
     }
@@ -222,7 +224,7 @@ impl Messenger {
         self.shared.queue_usage.messages()
     }
 
-    /// Returns each receiver of accepted casts that have not ended, with their number.
+    /// Returns each receiver of accepted but unfinished casts, with the number of those casts.
     pub(crate) fn waiting_casts(&self) -> Vec<(ActorName, usize)> {
         let queues = self.shared.table.used_queues().into_iter().chain(self.shared.sets.all_queues());
         let busy = queues.map(|queue| (queue.casts(), queue)).filter(|(casts, _)| *casts > 0);
@@ -311,7 +313,7 @@ impl Messenger {
         }
 
         let result = self.shared.supervision.urging(&self.shared.table, &child, result);
-        // The task of the queue answers a message after its deadline.
+        // Allow a grace period, because the queue's task responds to a message only after its deadline.
         let result = tokio::time::timeout_at(deadline + REPLY_GRACE, result).await;
         call.finish();
         match result {
@@ -372,7 +374,7 @@ impl Messenger {
         })
     }
 
-    /// Returns the way to a receiver. `None`: there is no such name, set or index.
+    /// Returns the route to a receiver. Returns `None` if there is no such name, set or index.
     fn route(&self, to: Recipient<'_>) -> Option<MessageRoute> {
         let (queue, instance) = match to.shard {
             None => self.shared.table.send_target(to.name)?,
@@ -398,7 +400,7 @@ impl Messenger {
         }
     }
 
-    /// Sends a message to one actor without waiting for an answer.
+    /// Sends a message to one actor without waiting for a reply.
     pub(crate) fn cast_actor(
         &self,
         holder: &ActorAddress,
@@ -489,7 +491,7 @@ impl Messenger {
         reply
     }
 
-    /// Only a call whose deadline has just been set may pass the shared timer.
+    /// Makes one attempt of a call. Only a call whose deadline has just been set may use the shared timer.
     async fn try_call(
         &self,
         holder: &ActorAddress,
@@ -544,7 +546,8 @@ impl Messenger {
         }
     }
 
-    /// Gives a header the form that its receiver reads. Each try does so, because a child may move to an older node.
+    /// Converts a header to the form that the receiver can read. This happens for each attempt, because a child may
+    /// move to a node with an older version.
     #[inline]
     fn adapt_header(&self, to: &NodeBoot, message: &mut MessageId, body: &mut Bytes) {
         if *message == WITH_HEADER && *to != self.shared.me && !self.reads_fields(to) {
@@ -572,7 +575,7 @@ impl Messenger {
         {
             Ok(admission) => admission.deliver(delivery, self.shared.lease_guard.overseer()),
             Err(why) => {
-                // A cast counts where it is sent, because its sender may keep it.
+                // A rejected cast is counted on the sender's node, because the sender may keep it queued.
                 if why == CallError::Overloaded && !delivery.is_cast() && delivery.unwrap_header().is_ok() {
                     self.shared.actors.count_refusal(
                         actor,
@@ -600,13 +603,14 @@ impl Messenger {
             {
                 retry(why, true)
             }
-            // A link returns this early for a call that travelled behind a cast when the session ended.
+            // A link returns this error before the deadline if the call was travelling behind a cast when the session
+            // closed.
             Err(why @ CallError::Timeout { maybe_applied: false })
                 if may_repeat() && Instant::now() + RETRY_NEEDS < deadline =>
             {
                 retry(why, false)
             }
-            // The other node is cut off and this one is not, so the child will soon run elsewhere.
+            // The other node is partitioned and this node is not, so the child will soon run elsewhere.
             Err(CallError::NoQuorum) if self.shared.lease_guard.is_open() => {
                 retry(CallError::NoQuorum, false)
             }
@@ -614,7 +618,7 @@ impl Messenger {
         }
     }
 
-    /// Queues a message. `in_flight` is its last try, if it has returned from one.
+    /// Queues a message. `in_flight` is the message's last attempt, if it was returned from one.
     fn enqueue(&self, queue: &Arc<NameQueue>, in_flight: Option<InFlight>, mut item: NameMessage) {
         let name = &queue.name;
         let has_returned = in_flight.is_some();
@@ -661,8 +665,8 @@ impl Messenger {
         }
     }
 
-    /// The queue was closed: ends its messages. If this node left its cluster, they wait for the same name in the next
-    /// one, in order.
+    /// Fails the messages of a closed queue. If this node has left its cluster, the messages instead wait, in order,
+    /// for the same name in the next cluster.
     fn end_messages(&self, name: &Name, items: Vec<NameMessage>, close_reason: Option<CloseReason>) {
         if close_reason != Some(CloseReason::LeftCluster) {
             return items.into_iter().for_each(|item| item.refuse(name, EnqueueError::Closed, close_reason));
@@ -697,7 +701,7 @@ impl Messenger {
         }
     }
 
-    /// Returns whether a name that the table lacks may be on its way back.
+    /// Returns whether a name that is missing from the table may be about to be claimed again.
     fn may_return(&self, name: &Name) -> bool {
         self.shared.reclaims.is_pending(name) || self.shared.table.awaits_copy()
     }
@@ -724,7 +728,7 @@ impl Messenger {
             in_flight.mark_cast();
         }
         let way = self.way_to(holder, is_cast);
-        // The receiver of a request takes a cast for a call, so it may return one and handle the next.
+        // The receiver of a request treats a cast like a call, so it may return one cast and still handle the next.
         let is_request = matches!(way, Way::Request);
         let deadline =
             if is_cast && is_request { Deadline::after(item.within).instant() } else { item.deadline };
@@ -739,10 +743,11 @@ impl Messenger {
         self.send_actor(way, holder, parcel, entry, Box::new(on_end));
     }
 
-    /// Queues a message again, or passes the result of its try to its sender.
+    /// Queues a message again, or passes the result of the attempt to the sender.
     fn handle_ending(&self, in_flight: InFlight, item: NameMessage, Ending { reply, cause }: Ending) {
         let reply = match reply {
-            // Its sender knows that it waits, so it continues to wait. The retries of a call would add to the overload.
+            // The sender was told that this cast is queued, so it stays queued. Calls aren't retried, because that
+            // would add to the overload.
             Err(CallError::Overloaded) if item.waited && item.is_cast() => Err(CallError::NotReady),
             Err(CallError::NoQuorum) if item.keeps_place => Err(CallError::NotReady),
             reply => reply,
@@ -767,7 +772,7 @@ impl Messenger {
     }
 }
 
-/// The way of a message to one actor.
+/// How a message travels to one actor.
 enum Way {
     Local,
     Link(Arc<Link>),
@@ -775,19 +780,19 @@ enum Way {
     Request,
 }
 
-/// One try of a message to an actor.
+/// One attempt to send a message to an actor.
 struct Parcel {
     message: MessageId,
     body: Bytes,
-    /// For a cast it counts only as a [`Way::Request`].
+    /// For a cast, the deadline applies only with [`Way::Request`].
     deadline: Instant,
     is_cast: bool,
 }
 
-/// Runs where the answer arrives, so it must be fast and must not block.
+/// Runs on the task that receives the response, so it must be fast and must not block.
 type OnEnd = Box<dyn FnOnce(Ending) + Send + Sync>;
 
-/// The result of one try.
+/// The result of one attempt.
 struct Ending {
     reply: Reply,
     /// Set if the error does not come from the receiver's node.
@@ -812,7 +817,7 @@ impl Ending {
     }
 }
 
-/// The way of a message to the holder of a name.
+/// The route of a message to the holder of a name.
 enum MessageRoute {
     Direct(InFlight, ActorAddress),
     Queued(Arc<NameQueue>),
@@ -822,7 +827,7 @@ enum MessageRoute {
 enum Waiting {
     Returned(InFlight, Retry),
     InQueue(Arc<NameQueue>),
-    /// The name may be on its way back.
+    /// The name may be about to be claimed again.
     ForName,
 }
 

@@ -1,5 +1,5 @@
-//! Queue of this node's messages to one name while that has no holder. It is bounded and in order, and each call has
-//! a deadline of its own. A cast waits for as long as the name is registered.
+//! The queue for this node's messages to one name while the name has no holder. The queue is bounded and keeps the
+//! order. Each call has its own deadline, whereas a cast waits for as long as the name is registered.
 //!
 //! ```text
 //!  call, cast ─ there is a holder, nothing waits ─▶ sent immediately
@@ -40,14 +40,14 @@ pub(crate) enum CloseReason {
     NodeStops,
     /// This node left its cluster. The messages wait for the name's holder in the next one.
     LeftCluster,
-    /// The set of its shard has new queues.
+    /// The shard's set has replaced its queues.
     Regrouped,
 }
 
 /// Queue of one node's messages to one name.
 pub(crate) struct NameQueue {
     pub(crate) name: Name,
-    /// For a shard: its set, and the layout by which the messages were led here.
+    /// For a shard: its set, and the layout by which messages were routed to this queue.
     pub(crate) set: Option<(Name, Layout)>,
     pub(crate) load: Arc<QueueLoad>,
     inner: Mutex<QueueState>,
@@ -111,7 +111,8 @@ impl NameQueue {
     #[inline]
     pub(crate) fn receiver(&self, find: impl FnOnce() -> ActorName) -> &Arc<ActorName> {
         self.receiver.get().unwrap_or_else(|| {
-            // It may lock the table, so no sender that holds that lock may wait for it.
+            // `find` may lock the table, so it runs outside `get_or_init`. A sender that holds the table's lock must
+            // never wait for it.
             let found = Arc::new(find());
             self.receiver.get_or_init(|| found)
         })
@@ -139,7 +140,7 @@ impl NameQueue {
         self.wake();
     }
 
-    /// Ends all sending for good. Messages still join the queue, and return to it.
+    /// Permanently stops sending. Messages can still be added or returned to the queue.
     pub(crate) fn hold(&self) {
         self.inner.lock().is_held = true;
     }
@@ -164,18 +165,18 @@ impl NameQueue {
         self.inner.lock().messages.last_instance()
     }
 
-    /// Number of accepted casts that have not ended.
+    /// Number of accepted casts that are unfinished.
     pub(crate) fn casts(&self) -> usize {
         let inner = self.inner.lock();
         inner.casts_in_flight + inner.messages.len_without_deadline()
     }
 
-    /// Lets a message pass immediately if none waits. The permit belongs into an [`InFlight`].
+    /// Lets a message pass immediately if no other message is waiting. Put the permit into an [`InFlight`].
     pub(crate) fn enter(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
         self.inner.lock().try_send(number, holder)
     }
 
-    /// The same for a cast. Return the permit with [`Self::complete_casts`] or through [`InFlight::of_cast`].
+    /// Like `enter`, for a cast. Return the permit with [`Self::complete_casts`] or through [`InFlight::of_cast`].
     #[inline]
     pub(crate) fn enter_cast(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
         let mut inner = self.inner.lock();
@@ -184,7 +185,7 @@ impl NameQueue {
         Some(permit)
     }
 
-    /// These casts have been handled.
+    /// Returns the permits of casts that have been handled.
     pub(crate) fn complete_casts(&self, permits: impl Iterator<Item = SendPermit>) {
         let mut inner = self.inner.lock();
         let mut has_task = false;
@@ -198,7 +199,7 @@ impl NameQueue {
         }
     }
 
-    /// Adds a message. `in_flight` is its last try, if it has returned from one.
+    /// Adds a message. `in_flight` is the message's last attempt, if it was returned from one.
     pub(crate) fn enqueue(
         &self,
         in_flight: Option<InFlight>,
@@ -252,7 +253,7 @@ impl NameQueue {
             return NextAction::Wait;
         }
         let is_new_instance = inner.messages.last_instance() != number;
-        // A node that is gone may have handled its messages, but no answer from it counts any longer.
+        // A node that is gone may have handled its messages, but its responses no longer count.
         let is_gone = is_new_instance && inner.last_node.as_ref().is_some_and(|node| !is_member(node));
         let for_order = policy.waits_for_in_flight && !is_gone;
         let next =
@@ -263,7 +264,7 @@ impl NameQueue {
         next
     }
 
-    /// Returns whether the instance returned a message and has not answered any since.
+    /// Returns whether the instance has returned a message, and has not handled any since.
     pub(crate) fn is_rejected_by(&self, instance: FencingToken) -> bool {
         self.inner.lock().messages.is_rejected_by(instance)
     }
@@ -292,7 +293,7 @@ pub(crate) enum EnqueueResult {
     Waits,
     /// The message waits, and the caller has to start the task of the queue.
     NeedsTask,
-    /// The message doesn't wait. The last part says why the queue is closed, if it is.
+    /// The message was not queued. The last field tells why the queue is closed, if it is.
     Refused(Box<NameMessage>, EnqueueError, Option<CloseReason>),
 }
 
@@ -322,7 +323,7 @@ impl InFlight {
         &self.queue
     }
 
-    /// The message ended with this reply.
+    /// Records that the message has completed with this reply.
     pub(crate) fn complete(mut self, reply: &Reply) {
         let maybe_done = match reply {
             Ok(_) | Err(CallError::Rejected(_)) => true,
@@ -331,7 +332,7 @@ impl InFlight {
         self.release(maybe_done);
     }
 
-    /// The message was not handled.
+    /// Records that the message was not handled.
     pub(crate) fn cancel(mut self) {
         self.release(false);
     }
@@ -367,7 +368,7 @@ pub(crate) struct NameMessage {
     pub(crate) message: MessageId,
     pub(crate) body: Bytes,
     pub(crate) deadline: Instant,
-    /// Time that a node without `Feature::Supervision` has for each try of a cast.
+    /// Timeout for each attempt of a cast to a node without `Feature::Supervision`.
     pub(crate) within: Duration,
     pub(crate) idempotent: bool,
     pub(crate) shard: Option<ShardChoice>,
@@ -379,7 +380,7 @@ pub(crate) struct NameMessage {
     pub(crate) waited: bool,
     pub(crate) call_id: Option<CallId>,
     maybe_applied: bool,
-    /// Reason why the last try failed.
+    /// Why the last attempt failed.
     pub(crate) last_error: CallError,
     sender: Sender,
     share: Option<UsageShare>,
@@ -428,13 +429,14 @@ impl NameMessage {
         self
     }
 
-    /// Counts its bytes in this queue, instead of any former one. `false`: the node has no room for it.
+    /// Charges the message's bytes to this queue instead of any previous queue. Returns `false` if the node has no
+    /// capacity for it.
     pub(crate) fn charge(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
         self.charge = load.charge(budget, self.entry(), queued_size(self.body.len()));
         self.charge.is_some()
     }
 
-    /// A message that has room on this node keeps it in its next queue.
+    /// A message that was already admitted on this node stays admitted when it moves to another queue.
     pub(crate) fn entry(&self) -> Entry {
         if self.charge.is_some() || self.is_accepted_cast() { Entry::Move } else { Entry::Send }
     }
@@ -448,13 +450,13 @@ impl NameMessage {
         self.share.is_some()
     }
 
-    /// The message is sent, and no longer counts among those that wait.
+    /// Stops counting the message as waiting, because it is being sent.
     pub(crate) fn end_waiting(&mut self) {
         self.share = None;
         self.charge = None;
     }
 
-    /// Returns whether the sender waits for the result no longer.
+    /// Returns whether the sender has stopped waiting for the result.
     pub(crate) fn is_abandoned(&self) -> bool {
         matches!(&self.sender, Sender::Call(to) if to.is_closed())
     }
@@ -468,8 +470,8 @@ impl NameMessage {
         matches!(&self.sender, Sender::Cast(receipt) if receipt.is_accepted())
     }
 
-    /// Returns whether it is sent again after a try that may have been handled. After its deadline a cast is repeated only
-    /// once, because it may be the cause of the failure.
+    /// Returns whether the message is retried after an attempt that may have been handled. After its deadline, a cast
+    /// is retried only once, because it may be causing the failure.
     pub(crate) fn may_repeat(&self) -> bool {
         self.idempotent && (Instant::now() < self.deadline || self.is_cast() && !self.maybe_applied)
     }
@@ -480,7 +482,7 @@ impl NameMessage {
         }
     }
 
-    /// `reason` counts if this is an accepted cast.
+    /// Fails the message. An accepted cast is counted as dropped, under `reason`.
     pub(crate) fn reply_error(self, last: CallError, reason: DropReason) {
         let error = if self.maybe_applied { after_doubt(last) } else { last };
         match self.sender {
@@ -559,7 +561,7 @@ impl QueueUsage {
     }
 }
 
-/// The share of one message.
+/// One message's contribution to `QueueUsage`.
 struct UsageShare {
     usage: Arc<QueueUsage>,
     casts: usize,
@@ -568,7 +570,8 @@ struct UsageShare {
 
 impl UsageShare {
     fn acquire(usage: &Arc<QueueUsage>, message: &NameMessage) -> Option<Self> {
-        // A mailbox has limited the casts that return from it. They take no places from other names.
+        // Casts that return from a mailbox were already limited by that mailbox, so they don't use up the slots of
+        // other names.
         let limited = usize::from(!message.keeps_place);
         let casts = usize::from(message.is_cast());
         let share = Self { usage: Arc::clone(usage), casts, limited };

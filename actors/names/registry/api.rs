@@ -40,7 +40,7 @@ impl Names {
         NameMonitor::new(name, self.parts.directories.clone())
     }
 
-    /// Returns the actor that answers under a name.
+    /// Returns the actor that currently holds a name.
     pub fn lookup(&self, name: &Name) -> Option<NameHolder> {
         self.parts.table.lookup(name)
     }
@@ -65,7 +65,7 @@ impl Names {
         self.parts.table.select_meta(prefix, limit)
     }
 
-    /// Present figures of this node.
+    /// Returns this node's current metrics.
     pub fn figures(&self) -> Figures {
         let Parts { table, actors, supervisor, supervision_link, .. }: &Parts = &self.parts;
         let (children, singletons) = supervisor.running_counts();
@@ -115,7 +115,7 @@ impl Names {
     /// Sends a request to its directory, and waits until this node has applied the result.
     ///
     /// # Errors
-    /// The directory refused it, or was unreachable.
+    /// The directory rejected the request, or was unreachable.
     pub fn send(&self, request: Request, within: Duration) -> BoxFuture<'_, Result<(), NameFailure>> {
         Box::pin(async move {
             self.parts.directories.send(&request, Deadline::after(within).instant()).await.map(drop)
@@ -161,8 +161,8 @@ impl Names {
 
 /// Actors of this node and their names.
 impl Names {
-    /// Gives an actor of this node a number by which other nodes reach it. `deliver` passes a message to the actor, and
-    /// answers it if that fails. The actor's replies leave only while this node has a lease.
+    /// Gives an actor on this node a number by which other nodes can reach it. `deliver` passes a message to the actor,
+    /// and responds to the message if that fails. The actor's replies are sent only while this node has a lease.
     pub fn host(&self, deliver: impl Fn(Delivery) + Send + Sync + 'static) -> ActorAddress {
         self.parts.registry.host(deliver)
     }
@@ -177,12 +177,12 @@ impl Names {
         self.parts.registry.host_watched(cell, kind, convert)
     }
 
-    /// An actor of this node ended, so its names are released.
+    /// Releases the names of a local actor that has exited.
     pub fn unhost(&self, actor: u64, reason: Reason) {
         self.parts.registry.unhost(actor, reason);
     }
 
-    /// Monitors a hosted actor until `until` completes. If the actor ends before that, its names are released.
+    /// Monitors a hosted actor until `until` completes. If the actor exits before that, its names are released.
     pub fn monitor_hosted(
         &self,
         cell: &ActorCell,
@@ -192,8 +192,8 @@ impl Names {
         self.parts.registry.monitor_hosted(cell, actor, until);
     }
 
-    /// Waits until an actor has ended, on any node, and returns the reason. It is [`Reason::NodeDown`] if the actor's node,
-    /// or that boot of it, is no longer a member.
+    /// Waits until an actor on any node has exited, and returns the reason. The reason is [`Reason::NodeDown`] if the
+    /// actor's node, or that boot of the node, is no longer a member.
     pub fn monitor<'a>(&'a self, holder: &'a ActorAddress) -> BoxFuture<'a, Reason> {
         Box::pin(self.parts.peers.monitor(holder))
     }

@@ -29,7 +29,8 @@ use crate::names::failure::NameFailure;
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
 
-/// Pauses before a request is retried that the directory refused because its own snapshot does not list this node yet.
+/// Delays before a request is retried if the directory rejected it because the directory's snapshot doesn't list this
+/// node yet.
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 
 /// Sends requests to directories. Cheap to clone.
@@ -58,7 +59,7 @@ impl DirectoryClient {
                 .call_partition_with_position(directory, request_message(), body.clone(), options, &position)
                 .await;
             let reply = match reply {
-                // This node has left the cluster in which the request failed. The request is repeated in the new one.
+                // This node has left the cluster in which the request failed, so retry the request in the new cluster.
                 Err(error) if self.reclaims.left_count() != left_count && Instant::now() < deadline => {
                     tracing::debug!(
                         name = %request.name(), %directory, %error,
@@ -81,7 +82,7 @@ impl DirectoryClient {
                         () = self.reclaims.wait_until_left(left_count) => continue,
                     }
 
-                    // This node has left the cluster in which the directory answered, so the answer is void.
+                    // This node has left the cluster in which the directory responded, so the response is void.
                     if self.reclaims.left_count() != left_count {
                         continue;
                     }
@@ -111,7 +112,7 @@ impl DirectoryClient {
         directory: PartitionId,
         deadline: Instant,
     ) -> Result<(), NameFailure> {
-        // No actor has this number. So the request changes nothing, and primaries of every version answer it.
+        // No actor has this number. So the request changes nothing, and primaries of every version respond to it.
         let holder = ActorAddress { node: self.me.clone(), actor: u64::MAX };
         let name = tree::key_in(directory, String::new());
         self.send(&Request::Release { name, holder, reason: Reason::Normal }, deadline).await.map(drop)

@@ -174,7 +174,7 @@ impl StateMachine for DirectoryWorker {
 
         let events = self.directory.apply(&change);
         if step.changes.is_empty() {
-            // Most steps have one change. A `Vec` would begin with room for four.
+            // Most steps have one change, and a `Vec` would otherwise allocate capacity for four.
             step.changes = Vec::with_capacity(1);
             step.claims = Vec::with_capacity(touched.len());
             step.events = events;
@@ -236,7 +236,7 @@ impl StateMachine for DirectoryWorker {
         if message == read_id(KIND)
             && let Ok(query) = codec::decode::<DirectoryQuery>(&body, body.len())
         {
-            // A backup would take the children that are still in the arbiter's copy for missing.
+            // A backup would treat the children that are still only in the arbiter's copy as missing.
             if self.id.is_some_and(|id| self.context.table.state_awaits_copy(id, &self.directory)) {
                 return Err(Refusal::CutLost.error(CUT_LOST));
             }
@@ -269,7 +269,7 @@ struct Primary {
     next_specs: SortedMap<Name, NextSpec>,
 }
 
-/// The specification that a child gets when its instance with this number has ended.
+/// The specification that a child gets once its instance with this number has exited.
 struct NextSpec {
     number: FencingToken,
     spec: Arc<Specification>,
@@ -351,7 +351,7 @@ impl Primary {
         fences::opening(&self.directory, self.id, snapshot).map_or(Ok(()), |change| self.commit(&change))
     }
 
-    /// Logs a part of the arbiter's copy. A late one must not change a directory that serves.
+    /// Logs a part of the arbiter's copy. A part that arrives late must not change a directory that is already serving.
     fn restore(&mut self, part: &Part) -> Result<(), CallError> {
         let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
         let awaits_copy = self.context.table.state_awaits_copy(self.id, &self.directory);
@@ -385,7 +385,8 @@ impl Primary {
         }
     }
 
-    /// Replaces the specification of a child once it waits. Its records stay, also that of its tree.
+    /// Replaces a child's specification once the child is waiting for a node. The child keeps its records, including
+    /// its tree record.
     fn apply_next_spec(&mut self, name: &Name) -> Result<(), CallError> {
         let Some(next) = self.next_specs.get(name) else { return Ok(()) };
         if self.directory.get(name).is_some_and(|claim| claim.number == next.number) {
@@ -398,7 +399,7 @@ impl Primary {
         Ok(())
     }
 
-    /// Returns the changes for a request. A refused request can have changes too.
+    /// Returns the changes for a request. A rejected request can have changes too.
     fn validate(&self, request: &Request) -> Result<Vec<Change>, (Vec<Change>, Refused)> {
         if let Some(result) = tumen_core::names::children::shards::validate_request(&self.directory, request)
         {
@@ -411,7 +412,7 @@ impl Primary {
             Request::TransferClaim(transferred) => self.validate_transfer(transferred),
             Request::InTree { record, request } => {
                 let mut changes = self.validate(request)?;
-                // An owner withdraws no builder's declaration.
+                // An owner never withdraws a declaration that a builder has made.
                 changes.retain(|change| !matches!(change, Change::MetaRemoved { .. }));
                 self.directory.validate_in_tree(record, changes).map_err(|refused| (Vec::new(), refused))
             }
@@ -549,8 +550,8 @@ impl Primary {
             .map_err(|why| CallError::Rejected(why.to_string().into()))
     }
 
-    /// Returns false for the note about an owner's end while that could reach the wrong children: those that a restore brings, or
-    /// those that a successor starts on an older node.
+    /// Returns whether a change may be logged now. The note about an owner's termination may not, while it could reach
+    /// the wrong children: those that a restore brings back, or those that a successor starts on an older node.
     fn may_log(&self, change: &Change) -> bool {
         if !matches!(change, Change::MetaPut { key, .. } if Register::of(key) == Some(Register::Ended)) {
             return true;

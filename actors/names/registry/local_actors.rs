@@ -30,7 +30,7 @@ use crate::overload::queue_budget::Entry;
 use crate::supervision::{Overseer, Watched};
 use crate::watch;
 
-/// Number of ended actors whose reason is kept for later requests.
+/// Number of exited actors whose exit reason is kept for later requests.
 const EXIT_REASONS_MAX: usize = 1024;
 
 /// Names of one actor, of which there may be many.
@@ -45,10 +45,10 @@ struct ClaimedName {
 /// Number of lost names that are kept for a slow listener.
 const LOST_NAMES_MAX: usize = 1024;
 
-/// Delivers a message to an actor, or answers it.
+/// Delivers a message to an actor, or else responds to the message.
 type Deliver = Arc<dyn Fn(Delivery) + Send + Sync>;
 
-/// The way into an actor's mailbox.
+/// The sending side of an actor's mailbox.
 #[derive(Clone)]
 enum Entrance {
     Child(Arc<ChildInbox>),
@@ -62,7 +62,7 @@ pub(crate) struct LocalActor {
     mailbox: Arc<Mailbox>,
     /// Names that it holds or is claiming.
     names: Arc<Mutex<ClaimedNames>>,
-    /// Receives the reason when the actor ends; closed without one if the reason is unknown.
+    /// Receives the reason when the actor exits. Closed without a value if the reason is unknown.
     ended: Arc<watch::Sender<Option<Reason>>>,
     /// Time since which it is registered here.
     since: UnixMillis,
@@ -115,7 +115,7 @@ pub(crate) struct MailboxPermit {
 }
 
 impl MailboxPermit {
-    /// Puts the message into the mailbox, or refuses a call that the actor can't answer in time.
+    /// Puts the message into the mailbox, or sheds a call that the actor couldn't handle in time.
     #[inline(always)]
     pub(crate) fn deliver(self, mut delivery: Delivery, overseer: &Overseer) {
         if let Err(refusal) = delivery.unwrap_header() {
@@ -132,7 +132,7 @@ impl MailboxPermit {
 
         delivery.place = Some(self.place);
         match self.entrance {
-            // A child that just stopped drops the delivery, which then answers.
+            // A child that has just stopped drops the delivery, which then responds automatically.
             Entrance::Child(inbox) => drop(inbox.put_one(Arrival::Delivery(delivery))),
             Entrance::Hosted(deliver) => deliver(delivery),
         }
@@ -152,7 +152,7 @@ pub(crate) struct LocalActors {
 struct ActorsAndClaims {
     actors: DashMap<u64, LocalActor, foldhash::fast::RandomState>,
     last_number: AtomicU64,
-    /// Reasons for the end of the actors that ended last.
+    /// The exit reasons of the most recently exited actors.
     exit_reasons: Mutex<VecDeque<(u64, Reason)>>,
     /// True if this boot may hold names, by the newest snapshot that it has applied.
     may_claim: AtomicBool,
@@ -214,7 +214,8 @@ impl LocalActors {
         self.shared.exit_reasons.lock()
     }
 
-    /// Waits until an actor has ended and returns the reason. `None`: the actor is unknown, or ended too long ago.
+    /// Waits until an actor has exited, and returns the reason. Returns `None` if the actor is unknown, or exited too
+    /// long ago.
     pub(crate) async fn wait_for_exit(&self, actor: u64) -> Option<Reason> {
         let running = self.shared.actors.get(&actor).map(|local| local.ended.subscribe());
         if let Some(mut ended) = running {
@@ -234,7 +235,7 @@ impl LocalActors {
         self.shared.actors.get(&actor)?.mailbox.owner()
     }
 
-    /// Returns false if a hosted actor is ending, or if the actor has ended.
+    /// Returns false if the actor has exited, or is a hosted actor that is exiting.
     pub(crate) fn is_running(&self, actor: u64) -> bool {
         let runs = |cell: &ActorCell| cell.get_status() < ActorStatus::Stopping;
         self.shared.actors.get(&actor).is_some_and(|local| local.cell.as_ref().is_none_or(runs))
@@ -315,7 +316,7 @@ impl LocalActors {
         }
     }
 
-    /// Makes room for a call with this deadline, or for a cast. After an error nothing has changed.
+    /// Reserves a mailbox slot for a call with this deadline, or for a cast. After an error, nothing has changed.
     pub(crate) fn admit(
         &self,
         actor: u64,
@@ -337,7 +338,7 @@ impl LocalActors {
         Ok(MailboxPermit { entrance, place })
     }
 
-    /// Counts a call for which [`Self::admit`] had no room.
+    /// Counts a call that [`Self::admit`] has rejected for lack of capacity.
     #[cold]
     pub(crate) fn count_refusal(&self, actor: u64, method: MessageId, overseer: &Overseer) {
         if let Some(local) = self.shared.actors.get(&actor) {
@@ -345,7 +346,7 @@ impl LocalActors {
         }
     }
 
-    /// Lends the inbox of a child, and its count. No actor begins or ends meanwhile.
+    /// Calls a function with a child's inbox and its mailbox counter. No actor is added or removed during that call.
     #[inline]
     pub(crate) fn with_inbox<T>(
         &self,
@@ -368,7 +369,7 @@ impl LocalActors {
         self.shared.may_claim.load(Ordering::SeqCst).then_some(claim)
     }
 
-    /// Waits until all claims have ended that began while this boot was allowed to hold names.
+    /// Waits for all claims that began while this boot was allowed to hold names.
     pub(crate) async fn wait_for_claims(&self) {
         loop {
             let ended = self.shared.claims_done.notified();

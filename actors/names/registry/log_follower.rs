@@ -6,8 +6,8 @@
 //!          └────────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
-//! Each directory has one open request at a time. So steps arrive in order, a request after a gap names what is
-//! missing, and no node receives more than it can process.
+//! There is one open request for each directory at a time. So steps arrive in order, a request after a gap states what
+//! is missing, and no node receives more than it can process.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ use crate::partitions::Router;
 use crate::task;
 use crate::upkeep;
 
-/// Pause after a failed request.
+/// Delay after a failed request.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// Follows the log of one directory. Cheap to clone.
@@ -101,7 +101,8 @@ impl LogFollower {
                 None => None,
             };
 
-            // The table is cleared before this task is stopped. A late reply must not fill it with the former cluster's names.
+            // The table is cleared before this task is stopped. A late reply must not refill it with the previous
+            // cluster's names.
             let snapshots = &self.peers.snapshots;
             let is_current = snapshots.cluster() == Some(cluster) && !snapshots.has_left(cluster);
             if is_current && let Some(reply) = reply {
@@ -112,7 +113,7 @@ impl LogFollower {
         }
     }
 
-    /// Handles an answer. Steps and complete directories go to the table; an incomplete directory is returned.
+    /// Handles a response. Steps and complete directories go to the table; an incomplete directory is returned.
     fn handle_reply(
         &self,
         directory: PartitionId,

@@ -1,4 +1,5 @@
-//! Reports the ends of a name's holders. It reads this node's table, so it has no queue and costs other nodes nothing.
+//! Reports when the holders of a name exit. A monitor only reads this node's table, so it has no queue and costs other
+//! nodes nothing.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Time for the directory to confirm that a name is free.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
 
-/// The end of a name's holder.
+/// The exit of a name's holder.
 #[derive(Debug)]
 pub struct HolderEnd {
     /// The reason.
@@ -29,7 +30,7 @@ pub struct NameMonitor {
     name: Name,
     directories: DirectoryClient,
     watch: NameWatch,
-    /// Number of the ends that were reported, or happened before.
+    /// Number of exits that were already reported, or happened before the monitor was created.
     seen: u64,
     is_over: bool,
 }
@@ -40,12 +41,14 @@ impl NameMonitor {
         Self { seen: watch.end_count(), name, directories, watch, is_over: false }
     }
 
-    /// Waits for the next end. Ends since the last call count as one. `None`: the name has become free before.
+    /// Waits for the next exit. Several exits since the last call count as one. Returns `None` if the name had already
+    /// become free.
     pub async fn next(&mut self) -> Option<HolderEnd> {
         let mut is_confirmed = false;
         while !self.is_over {
             let DirectoryClient { table, reclaims, .. } = &self.directories;
-            // A name that is claimed again leaves the table after it is pending, and returns before that ends.
+            // Check `is_pending` before and after the lookup. A name that is claimed again is marked as pending before
+            // it leaves the table, and is back in the table before the mark is removed.
             let was_pending = reclaims.is_pending(&self.name);
             let claim = table.claim(&self.name);
             let is_free = claim.is_none() && !was_pending && !reclaims.is_pending(&self.name);

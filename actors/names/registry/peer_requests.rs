@@ -1,4 +1,5 @@
-//! Requests between nodes about names. The receiver holds each of them until it has an answer.
+//! Requests between nodes about names. They are long polls: the receiver keeps each request open until it has a
+//! response.
 //!
 //! ```text
 //!  Follow{directory, have}     ─▶ the next steps              for nodes without a replica of a directory; if these steps
@@ -41,21 +42,22 @@ use crate::task;
 use crate::transport::{Deadline, IncomingRequest, Serve, Service, Transport};
 use crate::upkeep;
 
-/// Maximum time for which a request waits for an answer.
+/// Maximum time for which the receiver keeps a request open.
 const HOLD_MAX: Duration = Duration::from_secs(5);
-/// Delay before the empty answer to a request from another cluster.
+/// Delay before the empty response to a request from another cluster.
 const OTHER_CLUSTER_DELAY: Duration = Duration::from_millis(50);
-/// Maximum wait for an answer.
+/// The sender's timeout for a response.
 const REQUEST_WITHIN: Duration = Duration::from_secs(8);
-/// Pause before a request without an answer is repeated.
+/// Delay before a request that got no response is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// Delay before a member that is not on this node's side is looked up again: it may be about to join.
 const MEMBER_CHECK_AFTER: Duration = Duration::from_millis(500);
-/// Maximum length of an answer. Most are far shorter: see [`Part`](super::table::Part).
+/// Maximum length of a response. Most are far shorter: see [`Part`](super::table::Part).
 const REPLY_LEN_MAX: usize = 8 << 20;
 /// Maximum length of a request. It has to hold the longest name.
 const REQUEST_LEN_MAX: usize = 4 << 10;
-/// Length of one piece of a handover. On a slow link, the renewals of leases wait behind the pieces that are under way.
+/// Length of one piece of a handover. It is small, because on a slow link, lease renewals wait behind the pieces in
+/// flight.
 const PIECE_LEN: usize = 32 << 10;
 
 /// A request to another node.
@@ -64,15 +66,15 @@ pub(crate) enum PeerRequest {
     /// Requests the steps of a directory after `have`. `mark`: the sender knows the directory only up to this mark, and
     /// needs the next part too.
     Follow { directory: PartitionId, have: LogPosition, mark: Option<Mark> },
-    /// Asks whether that node knows a directory up to this position.
+    /// Checks whether the receiver knows a directory up to this position.
     Reached { directory: PartitionId, at: LogPosition },
-    /// Asks whether an actor of this boot of that node still exists.
+    /// Checks whether an actor of this boot of the receiver still exists.
     MonitorActor { boot: Boot, actor: u64 },
-    /// Asks whether this boot has ended a directory's instances from before this era. Needs `Feature::Singletons`.
+    /// Checks whether this boot has stopped a directory's instances from before this era. Needs `Feature::Singletons`.
     RollCall { boot: Boot, fence: Fence, era: Era },
-    /// Asks how far that node's stop has come. Needs `Mark::KeepsCopy`.
+    /// Requests the progress of the receiver's shutdown. Needs `Mark::KeepsCopy`.
     StopStage,
-    /// Requests the children that have long work under way. Needs `Feature::OptionalMoves`.
+    /// Requests the children that have long work in progress. Needs `Feature::OptionalMoves`.
     BusyChildren,
     /// Requests a piece of the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
     Handed { name: Name, number: FencingToken, from: usize },
@@ -80,10 +82,10 @@ pub(crate) enum PeerRequest {
     LostHandovers,
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum PeerReply {
-    /// Nothing yet; the sender repeats the request.
+    /// Nothing yet. The sender sends the request again.
     NotYet,
     /// The steps after the known position.
     Steps(Vec<EncodedStep>),
@@ -91,9 +93,9 @@ pub(crate) enum PeerReply {
     Part(Box<EncodedPart>),
     /// The node knows the directory up to this position.
     Reached,
-    /// The actor has ended. `None`: the reason is no longer known.
+    /// The actor has exited. `None` if the reason is no longer known.
     ActorEnded(Option<Reason>),
-    /// The former instances have ended. `is_vacated`: the node has no others either.
+    /// The old instances have stopped. `is_vacated` means that the node has no other instances either.
     Present { is_vacated: bool },
     /// The progress of the node's stop.
     StopStage(StopStage),
@@ -105,7 +107,7 @@ pub(crate) enum PeerReply {
     LostHandovers(Vec<String>),
 }
 
-/// The bytes of a large [handover](crate::names::children::handovers), on the node of the former instance.
+/// The bytes of a large [handover](crate::names::children::handovers), on the previous instance's node.
 pub(crate) struct KeptHandover {
     pub(crate) actor: ActorName,
     pub(crate) bytes: Bytes,
@@ -126,11 +128,11 @@ pub(crate) enum StopStage {
     Running,
     /// The application's code on the node may still change names and saved state.
     Stopping,
-    /// Its children, workers and entities have ended.
+    /// The node's children, workers and entities have stopped.
     HooksEnded,
 }
 
-/// Sends requests to other nodes, and answers theirs. Cheap to clone.
+/// Sends requests to other nodes, and responds to their requests. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct PeerRequests {
     pub(crate) me: NodeBoot,
@@ -151,7 +153,7 @@ pub(crate) struct PeerRequests {
 }
 
 impl PeerRequests {
-    /// Sends a request to another node once. `None`: it did not answer in time.
+    /// Sends a request to another node once. Returns `None` if the node did not respond in time.
     pub(crate) async fn send(&self, node: &NodeName, request: &PeerRequest) -> Option<PeerReply> {
         let frame = codec::pack(&(self.snapshots.cluster(), request));
         let encode = |buffer: &mut bytes::BytesMut| buffer.extend_from_slice(&frame);
@@ -196,7 +198,7 @@ impl PeerRequests {
         tokio::time::timeout_at(deadline, all).await.map(drop).map_err(|_| NameFailure::NotVisible)
     }
 
-    /// Waits until an actor has ended, on any node, and returns the reason.
+    /// Waits until an actor on any node has exited, and returns the reason.
     pub(crate) async fn monitor(&self, holder: &ActorAddress) -> Reason {
         let unknown_reason =
             || Reason::Crashed("the actor no longer exists, and its exit reason is unknown".into());
@@ -253,7 +255,7 @@ impl PeerRequests {
         drop(snapshots.wait_for(|snapshot| snapshot.as_deref().is_some_and(is_removed)).await);
     }
 
-    /// Returns the answer as soon as there is one.
+    /// Returns the response as soon as there is one.
     async fn handle_request(&self, request: PeerRequest) -> PeerReply {
         match request {
             PeerRequest::Follow { directory, have, mark: None } => self.next_steps(directory, have).await,
@@ -297,7 +299,8 @@ impl PeerRequests {
     }
 
     pub(crate) fn answer_roll_call(&self, fence: Fence, era: Era) -> PeerReply {
-        // The claims are pending before the running children have the era, so they are read afterwards.
+        // Check the pending claims second, because claims are marked as pending before the running children get the new
+        // era.
         let answer = self.running_children.lock().handle_roll_call(fence.partition, era, fence.epoch);
         match answer {
             Some(is_vacated) if !self.reclaims.has_pending_in(fence.partition) => {
@@ -337,10 +340,11 @@ impl Serve for PeerRequests {
             };
 
             let this = self.clone();
-            // The contents of another cluster's directory would be a wrong answer.
+            // Responding with the contents of another cluster's directory would be wrong.
             let watches = matches!(request, PeerRequest::MonitorActor { .. });
             let fits = move |this: &Self| watches || of == this.snapshots.cluster();
-            // The task ends in bounded time, and the data lane limits the number of open requests.
+            // Spawning is safe: the task finishes in bounded time, and the data lane limits the number of open
+            // requests.
             task::spawn(async move {
                 let answer = if fits(&this) {
                     let answer = this.handle_request(request).await;

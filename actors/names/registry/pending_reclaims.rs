@@ -32,14 +32,14 @@ impl Default for PendingReclaims {
 }
 
 impl PendingReclaims {
-    /// This node has left its cluster.
+    /// Records that this node has left its cluster.
     pub(crate) fn handle_left(&self) {
         self.moves.send_modify(|moves| {
             *moves = ClusterMoves { left_count: moves.left_count + 1, arrived: false };
         });
     }
 
-    /// This node has become a member that may serve.
+    /// Records that this node has become a member that may serve.
     pub(crate) fn handle_arrived(&self) {
         self.moves.send_if_modified(|moves| !std::mem::replace(&mut moves.arrived, true));
     }
@@ -49,7 +49,7 @@ impl PendingReclaims {
         self.moves.borrow().left_count
     }
 
-    /// Returns whether this node is a member of its cluster, and not on its way to the next one.
+    /// Returns whether this node is a member of its cluster, and not in transit to the next one.
     pub(crate) fn has_arrived(&self) -> bool {
         self.moves.borrow().arrived
     }
@@ -76,7 +76,7 @@ impl PendingReclaims {
         self.lock().0.keys().any(|name| directory_of(name) == directory)
     }
 
-    /// Locks the names that are being claimed. Meanwhile [`Self::is_pending`] waits.
+    /// Locks the names that are being claimed. [`Self::is_pending`] blocks while the lock is held.
     pub(crate) fn lock(&self) -> PendingNames<'_> {
         PendingNames(self.pending.lock())
     }
@@ -91,12 +91,12 @@ impl PendingNames<'_> {
         self.0.contains_key(name)
     }
 
-    /// A claim of this name begins.
+    /// Records that a claim of this name begins.
     pub(crate) fn add(&mut self, name: &Name) {
         *self.0.entry(name.clone()).or_default() += 1;
     }
 
-    /// A claim of this name has ended.
+    /// Records that a claim of this name has finished.
     pub(crate) fn remove(&mut self, name: &Name) {
         if let Some(count) = self.0.get_mut(name) {
             *count -= 1;

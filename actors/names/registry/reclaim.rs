@@ -1,7 +1,7 @@
-//! Claims this node's names and children again after the node has joined another cluster. The node is either a founder
-//! that dropped its own cluster for another one of the same name, or, with `consistency = "available"`, a node that
-//! changes sides. The same brings names, children and metadata back to a directory that has lost them,
-//! and the names of hosted actors back to a node that the cluster had removed.
+//! Claims this node's names and children again after the node has joined another cluster. That happens when a node
+//! abandons a cluster that it has bootstrapped for another one with the same name, or, with
+//! `consistency = "available"`, when a node changes sides. The same code resubmits names, children and metadata to a
+//! directory that has lost them, and reclaims the names of hosted actors on a node that the cluster had removed.
 //!
 //! ```text
 //!  left ─▶ names in the table: Dropped ─▶ member again ─▶ claimed or started again ─┬─ free, or the same child: kept
@@ -51,9 +51,9 @@ use crate::task;
 
 /// Number of names that are claimed at a time.
 const CONCURRENT_CLAIMS_MAX: usize = 256;
-/// Maximum duration of one try.
+/// Timeout for one attempt.
 const TRY_WITHIN: Duration = Duration::from_secs(5);
-/// Pause before the next try.
+/// Delay before the next attempt.
 const RECLAIM_RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Interval between two searches for missing names. Each reads all names of this node's actors.
 const MISSING_CHECK_EVERY: Duration = Duration::from_millis(500);
@@ -68,7 +68,8 @@ const META_MAX: usize = 1 << 18;
 #[derive(Debug)]
 struct ReclaimItem {
     name: Name,
-    /// Number of its claim in the former cluster. `None`: the directory has ended that claim, and reported it.
+    /// The number of the claim in the previous cluster. `None` if the directory has already removed that claim, and
+    /// reported the removal.
     number: Option<FencingToken>,
     value: Bytes,
     kind: ReclaimKind,
@@ -143,15 +144,16 @@ impl Reclaimer {
         self.spawn_reclaim(items.into_iter().chain(meta).collect());
     }
 
-    /// A directory lost too many of its replicas and continues with what is left. Once it serves, this node claims
-    /// again everything that it knows of it.
+    /// Called when a directory has lost too many replicas, and continues with what is left. Once the directory serves,
+    /// this node claims again everything that it knows about it.
     pub(crate) fn handle_directory_lost(&self, directory: PartitionId) {
         let items = self.begin_reclaim(&[directory]);
         self.supervisor.port().cast(DistributedSupervisorMsg::DirectoryLost(directory));
         self.spawn_reclaim(items);
     }
 
-    /// After a recovery or an accepted loss, this node's table may have more than the directories. It brings that back.
+    /// After a recovery or an accepted loss, this node's table may have more than the directories. This resubmits the
+    /// difference.
     pub(crate) fn handle_snapshot(&self, snapshot: &Arc<Snapshot>) {
         let Some(former) = self.last_snapshot.lock().replace(Arc::clone(snapshot)) else { return };
         // The table of a node that was removed is outdated.
@@ -258,7 +260,7 @@ impl Reclaimer {
 
     async fn reclaim(&self, items: Vec<ReclaimItem>) {
         self.reclaims.wait_until_arrived().await;
-        // A child that arrived before its owner would be ended.
+        // Claim the trees level by level, because a child that arrived before its owner would be stopped.
         let mut levels: SortedMap<u32, Vec<ReclaimItem>> = SortedMap::new();
         for one in items {
             levels.entry(one.link().map_or(0, |link| link.depth)).or_default().push(one);
@@ -316,7 +318,7 @@ impl Reclaimer {
             }
             ReclaimKind::Child { spec, has_run, .. } => match self.supervisor.orphaned_actor(&one.name) {
                 Some(actor) => transfer_request(actor, Some(Arc::clone(spec))),
-                // It ended meanwhile and must not run again.
+                // The child has exited in the meantime, and must not run again.
                 None if spec.restart == tumen_core::supervision::Restart::Temporary => return None,
                 None if *has_run => keep_running_request(
                     &self.peers.snapshots,
@@ -394,12 +396,12 @@ impl Reclaimer {
         true
     }
 
-    /// Returns false if the child's owner has lost its name to another one. If it has won, this waits for the end of the
-    /// loser's child with the same name, which could otherwise win the name and then end.
+    /// Returns false if the child's owner has lost its name to another child. If the owner has won, waits until the
+    /// loser's child with the same name has stopped. That child could otherwise win the name, and then be stopped.
     async fn may_join_owner(&self, name: &Name, link: &Link) -> bool {
         let until = Instant::now() + TRY_WITHIN;
         for name in [&link.owner, name] {
-            // Without an answer the child is claimed, and ends later if its owner is missing.
+            // If the directory doesn't respond, claim the child anyway. It is stopped later if its owner is missing.
             if self.directories.catch_up(directory_of(name), until).await.is_err() {
                 return true;
             }
@@ -411,7 +413,7 @@ impl Reclaimer {
         present.zip(link.owner_id).is_none_or(|(present, linked)| present == linked)
     }
 
-    /// If the actor ended or released its name during the claim, the name is released again.
+    /// Releases the name again if the actor has exited or released it during the claim.
     fn release_if_unwanted(&self, one: &ReclaimItem) {
         if let ReclaimKind::Name { actor } = one.kind
             && !self.actors.holds(&one.name, actor)
@@ -420,10 +422,10 @@ impl Reclaimer {
         }
     }
 
-    /// Another actor has the name.
+    /// Handles a claim that failed because another actor has the name.
     fn handle_lost(&self, one: &ReclaimItem, why: &Refused) {
         if self.each_side_serves {
-            // There may be many, and an event informs each holder.
+            // Only `debug`, because there may be many lost names, and each holder is informed by an event.
             tracing::debug!(name = %one.name, reason = %why, "name lost to the other side of the cluster");
         } else {
             tracing::warn!(name = %one.name, reason = %why, "name lost to the joined cluster");
@@ -471,7 +473,8 @@ impl Reclaimer {
 
     /// Follows the names that the directories take from this node's actors. Runs for as long as the node.
     ///
-    /// Snapshots would not do. A node can miss the one that removed it, and a directory can free its names after its return.
+    /// Watching snapshots would not be enough. A node can miss the snapshot that removed it, and a directory can free
+    /// the node's names after the node has returned.
     pub(crate) async fn follow_losses(&self) {
         let mut events = self.table.events();
         let mut check_at = None;
@@ -521,7 +524,8 @@ impl Reclaimer {
         false
     }
 
-    /// Claims the names that hosted actors had and the table no longer gives them. Returns false if that has to be repeated.
+    /// Claims the names that hosted actors had, but that the table no longer assigns to them. Returns false if this has
+    /// to be called again.
     fn reclaim_missing(&self) -> bool {
         // Under this lock the table is not cleared, so no name is claimed twice.
         let mut pending = self.reclaims.lock();

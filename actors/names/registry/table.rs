@@ -138,7 +138,8 @@ struct ShardState {
     expects_copy: bool,
     /// True if the copy has more of the directory than this node.
     is_outdated: bool,
-    /// The table has the start of the restore that replaces the outdated contents once `last` has reached this number.
+    /// Once `last` reaches this number, the table has seen the start of the restore that replaces the outdated
+    /// contents.
     restored_from: FencingToken,
     followers: Vec<Follower>,
     /// Node of the last claim. The next claim often belongs to the same node.
@@ -201,7 +202,7 @@ impl NameTable {
         Some(look(&shard.inner.read()))
     }
 
-    /// Returns the holder of a name, if it can answer. A holder on a node that is no longer a member never can.
+    /// Returns the holder of a name, if it can respond. A holder on a node that is no longer a member never can.
     pub fn lookup(&self, name: &Name) -> Option<NameHolder> {
         self.lookup_with(name.as_bytes(), |_, found| found)
     }
@@ -318,7 +319,7 @@ impl NameTable {
         self.shared.events.subscribe()
     }
 
-    /// Subscribes to the ends of children whose reason is known, and is no move.
+    /// Subscribes to the exits of children, except moves and exits with an unknown reason.
     pub fn child_ends(&self) -> broadcast::Receiver<Arc<DirectoryEvent>> {
         self.shared.child_ends.subscribe()
     }
@@ -377,7 +378,7 @@ impl NameTable {
             }
             inner.recent_steps.push_back((previous, last, Arc::clone(&step)));
         } else {
-            // The cluster may grow again. Its next steps would not continue these.
+            // Clear the kept steps, because later steps would not continue them if the cluster grew again.
             inner.recent_steps.clear();
         }
 
@@ -513,7 +514,7 @@ impl NameTable {
         }
     }
 
-    /// Applies the members of a snapshot. Holders on other nodes can no longer answer.
+    /// Applies the members of a snapshot. Holders on nodes that are not members can no longer respond.
     pub fn handle_snapshot(&self, snapshot: &Snapshot) {
         self.expect_copy_by(snapshot);
         let serves = snapshot.members.iter().filter(|member| member.status.may_serve());
@@ -587,7 +588,7 @@ pub(crate) struct NameCounters {
 }
 
 impl NameCounters {
-    /// Counts a request that a directory led by this node refused.
+    /// Counts a request that a directory rejected while this node was its primary.
     pub(crate) fn count_refused(&self) {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
@@ -605,7 +606,7 @@ impl NameCounters {
         self.restarts.fetch_add((failed.count() + lost_count) as u64, Ordering::Relaxed);
     }
 
-    /// Number of refused requests.
+    /// Number of rejected requests.
     pub(crate) fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }

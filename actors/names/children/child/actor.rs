@@ -5,7 +5,8 @@
 //!               └─ Stop{moves} ─▶ hand_over ─▶ stop
 //! ```
 //!
-//! An instance whose handler was interrupted may be half changed. It ends without its hooks.
+//! If a handler was interrupted, the instance's state may be half changed. Such an instance exits without running its
+//! hooks.
 
 mod batches;
 mod tasks;
@@ -40,7 +41,7 @@ use crate::supervision::{Failure, Interrupted};
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
 
-/// Interval at which a child checks whether a start or a timer may run that had to wait.
+/// Interval at which a child checks whether a deferred start or timer may run now.
 const CHECK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 
 /// Messages of a child's actor.
@@ -50,29 +51,29 @@ pub(crate) enum ChildMsg {
     Deliver(Ticket<Arrival>),
     /// A timer may be due, or an operator wants a restart.
     Alarm,
-    /// The child must end. If it `moves`, it continues on another node.
+    /// The child must stop. If `moves` is true, it continues on another node.
     Stop { moves: bool },
 }
 
 impl ractor::Message for ChildMsg {}
 
-/// The way into a child's mailbox.
+/// The sending side of a child's mailbox.
 pub(crate) type ChildInbox = Inbox<Arrival, ChildMsg>;
 
 /// An entry of a child's inbox.
 pub(crate) enum Arrival {
-    /// A message. It receives exactly one answer.
+    /// A message. It gets exactly one response.
     Delivery(Delivery),
-    /// Casts of one node that followed each other.
+    /// Consecutive casts from one node.
     Casts(CastBatch),
 }
 
 /// What an instance does after a message or a timer.
 enum Next {
     Continue,
-    /// An operator wants the next instance.
+    /// An operator has requested a restart.
     Restart,
-    /// A handler or a task has requested this end.
+    /// A handler or a task has requested this exit.
     Exit(Result<(), Failure>),
     Interrupted(Interrupted),
 }
@@ -88,7 +89,7 @@ pub(crate) struct ChildActor {
     pub(crate) tasks: Tasks,
     pub(crate) table: NameTable,
     pub(crate) handovers: Arc<Handovers>,
-    /// The directory's epoch at the command to start.
+    /// The directory's epoch when it sent the start command.
     pub(crate) epoch: Epoch,
 }
 
@@ -98,7 +99,8 @@ pub(crate) struct ChildState {
     deferred: Option<Box<DeferredStart>>,
     label: ActorLabel,
     alarm: Alarm,
-    /// True once a message has returned to its sender. No later one may overtake it.
+    /// True once a message was returned to its sender. All later messages must be returned too, or they would overtake
+    /// it.
     returns_messages: bool,
     cast_pace: CastPace,
 }
@@ -109,7 +111,7 @@ struct DeferredStart {
     _waker: AbortOnDropHandle<()>,
 }
 
-/// Takes the place of a child whose start waits for a restore. The child keeps its name meanwhile.
+/// A placeholder for a child whose start is waiting for a restore. The child keeps its name while it waits.
 struct NotStarted;
 
 impl ChildHost for NotStarted {
@@ -130,7 +132,7 @@ impl Actor for ChildActor {
         start_info: ChildStartInfo,
     ) -> Result<ChildState, ActorProcessingErr> {
         let label = child_label(&self.name);
-        // Until a start has used the data, it is still good for the next instance.
+        // Until a start has consumed the handover data, the data is still valid for the next instance.
         self.control.outcome.lock().handed = start_info.handed.clone();
         let mut alarm = Alarm::new(myself.clone(), || ChildMsg::Alarm);
         self.tasks.attach(Owner {
@@ -165,7 +167,8 @@ impl Actor for ChildActor {
         message: ChildMsg,
         state: &mut ChildState,
     ) -> Result<(), ActorProcessingErr> {
-        // The futures are boxed, because ractor copies this one for each message, and an idle child's task has room for it.
+        // The inner futures are boxed, because ractor copies this future for each message, and it takes up space in the
+        // task of every idle child.
         let next = match message {
             ChildMsg::Deliver(ticket) => {
                 let label = state.label.clone();
@@ -265,7 +268,7 @@ impl ChildActor {
         }
     }
 
-    /// Runs a start that has waited for the end of a restore. Returns whether there was one.
+    /// Runs a start that was deferred until a restore had finished. Returns whether there was such a start.
     async fn start_if_deferred(
         &self,
         myself: &ActorRef<ChildMsg>,
@@ -322,7 +325,7 @@ impl ChildActor {
                 return Ok(host);
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
-            // A start that gives way to a stop has no fault.
+            // A start that fails because the child is being stopped is not the child's fault.
             Ok(Err(FactoryError::Failed(why) | FactoryError::Refused(why))) if self.control.is_stopping() => {
                 return Err(ChildStartError::Failed(Blameless::escape(why)));
             }
@@ -336,7 +339,7 @@ impl ChildActor {
                 ChildStartError::Failed(why.to_string())
             }
         };
-        // A start that the cluster has ended says nothing about this node's program.
+        // A start that the cluster has aborted reveals nothing about this node's program.
         let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
         if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
             watched.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
@@ -362,7 +365,7 @@ impl ChildActor {
         let waker = task::spawn(async move {
             loop {
                 pause.wait_for_calls().await;
-                // Another restore may begin before the child has read this, so it is repeated.
+                // Keep sending the alarm, because another restore may begin before the child has received it.
                 if myself.cast(ChildMsg::Alarm).is_err() {
                     return;
                 }
@@ -403,7 +406,7 @@ impl ChildActor {
     /// Runs the part of a handler that follows its reply.
     async fn finish_work(&self, host: &mut dyn ChildHost) -> Result<(), Interrupted> {
         let Some(work) = host.remaining_work() else { return Ok(()) };
-        // As a message, it would be admitted and counted a second time.
+        // Run it as `Activity::Other`. As a message, it would be admitted and counted a second time.
         match Box::pin(self.control.watched.run(Activity::Other, work)).await {
             // The work was not polled, because of a crash or an injected error. The message has its reply.
             Err(Interrupted::Failed(_)) => Ok(()),
@@ -435,7 +438,7 @@ impl ChildActor {
         }
     }
 
-    /// The overseer logs a hook that panics or takes too long.
+    /// Runs the stop hooks. The watchdog logs a hook that panics or times out.
     async fn run_hooks(&self, host: &mut dyn ChildHost, moves: bool) {
         let watched = &self.control.watched;
         self.tasks.close();

@@ -1,5 +1,5 @@
-//! The state that an instance of a child shares with its supervisor. The order to stop is part of it, because a message would
-//! wait behind the whole mailbox.
+//! The state that a child's instance shares with its supervisor. It includes the stop command, because a message would
+//! have to wait behind the whole mailbox.
 //!
 //! ```text
 //!  order ─▶ waiting messages ─▶ the last handler ends, or is dropped ─▶ on_handover ─▶ on_stop ─▶ report
@@ -19,9 +19,10 @@ use super::JobKind;
 use super::offers::Offers;
 use crate::supervision::Watched;
 
-/// Time in which a moving child still begins waiting messages. The others return to their senders, for the next instance.
+/// A moving child keeps starting queued messages for this long. The rest are returned to their senders, which pass them
+/// to the next instance.
 const BACKLOG_OF_MOVE_FOR: Duration = Duration::from_millis(100);
-/// Time that a stopping node keeps for the report of a child's end.
+/// Time that a stopping node reserves for reporting a child's exit.
 const REPORT_WITHIN: Duration = Duration::from_millis(250);
 
 /// The time at which a stopping node stops waiting for its children.
@@ -40,16 +41,17 @@ impl NodeDeadline {
     }
 }
 
-/// The result of an instance, for its supervisor. An actor's own error is only text.
+/// The result of an instance, for its supervisor. It is shared here because ractor passes an actor's error only as
+/// text.
 #[derive(Debug, Default)]
 pub(crate) struct Outcome {
     /// Reason why it did not start.
     pub(crate) start_error: Option<ChildStartError>,
     /// Data for the next instance.
     pub(crate) handed: Bytes,
-    /// True if an operator has ended it.
+    /// True if an operator has restarted the instance.
     pub(crate) is_restarted: bool,
-    /// True if its failure passes on a refusal of tumen.
+    /// True if the failure only passes on a rejection by tumen.
     pub(crate) is_refused: bool,
 }
 
@@ -57,10 +59,10 @@ pub(crate) struct Outcome {
 pub(crate) struct ChildControl {
     pub(crate) watched: Watched,
     pub(crate) outcome: Mutex<Outcome>,
-    /// Set once this node's table has had the claim of the instance.
+    /// Set once the instance's claim has appeared in this node's name table.
     pub(crate) fence: OnceLock<FencingToken>,
     pub(crate) offers: Offers,
-    /// Set by the order to stop: the time from which no handler begins.
+    /// Set by the stop command. No handler starts after this time.
     backlog_until: OnceLock<Instant>,
     node_deadline: NodeDeadline,
     /// Set if the child runs a job: the time for its function to return.
@@ -85,10 +87,10 @@ impl ChildControl {
         let now = Instant::now();
         let limit = self.stop_limit();
         let backlog_for = if !moves {
-            // The last handler needs time too: if it is dropped, no hook runs.
+            // Leave a quarter of the time for the last handler. If that handler is aborted, no hook runs.
             limit - limit / 4
         } else if self.offers.is_accepted() {
-            // The next handler could be a long one.
+            // An optional move starts no further handler, because the next one could take long.
             Duration::ZERO
         } else {
             BACKLOG_OF_MOVE_FOR.min(limit / 4)

@@ -16,12 +16,13 @@ use crate::tasks::Tasks;
 
 /// Time for which a paused child waits for its node to order the move.
 const ORDERED_WITHIN: Duration = Duration::from_millis(100);
-/// Time for which it then waits for its stop. Its calls wait too, so this is well below their default deadline.
+/// How long the child then waits to be stopped. Its calls wait too, so this is well below their default timeout.
 const STOPPED_WITHIN: Duration = Duration::from_secs(2);
-/// Time for which new messages wait while short tasks and later replies finish. Under load, those always overlap.
+/// How long new messages are delayed while short tasks and kept replies finish. Under load, such work would otherwise
+/// overlap forever.
 const FINISHES_WITHIN: Duration = Duration::from_millis(200);
 const CHECK_EVERY: Duration = Duration::from_millis(10);
-/// Time for which a child doesn't repeat a wait that was in vain.
+/// After waiting in vain, a child doesn't wait again for this long.
 const REST: Duration = Duration::from_secs(10);
 
 /// The offers to one instance.
@@ -35,16 +36,16 @@ pub(crate) struct Offers {
 enum Stage {
     #[default]
     Serving,
-    /// It serves, after its work has outlasted a wait.
+    /// The child is serving, after its work has outlasted the wait.
     Working {
         since: Instant,
     },
-    /// It serves, after its directory has left an order unanswered.
+    /// The child is serving, after its directory did not respond to a move order.
     Unanswered {
         since: Instant,
     },
     Paused,
-    /// It pauses, and its move has been ordered.
+    /// The child is paused, and its move has been ordered.
     Ordered {
         since: Instant,
     },

@@ -16,9 +16,9 @@ use crate::task;
 
 /// Interval at which accepted offers are collected, so that they share their messages.
 const COLLECT_EVERY: Duration = Duration::from_millis(2);
-/// Interval at which an order is repeated.
+/// Interval at which a move order is resent.
 const REPEAT_EVERY: Duration = Duration::from_millis(100);
-/// Duration from which a handler makes its child a mover's last choice.
+/// If a handler runs at least this long, a mover picks its child last.
 const LONG_FROM: Duration = Duration::from_millis(250);
 /// Maximum number of children in the list of busy ones, which must fit into one message.
 const LISTED_MAX: usize = 4096;
@@ -41,7 +41,7 @@ impl DistributedSupervisor {
             }
 
             instance.control.offers.open();
-            // A child that just ended drops the message.
+            // A child that has just exited drops the message.
             drop(instance.child.cast(ChildMsg::Alarm));
             offers.push(Offer { order, control: Arc::clone(&instance.control), send_at: Instant::now() });
         }
@@ -65,7 +65,8 @@ impl DistributedSupervisor {
     }
 }
 
-/// Runs until the mover's next offers have arrived.
+/// Orders the moves of the children that accept their offers. Runs until the mover's next offers are due to have
+/// arrived.
 async fn order_accepted(link: Arc<SupervisionLink>, mut offers: Vec<Offer>) {
     let until = Instant::now() + OFFER_EVERY + REPEAT_EVERY;
     while !offers.is_empty() && Instant::now() < until {

@@ -1,4 +1,4 @@
-//! Ends the instances that their directories may not know.
+//! Stops stray instances: those that their directories may not know about.
 
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::names::children::running_children::InstanceId;
@@ -8,7 +8,7 @@ use tumen_core::names::{Name, Reason, directories};
 use super::{DistributedSupervisor, DistributedSupervisorState, Myself};
 
 impl DistributedSupervisor {
-    /// Ends the instances of each directory that may have lost entries by this snapshot.
+    /// Stops the instances of each directory that, according to this snapshot, may have lost log entries.
     pub(super) fn end_former_eras(
         &self,
         myself: &Myself,
@@ -30,8 +30,8 @@ impl DistributedSupervisor {
         self.end_lost_children(myself, state, effects, &Reason::NodeDown);
     }
 
-    /// Reports and ends each instance that lacks its claim at two checks in a row. At one check, the table may only be ahead of
-    /// the snapshot that ends the instance.
+    /// Reports and stops each instance that has no claim at two consecutive checks. One check isn't enough, because the
+    /// table may just be ahead of the snapshot that stops the instance.
     pub(super) fn check_instances(&self, myself: &Myself, state: &mut DistributedSupervisorState) {
         let context = &self.shared.context;
         let suspects = std::mem::take(&mut state.suspects);

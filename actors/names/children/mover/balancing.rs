@@ -1,4 +1,4 @@
-//! The moves that no node and no operator waits for. One node makes them for the whole cluster.
+//! Automatic rebalancing: the moves that no node or operator is waiting for. One node makes them for the whole cluster.
 //!
 //! ```text
 //!  `UniformActive` ─▶ among the members that have stayed: sets, and with `rebalance_children_after` lasting children ─▶ again
@@ -26,9 +26,10 @@ const CHECK_SETS_EVERY: Duration = Duration::from_millis(500);
 const CHECK_ALL_EVERY: Duration = Duration::from_secs(10);
 /// Longest wait for the table to catch up. A directory that is down must not hold up the others.
 const CURRENT_WITHIN: Duration = Duration::from_secs(2);
-/// Times without moves after a failure. A node on which children don't start would otherwise interrupt them all the time.
+/// Backoff after a failure. A node on which children don't start would otherwise interrupt them constantly.
 const RESTS: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(300));
-/// Number of plans in a row after which each counts as a failure: the children don't stay where they have started.
+/// After this many consecutive plans, each further plan counts as a failure, because the children evidently don't stay
+/// where they were moved.
 const PLANS_MAX: u32 = 5;
 
 impl Mover {
@@ -57,7 +58,8 @@ impl Mover {
             if let Some(calm) = self.rebalance_after
                 && let Some(ages) = &mut ages
             {
-                // One plan after each change is exact. In the others, a child that an operator moves displaces no other.
+                // Balance exactly once after each change of members. Other plans tolerate one surplus child, so that a
+                // child that an operator moves displaces no other child.
                 let is_exact = !was_exact && begun.elapsed() >= calm;
                 if is_exact || stayed != former || Instant::now() >= check_all_at {
                     check_all_at = Instant::now() + CHECK_ALL_EVERY;
@@ -107,7 +109,7 @@ impl Mover {
         .await
     }
 
-    /// Plans the children that are no shards.
+    /// Plans the moves of the children that are not shards.
     async fn plan_others(&self, members: &[MemberFacts], ages: &mut Ages, tolerated: usize) -> Vec<Move> {
         let Some(snapshot) = self.link.snapshots.newest() else { return Vec::new() };
         if snapshot.servers().any(|it| it.status.may_serve() && !it.info.has(Feature::Mover)) {
@@ -159,12 +161,12 @@ fn is_node_leaving(moves: &[Move]) -> bool {
 struct Rests {
     plans: u32,
     failures: u32,
-    /// End of the last rest.
+    /// When the last backoff ended.
     ended_at: Instant,
 }
 
 impl Rests {
-    /// Returns the rest that follows a plan.
+    /// Returns the backoff to apply after a plan.
     fn after(&mut self, outcome: &Outcome) -> Duration {
         if self.ended_at.elapsed() >= RESTS.longest {
             self.plans = 0;

@@ -73,7 +73,7 @@ impl Mover {
     /// Checks that a child may be pinned to a node. Returns whether it has to move there.
     ///
     /// # Errors
-    /// The reason why not, for people.
+    /// A readable reason why the child can't be pinned there.
     pub fn check_pin(&self, snapshot: &Snapshot, name: &Name, to: &NodeBoot) -> Result<bool, &'static str> {
         let Some(ChildFacts { node: Some(node), spec, .. }) = self.facts_of(name) else {
             return Err("it does not run at present; retry when it does");

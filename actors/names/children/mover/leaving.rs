@@ -14,13 +14,14 @@ use super::Mover;
 use crate::names::registry::peer_requests::{PeerReply, PeerRequest, StopStage};
 use crate::upkeep;
 
-/// Pauses between plans. A directory may assign a child to this node before it learns of the departure.
+/// Delays between plans. Planning is repeated because a directory may assign a child to this node before it learns of
+/// the departure.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(500));
-/// Interval at which a stopping node asks whether the others stop too.
+/// Interval at which a stopping node checks whether the other nodes are stopping too.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 impl Mover {
-    /// This node stops, and its children must have ended by `until`.
+    /// Called when this node begins to stop. Its children must have exited by `until`.
     pub(crate) fn stop_by(&self, until: Instant) {
         let begun = self.clock.now();
         let until = begun + until.saturating_duration_since(Instant::now());
@@ -97,7 +98,8 @@ impl Mover {
         pace.outcome().clone()
     }
 
-    /// The last nodes of a cluster that stops as a whole announce no departure, so they are asked.
+    /// Waits until this node and all other hosts are stopping. They have to be polled, because the last nodes of a
+    /// cluster that stops as a whole announce no departure.
     async fn wait_until_all_stop(&self, members: &[MemberFacts]) {
         while self.stop_time.lock().is_none() {
             upkeep::pause(ASK_EVERY).await;
@@ -111,7 +113,7 @@ impl Mover {
 
     async fn is_stopping(&self, node: &NodeBoot) -> bool {
         let Some(snapshot) = self.link.snapshots.newest() else { return false };
-        // The request is as old as this feature.
+        // `PeerRequest::StopStage` was introduced in the same version as this feature.
         if !snapshot.member(node.node.as_str()).is_some_and(|it| it.info.has(Feature::Shards)) {
             return false;
         }

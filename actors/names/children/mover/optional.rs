@@ -1,4 +1,4 @@
-//! Keeps the moves that nothing forces from doing harm.
+//! Keeps optional moves, which nothing forces, from doing harm.
 //!
 //! ```text
 //!  members that have stayed ─▶ idle children first ─▶ no kind with a child that runs nowhere ─▶ offers to the children
@@ -86,12 +86,12 @@ impl Mover {
             moves = plan(&children);
         }
 
-        // Otherwise the same few children that never finish could keep all others back.
+        // Shuffle the busy children. Otherwise the same few children that never finish could block all others.
         moves.shared_sort_by_cached_key(|planned| busy.contains(&planned.order.name).then(random_u64));
         moves
     }
 
-    /// Returns the children that have long work under way, as far as their nodes answer.
+    /// Returns the children that have long work in progress, from the nodes that respond.
     pub async fn busy_children(&self) -> BTreeSet<Name> {
         let mut busy = BTreeSet::new();
         for reply in self.ask_hosts(|| PeerRequest::BusyChildren).await {
@@ -142,8 +142,8 @@ impl Mover {
         Some(kind)
     }
 
-    /// Removes the moves to nodes that [can't run a job](Self::set_job_hosts), those of each kind with a child that runs nowhere,
-    /// and all moves if this mover has caused that. Returns such a child.
+    /// Removes the moves to nodes that [can't run a job](Self::set_job_hosts). If a child is not running anywhere, also
+    /// removes the moves of its kind, or all moves if this mover has caused the outage. Returns that child.
     pub(super) async fn hold_back(&self, moves: &mut Vec<Move>) -> Option<Name> {
         moves.retain(|planned| self.memory.lock().may_arrive(planned));
 

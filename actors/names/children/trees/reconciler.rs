@@ -4,7 +4,8 @@
 //!  a record or claim changed ─▶ plan ─▶ catch up with the directories that it read ─▶ plan again ─▶ send what both have
 //! ```
 //!
-//! This node's table may have a child before it has the owner. A plan alone would end that child.
+//! This node's table may see a child before it sees the child's owner. Acting on such a stale plan would stop the
+//! child.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,9 +24,10 @@ use crate::upkeep;
 const COLLECT_FOR: Duration = Duration::from_millis(5);
 /// Interval between plans while a tree is unsettled. Orders may fail, and this node may become a primary.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
-/// Time for catching up, and time in which a round begins orders. A directory that doesn't answer delays other trees by this.
+/// Timeout for catching up, and the time during which a round starts new orders. An unresponsive directory delays other
+/// trees by this much.
 const STEP_WITHIN: Duration = Duration::from_secs(2);
-/// Time for the answer to an order.
+/// Timeout for the response to an order.
 const ORDER_WITHIN: Duration = Duration::from_secs(5);
 /// Number of orders that are sent at a time.
 const CONCURRENT_ORDERS_MAX: usize = 128;
@@ -54,7 +56,8 @@ impl Trees {
         }
 
         let mut reads: BTreeSet<PartitionId> = first.iter().flat_map(|plan| &plan.reads).copied().collect();
-        // Any directory may have a child that needs the note. If one doesn't answer, that child only keeps its state.
+        // Any directory may have a child that needs the note. If a directory doesn't respond, the only consequence is
+        // that its child keeps its state.
         if first.iter().flat_map(|plan| &plan.orders).any(|order| order.action == Action::Forget) {
             reads.extend(directories());
         }
@@ -90,7 +93,7 @@ impl Trees {
     }
 
     fn plan(&self) -> Vec<Plan> {
-        // The records of a half-restored directory lack their claims.
+        // In a half-restored directory, the records don't have their claims yet.
         if self.table.awaits_copy() {
             return Vec::new();
         }
@@ -108,7 +111,7 @@ impl Trees {
         plans
     }
 
-    /// Returns the directories that have answered.
+    /// Catches up with these directories, and returns those that have responded.
     async fn catch_up(&self, directories: BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
         let deadline = Instant::now() + STEP_WITHIN;
         let answers = directories.into_iter().map(|directory| async move {

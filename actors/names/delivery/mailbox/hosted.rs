@@ -1,12 +1,14 @@
-//! Follows the messages of a user's ractor actor through its mailbox, which ractor neither limits nor shows.
+//! Tracks the messages of a user's ractor actor through its mailbox, which ractor neither limits nor exposes. Each
+//! message is followed by a marker:
 //!
 //! ```text
 //!  ractor's mailbox   message 1 · marker · message 2 · marker
 //!                                   └ dropped: the handler of message 1 has returned, and that of message 2 begins
 //! ```
 //!
-//! A marker is a serialised call without a variant. ractor drops it because the actor can't decode it, and that closes its
-//! reply port. The message's own port would not do: an actor may drop that early, or keep it.
+//! A marker is a serialised call without a variant. ractor drops it because the actor can't decode it, and that closes
+//! the marker's reply port. The message's own reply port wouldn't work as a signal, because an actor may drop that port
+//! early, or keep it.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -34,15 +36,15 @@ use crate::tasks::send_marker;
 /// Time for which the reply port of a cast stays open after its handler, because an actor may fail if it can't reply.
 const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);
 
-/// A message in the type of its actor.
+/// A message that was converted to its actor's message type.
 pub struct Converted {
-    /// Puts it into ractor's mailbox. Returns false if the actor has ended.
+    /// Puts the message into ractor's mailbox. Returns false if the actor has exited.
     pub send: Box<dyn FnOnce() -> bool + Send>,
     /// Its reply. `None`: the port was dropped.
     pub reply: BoxFuture<'static, Option<Reply>>,
 }
 
-/// The way into one hosted actor.
+/// The sending side of one hosted actor's mailbox.
 pub struct HostedMailbox {
     actor: Arc<Hosted>,
     /// The lock keeps these in the order of ractor's mailbox.
@@ -54,7 +56,7 @@ struct Hosted {
     mailbox: Arc<Mailbox>,
     overseer: Overseer,
     watched: Mutex<Watched>,
-    /// Its name in reports until it has registered one.
+    /// The actor's name in reports until it has registered a name.
     unnamed: String,
     /// A sender's thread may have no runtime.
     runtime: Handle,
@@ -99,7 +101,7 @@ impl HostedMailbox {
         Self { actor, followed: Mutex::new(followed) }
     }
 
-    /// Passes a message to the actor, and answers it.
+    /// Passes a message to the actor, and responds to the sender.
     pub fn deliver(&self, mut delivery: Delivery, converted: Converted) {
         if self.actor.cell.get_status() >= ActorStatus::Draining {
             return delivery.reply(Err(CallError::Fenced { changed: false }));
@@ -119,7 +121,7 @@ impl HostedMailbox {
         } else {
             self.actor.send(held, &mut message);
         }
-        // Only the end of the runtime ends the task. The delivery then answers by itself.
+        // The task exits only when the runtime shuts down. The dropped delivery then responds automatically.
         drop(followed.send(message));
     }
 
@@ -130,7 +132,7 @@ impl HostedMailbox {
         self.actor.watch_anew(&mut watched, name, policy);
     }
 
-    /// The actor has registered a name. Reports use its first one.
+    /// Called when the actor has registered a name. Reports use the actor's first name.
     pub fn handle_registered(&self, name: &Name) {
         let mut watched = self.actor.watched.lock();
         if watched.actor().name == self.actor.unnamed {
@@ -140,7 +142,7 @@ impl HostedMailbox {
         }
     }
 
-    /// Lets reports name a type of message.
+    /// Registers a readable name for a message type, for use in reports.
     pub fn name_message(&self, name: &'static str) {
         self.actor.overseer.name_messages([name]);
     }
@@ -196,7 +198,7 @@ impl Hosted {
         });
     }
 
-    /// The marker behind a cast is gone, either after the handler or with the whole mailbox.
+    /// Completes a cast whose marker was dropped, either after the handler or together with the whole mailbox.
     fn end_cast(&self, message: Followed, actor: &ActorName) {
         let Some(cast) = message.cast else { return };
         let SentCast { delivery, mut reply } = *cast;
@@ -210,14 +212,15 @@ impl Hosted {
         delivery.reply(Ok(Bytes::new()));
     }
 
-    /// A failing actor closes its mailbox before it changes its status.
+    /// Returns whether the actor has exited. This probes the mailbox, because a failing actor closes its mailbox before
+    /// it changes its status.
     fn has_ended(&self) -> bool {
         send_marker(&self.cell).is_none() && self.cell.get_status() != ActorStatus::Draining
     }
 
-    /// ractor can end a handler only together with its actor. The actor's own supervisor may restart it.
+    /// Kills the actor, because ractor can't abort only a handler. The actor's own supervisor may restart it.
     async fn interrupt(&self, message: Followed, actor: &ActorName, why: &Interrupted) {
-        // An error ends a ractor actor. The overseer has recorded the other failures.
+        // An error makes a ractor actor exit. The watchdog has already recorded the other failures.
         if let Interrupted::Failed(error) = why {
             self.overseer.record_failure(actor, error);
         }
@@ -235,7 +238,7 @@ impl Hosted {
     }
 }
 
-/// Gives the overseer the length of the mailbox, and a way to end the actor for an operator.
+/// Gives the watchdog access to the mailbox's length, and a way to stop the actor for an operator.
 fn connect(watched: Watched, cell: &ActorCell, mailbox: &Arc<Mailbox>) -> Watched {
     mailbox.report_to(&watched);
     let cell = cell.clone();

@@ -27,9 +27,9 @@ use crate::overload::queue_budget::Entry;
 use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
 use crate::{codec, task};
 
-/// Time after its last request for which the link of a former member is kept.
+/// How long the link from a node that is no longer a member is kept after its last request.
 const KEPT_FOR: Duration = REPEAT_FOR.saturating_mul(5);
-/// An answer ends with the result that reaches this number of bytes.
+/// A response takes no further results once it has reached this many bytes.
 const ANSWER_LEN: usize = 1 << 20;
 
 /// The newest link of each sender.
@@ -53,10 +53,10 @@ pub(super) struct Inbound {
     last_offer: Mutex<LastAnswer>,
     last_collection: Mutex<LastAnswer>,
     ended: Mutex<VecDeque<EndedRange>>,
-    /// Until the sender has asked for ranges, no result has followers.
+    /// True once the sender has requested ranges. Until then, each result is sent on its own.
     reads_ranges: AtomicBool,
     has_ended: Notify,
-    /// Number of its messages that have not ended.
+    /// Number of the link's messages that are unfinished.
     open: AtomicUsize,
 }
 
@@ -170,8 +170,8 @@ impl Arrivals {
         refused
     }
 
-    /// Moves the first messages into the inbox of a child, while they are plain casts for it that have room. Returns whether
-    /// it took any.
+    /// Moves the leading messages into a child's inbox, as long as they are plain casts for that child and there is
+    /// capacity. Returns whether it took any.
     fn admit_casts(&self, link: &Arc<Inbound>, actor: u64, offers: &mut VecDeque<Offered>) -> bool {
         let refused = self.actors.with_inbox(actor, |inbox, mailbox| {
             let is_plain =
@@ -185,7 +185,7 @@ impl Arrivals {
 
             let mut fill = |batch: &mut CastBatch| {
                 for Offered { number, message, body, .. } in offers.drain(..count) {
-                    // The sender keeps what a repetition needs.
+                    // The sender keeps whatever is needed for a retry.
                     let cast =
                         DirectCast { message: MessageId(message), body, is_idempotent: false, shard: None };
                     batch.push(Stub::Number(number), cast);
@@ -291,7 +291,7 @@ impl Inbound {
             && let Some(mut next) = ended.pop_front()
         {
             let next_len = codec::packed_len(&next);
-            // A result that fits into no answer would block all later ones.
+            // A result that is too long for any response would block all later results.
             if next_len > DATA_LEN_MAX - 2 * ANSWER_LEN {
                 next.first.reply = Err(CallError::WorkerFailed("its reply is too long".into()));
             }
@@ -303,7 +303,7 @@ impl Inbound {
 }
 
 impl LastAnswer {
-    /// Carries out a request once, however often it arrives. The sender of an earlier round no longer waits.
+    /// Performs a request only once, however often it arrives. The sender no longer waits for an earlier round.
     fn answer(&mut self, round: u64, reply: Responder, carry_out: impl FnOnce() -> Bytes) {
         if round > self.round {
             *self = Self { round, frame: carry_out() };

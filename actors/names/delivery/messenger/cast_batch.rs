@@ -1,4 +1,4 @@
-//! Casts of one node that follow each other in a child's inbox, and share one entry there.
+//! A batch of consecutive casts from one node, which share one entry in a child's inbox.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ use crate::calls::mailbox::Mailbox;
 use crate::names::delivery::queue::NameQueue;
 use crate::overload::queue_budget::{SHORT_QUEUE, queued_size};
 
-/// Number of places in the mailbox that are freed at once. A sender on another thread writes the same counter.
+/// Number of mailbox slots that are freed together. Batching reduces contention with senders on other threads, which
+/// write the same counter.
 const FREED_TOGETHER: usize = 32;
 
 /// Casts in their order. Dropping this hands the unhandled ones back to their sender.
@@ -25,11 +26,11 @@ pub(crate) struct CastBatch {
     casts: Vec<(Stub, DirectCast)>,
     /// Number of casts whose handlers have begun.
     begun: usize,
-    /// Number of those whose places in the mailbox are free.
+    /// Number of begun casts whose mailbox slots were freed.
     freed: usize,
-    /// Size of the casts that have begun, and whose places are not free yet.
+    /// Total size of the begun casts whose slots are not freed yet.
     unfreed_size: usize,
-    /// True while the last of those has not ended.
+    /// True while the handler of the last begun cast is running.
     is_handling: bool,
 }
 
@@ -39,12 +40,12 @@ pub(super) enum Source {
     Link(Arc<Inbound>),
 }
 
-/// Identifies a cast to its sender.
+/// What is needed to report a cast's result to its sender.
 pub(super) enum Stub {
     Permit(SendPermit),
-    /// Its number in its link.
+    /// The cast's number in its link.
     Number(u64),
-    /// The sender has the result.
+    /// The result was already reported.
     Returned,
 }
 
@@ -61,7 +62,7 @@ impl CastBatch {
         }
     }
 
-    /// Adds a cast that has a place in the mailbox. Returns the number of casts.
+    /// Adds a cast that already has a slot in the mailbox. Returns the number of casts in the batch.
     #[inline]
     pub(super) fn push(&mut self, stub: Stub, cast: DirectCast) -> usize {
         self.casts.push((stub, cast));
@@ -102,10 +103,11 @@ impl CastBatch {
         (cast.message, body)
     }
 
-    /// Frees the places of the casts that have begun, and the permits of those that have ended. Call it before a wait.
+    /// Frees the mailbox slots of the casts that have begun, and the permits of those that have finished. Call this
+    /// before waiting.
     pub(crate) fn free_places(&mut self) {
         if let Source::Here(origin) = &self.source {
-            // The last freed cast may have been in its handler then.
+            // Start one cast earlier, because the last freed cast may still have been running at that time.
             let ended =
                 &mut self.casts[self.freed.saturating_sub(1)..self.begun - usize::from(self.is_handling)];
             origin.queue.complete_casts(ended.iter_mut().filter_map(|(stub, _)| stub.take_permit()));

@@ -1,4 +1,4 @@
-//! The outbox of a link, whose messages count against the node's [`QueueBudget`] until they have ended.
+//! The outbox of a link. Its messages count against the node's [`QueueBudget`] until they have finished.
 
 use std::sync::Arc;
 

@@ -51,7 +51,7 @@ impl Messenger {
     }
 }
 
-/// Counts the end of a call to a name or a shard.
+/// Records the outcome of a call to a name or a shard.
 #[inline]
 pub(super) fn end(counted: CountedCall<'_>, to: &Recipient<'_>, error: Option<&CallError>) {
     match error {
@@ -60,7 +60,7 @@ pub(super) fn end(counted: CountedCall<'_>, to: &Recipient<'_>, error: Option<&C
     }
 }
 
-/// The same for a call that has waited in a queue.
+/// Like `end`, for a call that has waited in a queue.
 pub(super) fn end_queued(counted: CountedCall<'_>, to: &Recipient<'_>, result: &Result<Reply, NameFailure>) {
     match result {
         Ok(reply) => end(counted, to, reply.as_ref().err()),

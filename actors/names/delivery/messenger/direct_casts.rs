@@ -1,5 +1,6 @@
-//! Casts to a running child. They go straight into its inbox, or into the link to its node, and need no receipt and no
-//! callback. Only a cast that fails, or that its child never handles, takes the way of other messages from there.
+//! The fast path for casts to a running child. They go straight into the child's inbox, or into the link to its node,
+//! and need no receipt and no callback. A cast falls back to the general path only if it fails, or its child never
+//! handles it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::overload::queue_budget::queued_size;
 use crate::partitions::router::CallOptions;
 use crate::transport::Deadline;
 
-/// One such cast.
+/// One cast on the fast path.
 pub(super) struct DirectCast {
     pub(super) message: MessageId,
     pub(super) body: Bytes,
@@ -29,7 +30,7 @@ pub(super) struct DirectCast {
     pub(super) shard: Option<ShardChoice>,
 }
 
-/// The way back of such casts.
+/// What is needed to return direct casts to their sender's queue.
 pub(super) struct Origin {
     messenger: Messenger,
     pub(super) queue: Arc<NameQueue>,
@@ -38,7 +39,7 @@ pub(super) struct Origin {
     deadline: Option<Instant>,
 }
 
-/// A running child, as the table lends it.
+/// A running child, borrowed from the name table.
 #[derive(Clone, Copy)]
 struct Running<'a> {
     number: FencingToken,
@@ -46,14 +47,15 @@ struct Running<'a> {
     queue: &'a Arc<NameQueue>,
 }
 
-/// The rest of a cast to a child of this node, which has to wait until no lock is held.
+/// The remaining work for a cast to a local child, which must wait until no lock is held.
 struct Delivered {
     _refused: Refused<ChildMsg>,
     batch_len: usize,
 }
 
 impl Messenger {
-    /// Sends a cast to a running child, if there is room and nothing waits before it. Otherwise it returns the body.
+    /// Sends a cast to a running child, if there is capacity and no earlier message is queued. Otherwise returns the
+    /// body.
     pub(crate) fn cast_directly(
         &self,
         to: Recipient<'_>,
@@ -61,7 +63,7 @@ impl Messenger {
         body: Bytes,
         options: &CallOptions,
     ) -> Result<(), Bytes> {
-        // Only a delivery of its own can carry a trace.
+        // A cast needs its own `Delivery` to carry a trace.
         if message == WITH_HEADER || body.len() > BODY_LEN_MAX {
             return Err(body);
         }

@@ -45,7 +45,7 @@ impl CastReceipt {
         let stage = std::mem::replace(&mut *self.stage.lock(), Stage::Accepted);
         let Stage::Refused(failure) = stage else { return Ok(()) };
 
-        // The receiver's node never sees a cast for which this one has no room.
+        // Record the rejection here, because the receiver's node never sees a cast for which this node has no capacity.
         if matches!(failure, NameFailure::QueueFull(_) | NameFailure::Call(CallError::Overloaded)) {
             self.overseer.record_refusal(&self.receiver, None, method, Limit::Actor);
         }
@@ -57,7 +57,8 @@ impl CastReceipt {
     }
 
     pub(crate) fn fail(&self, failure: NameFailure, reason: DropReason) {
-        // A handler on another thread can end before `cast` returns, whose error would say that nothing was sent.
+        // A handler on another thread can fail before `cast` returns. `cast` must not return that error, because it
+        // would mean that nothing was sent.
         let was_delivered = match reason {
             DropReason::HandlerFailed | DropReason::Interrupted => true,
             // A hosted actor's message is converted before it enters the mailbox.

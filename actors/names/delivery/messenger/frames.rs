@@ -1,4 +1,4 @@
-//! The requests of a [link](super::links), and their answers.
+//! The requests of a [link](super::links), and their responses.
 
 use std::time::Duration;
 
@@ -8,27 +8,28 @@ use tumen_core::partitions::request::Reply;
 
 /// Takes the place of an actor's number in the header of these requests. Actors are numbered from 1.
 pub(super) const LINK_ACTOR: u64 = 0;
-/// Longest time for which a receiver holds [`Step::Collect`].
+/// Longest time for which a receiver keeps a [`Step::Collect`] waiting.
 pub(super) const HOLD_MAX: Duration = Duration::from_secs(2);
-/// A sender repeats a request for this long. A receiver remembers its answers for much longer.
+/// A sender retries a request for this long. A receiver remembers its responses for much longer.
 pub(super) const REPEAT_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct LinkRequest<B = Bytes> {
     /// Number of the link, which rises within the sender's boot.
     pub(super) link: u64,
-    /// Number of the request among those of its step, from 1. A repetition receives the same answer, and has no effect.
+    /// Sequence number among the requests of the same step, starting at 1. A retry gets the same response, and has no
+    /// further effect.
     pub(super) round: u64,
     pub(super) step: Step<B>,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Step<B = Bytes> {
-    /// Put these into their mailboxes. Answered at once, with the numbers of the refused ones.
+    /// Put these messages into their mailboxes. The immediate response lists the numbers of the rejected messages.
     Offer(Vec<Offered<B>>),
     /// Answered with a list of [`Ended`], as soon as there is one.
     Collect,
-    /// The same, with a list of [`EndedRange`]. Needs `Feature::CastRuns`.
+    /// Like `Collect`, but the response is a list of [`EndedRange`]. Needs `Feature::CastRuns`.
     CollectRanges,
 }
 
@@ -37,7 +38,7 @@ pub(super) struct Offered<B = Bytes> {
     pub(super) number: u64,
     pub(super) actor: u64,
     pub(super) message: u64,
-    /// The sender only borrows it.
+    /// Generic, so that the sender can borrow the body.
     pub(super) body: B,
     /// Remaining time of a call. `None`: a cast.
     pub(super) within: Option<Duration>,
@@ -49,7 +50,8 @@ pub(super) struct Ended {
     pub(super) reply: Reply,
 }
 
-/// A result, and the successes of the casts with the next numbers. So a stream of casts needs no answer for each.
+/// One result, plus the number of following casts that succeeded. A stream of casts therefore doesn't need a result for
+/// each cast.
 #[derive(Serialize, Deserialize)]
 pub(super) struct EndedRange {
     pub(super) first: Ended,

@@ -1,11 +1,11 @@
-//! Carries casts to other nodes, and keeps each until it has ended there.
+//! A *link* carries casts to another node, and keeps each cast until that node reports its result.
 //!
 //! ```text
 //!  Outbox ─ Offer ───▶ mailboxes, or refused for now        one of each request at a time, so casts that wait
 //!         ─ Collect ─▶ the messages that have ended         for a slow actor take no room on the data lane
 //! ```
 //!
-//! Both requests can be repeated, so the end of a session loses no cast and doubles none.
+//! Both requests can be retried, so a closed session neither loses nor duplicates a cast.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -36,14 +36,15 @@ use crate::overload::queue_budget::{Entry, QueueBudget};
 use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
 use crate::{codec, task};
 
-/// Deadline of one request. It is long, because a batch can be large and a silent session ends by itself.
+/// Timeout for one request. It is long, because a batch can be large, and a silent session is closed automatically
+/// anyway.
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
-/// Pause before a failed request is repeated.
+/// Delay before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// Rate at which refused messages are offered again.
+/// Rate at which rejected messages are offered again.
 const REFUSED_BYTES_PER_MS: usize = 16 << 10;
 
-/// This node's links. One begins with the first cast to a member, and ends when that is lost.
+/// This node's links. A link opens with the first cast to a member, and closes when that member is lost.
 pub(super) struct Links {
     transport: Transport,
     clock: Clock,
@@ -149,7 +150,7 @@ impl Links {
             .for_each(|link| link.close(DropReason::SenderStopped));
     }
 
-    /// Returns the link for a cast. `None`: the node lacks [`Feature::Supervision`], or does not serve.
+    /// Returns the link for a cast. Returns `None` if the node doesn't have [`Feature::Supervision`], or doesn't serve.
     pub(super) fn for_cast(&self, node: &NodeBoot) -> Option<Arc<Link>> {
         let open = |link: &Option<Arc<Link>>| link.clone().filter(|link| link.outbox.lock().is_some());
         if let Some(link) = open(&self.members.read().get(node)?.link) {
@@ -161,7 +162,7 @@ impl Links {
         link.clone()
     }
 
-    /// Accepts the cast that `take` returns, if the link is open and has room. The link is locked meanwhile.
+    /// Accepts the cast that `take` returns, if the link is open and has capacity. `take` runs under the link's lock.
     #[inline]
     pub(super) fn send_directly(
         &self,
@@ -203,7 +204,7 @@ impl Links {
             .any(|link| link.with_outbox(|outbox| outbox.next_due()).flatten().is_some())
     }
 
-    /// Returns whether a message has not ended yet.
+    /// Returns whether any message is still waiting for its result.
     pub(super) fn has_unfinished(&self) -> bool {
         let members = self.members.read();
         let mut links = members.values().filter_map(|member| member.link.as_ref());
@@ -229,13 +230,13 @@ impl Links {
 
 impl Drop for Links {
     fn drop(&mut self) {
-        // A node that was killed has not ended their tasks.
+        // If the node was killed, the links' tasks are still running.
         self.handle_stopped();
     }
 }
 
 impl Link {
-    /// Accepts a message, or ends it before it returns.
+    /// Accepts a message, or else calls `on_end` before returning.
     pub(super) fn send(&self, actor: u64, parcel: Parcel, entry: Entry, on_end: OnEnd) {
         let bytes = parcel.body.len();
         let is_cast = parcel.is_cast;
@@ -264,7 +265,7 @@ impl Link {
         self.close(DropReason::NodeLost);
     }
 
-    /// Offers batches, until the link has to end.
+    /// Offers batches until the link has to close.
     async fn offer(&self) -> Option<()> {
         for round in 1.. {
             let batch = self.wait_for_batch().await?;
@@ -281,7 +282,7 @@ impl Link {
     async fn wait_for_batch(&self) -> Option<Vec<u64>> {
         loop {
             if !self.is_member.load(Ordering::Relaxed) {
-                // The collection ends the link.
+                // Leave it to `collect` to close the link.
                 return std::future::pending().await;
             }
             let batch = self.with_outbox(|outbox| outbox.next_batch(self.clock.now()))?;
@@ -315,7 +316,7 @@ impl Link {
         }
     }
 
-    /// Ends the messages that have ended on the other node, until the link has to end.
+    /// Collects the results from the other node and completes their messages, until the link has to close.
     async fn collect(&self) -> Option<()> {
         for round in 1.. {
             while self.with_outbox(|outbox| outbox.is_empty())? {
@@ -364,7 +365,7 @@ impl Link {
         codec::pack(&LinkRequest { link: self.number, round, step })
     }
 
-    /// Sends a request at once, and returns the wait for its answer.
+    /// Sends a request immediately, and returns a future for the response.
     fn request<T: DeserializeOwned>(&self, frame: &[u8]) -> impl Future<Output = Result<T, LaneError>> {
         let encode = |buffer: &mut BytesMut| {
             ActorHeader { boot: self.to.boot, actor: LINK_ACTOR, message: MessageId(0) }.encode(buffer);
@@ -378,7 +379,7 @@ impl Link {
         }
     }
 
-    /// Waits before a request is repeated. `None`: it must not be repeated.
+    /// Waits before a request is retried. Returns `None` if it must not be retried.
     async fn pause(&self, begun: Instant) -> Option<()> {
         self.check_member()?;
         tokio::time::sleep(RETRY_PAUSE).await;
@@ -411,7 +412,8 @@ impl Link {
     }
 }
 
-/// Returns the further pause of the lines whose messages were refused. Each offer carries their bodies again.
+/// Returns an extra delay before rejected messages are offered again. It grows with their size, because each offer
+/// carries their bodies again.
 fn pause_for(outbox: &Outbox<Pending>, refused: &[u64]) -> Duration {
     let bytes: usize = refused.iter().filter_map(|number| outbox.message(*number)).map(|it| it.bytes).sum();
     Duration::from_millis((bytes / REFUSED_BYTES_PER_MS) as u64)
@@ -423,7 +425,8 @@ fn offers<'a>(outbox: &'a Outbox<Pending>, batch: &[u64], is_repeated: bool) -> 
     for &number in batch {
         let Some(Outgoing { actor, item, .. }) = outbox.message(number) else { continue };
         let (message, body, deadline) = item.content();
-        // Later calls may have gone directly since the first try, so a repeated call must not begin.
+        // Let a retried call expire instead of running. Since the first attempt, later calls may have bypassed the link
+        // and overtaken it.
         let within =
             deadline.map(|at| if is_repeated { Duration::ZERO } else { at.saturating_duration_since(now) });
         offers.push(Offered { number, actor: *actor, message: message.0, body, within });

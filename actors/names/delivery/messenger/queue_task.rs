@@ -13,12 +13,12 @@ use super::{Messenger, MessengerParts};
 use crate::names::delivery::queue::{CloseReason, InFlight, NameQueue};
 use crate::names::registry::table::NameWatch;
 
-/// The next instance receives nothing for this long if messages to the last one may still return. Messages from a node
-/// that is no longer a member don't count.
+/// Maximum time for which the next instance receives nothing while messages to the previous instance may still be
+/// returned. Messages at a node that is no longer a member don't count.
 const ORDER_WAIT_MAX: Duration = Duration::from_millis(100);
-/// The same for casts. It is longer, because no sender repeats a cast that was overtaken.
+/// The same limit for casts. It is longer, because no sender retries a cast that was overtaken.
 pub(super) const CASTS_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Pauses between messages to an instance that has rejected one.
+/// Delays between messages to an instance that has rejected one.
 const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(320));
 /// Interval at which a queue checks its holder's pauses and the record of its set, which send no notification.
 const CHECK_EVERY: Duration = Duration::from_millis(250);

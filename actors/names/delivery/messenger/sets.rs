@@ -1,4 +1,5 @@
-//! Leads each message for a set of shards to the queue of one shard, where it is like any message to a name.
+//! Routes each message for a set of shards to the queue of one shard. From there on, it is treated like any message to
+//! a name.
 //!
 //! ```text
 //!  another count is wanted ─▶ the queues send nothing ─▶ all sent messages have ended or returned ─▶ regroup into new queues
@@ -33,7 +34,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// This node's queues for all sets to which it has sent a message.
 #[derive(Default)]
 pub(super) struct Sets {
-    /// Lock it before the table.
+    /// Lock order: this lock first, then the name table.
     queues: RwLock<SortedMap<Name, SetQueues>>,
     declared: Mutex<Vec<Name>>,
     last_number: AtomicU64,
@@ -53,7 +54,7 @@ impl Sets {
         ShardChoice { target, number: self.last_number.fetch_add(1, Ordering::Relaxed) }
     }
 
-    /// Lends the queue of a shard, which may be outdated.
+    /// Calls a function with a shard's queue. The queue may be outdated.
     #[inline]
     pub(super) fn with_queue<T>(
         &self,
@@ -86,7 +87,7 @@ impl SetQueues {
     fn queue_for(&self, target: Target) -> Option<&Arc<NameQueue>> {
         let count = self.by_index.len() as u32;
         let index = target.index(Layout { count, ..self.layout });
-        // Queues that will never send can keep any message until it is regrouped.
+        // Queues that will never send only park messages until they are regrouped, so any of them can take any message.
         let only_keeps = self.is_held || self.layout.count == 0;
         self.by_index.get(if only_keeps { index % count } else { index } as usize)
     }
@@ -104,7 +105,7 @@ impl Messenger {
         let is_known = sets.queues.read().contains_key(set);
         if !is_known {
             let layout = self.wanted_layout(set)?;
-            // The queues of a removed set end when they next follow its record.
+            // Clean up: the queues of a removed set are closed when they next read its record.
             let others: Vec<Name> = sets.queues.read().keys().cloned().collect();
             others.iter().for_each(|other| self.follow_record(other));
             sets.queues.write().entry(set.clone()).or_insert_with(|| SetQueues::new(set, layout));
@@ -120,7 +121,8 @@ impl Messenger {
         if let Some(record) = table.set_record(set)
             && (record.wanted == 0 || record.is_resizing())
         {
-            // A pause has no end in sight, and a resize waits for the shard that calls.
+            // Fail calls instead of queueing them if the set is paused, which may last indefinitely. During a resize,
+            // fail the calls from the set's own shards, because the resize waits for those shards.
             let calls = queue.take_calls(|call| record.wanted == 0 || call.is_from_own_set);
             calls.into_iter().for_each(NameMessage::reply_timeout);
         }
@@ -139,7 +141,8 @@ impl Messenger {
         });
     }
 
-    /// The count is 0 while the set is paused or may still come. `None`: there is no such set.
+    /// Returns the layout that the set should have. Its count is 0 while the set is paused or may still be created.
+    /// Returns `None` if there is no such set.
     fn wanted_layout(&self, set: &Name) -> Option<Layout> {
         let table = &self.shared.table;
         let stored = || table.set_record(set).map(|record| record.wanted_layout());
@@ -149,7 +152,7 @@ impl Messenger {
 
         let is_uninformed = table.awaits_copy() || table.position(directory_of(set)) == LogPosition::ZERO;
         let is_declared = self.shared.sets.declared.lock().contains(set);
-        // Otherwise the record may have arrived just now.
+        // Read the record again, because it may have just arrived.
         if is_uninformed || is_declared { Some(Layout::default()) } else { stored() }
     }
 
@@ -175,7 +178,8 @@ impl Messenger {
         task::spawn_on(&self.shared.runtime, self.clone().regroup_after_returns(set.clone()));
     }
 
-    /// Waits for the former instances, and then for as long as messages keep returning from their nodes.
+    /// Regroups the messages once the previous instances have stopped, and messages are no longer being returned from
+    /// their nodes.
     async fn regroup_after_returns(self, set: Name) {
         let mut in_flight = usize::MAX;
         let mut progressed_at = Instant::now();
@@ -217,7 +221,8 @@ impl Messenger {
     }
 }
 
-/// Returns whether a shard of this set waits for the present task. A resize can't complete before that has ended.
+/// Returns whether a shard of this set is waiting for the current task. A resize can't complete before that shard's
+/// handler has finished.
 pub fn is_called_by_set(set: &Name) -> bool {
     let callers = call_chain::current();
     if callers.is_empty() {

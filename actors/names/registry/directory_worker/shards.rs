@@ -74,7 +74,7 @@ impl Primary {
         match step {
             Step::Log(change) => self.commit_all(&[change], false),
             Step::Add(name) => {
-                // A full directory gets the shard at a later order.
+                // If the directory is full, the shard is added by a later order.
                 let changes = self.directory.validate_keep_running(&name, &record.spec, &Bytes::new(), from);
                 self.commit_all(&changes.unwrap_or_default(), false)
             }
@@ -85,7 +85,7 @@ impl Primary {
         }
     }
 
-    /// Refuses the termination of a shard, whose keys would have no owner.
+    /// Rejects the termination of a single shard, because its keys would be left without an owner.
     pub(super) fn check_not_shard(&self, name: &Name) -> Result<(), CallError> {
         match shards::set_of(name) {
             Some((set, _)) if Record::read(&self.directory, &set).is_some() => {

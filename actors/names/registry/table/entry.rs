@@ -115,9 +115,11 @@ impl NameEntry {
         }
     }
 
-    /// A child that does not run keeps the node of its former entry. A drain of that node waits for it.
+    /// A child that is not running remembers the node of its previous entry, because a drain of that node waits for the
+    /// child.
     pub(super) fn keep_last_node(&mut self, former: &Self) {
         if let EntryOwner::Child { peer, child } = &mut self.owner
+            // Only a child without a holder inherits the node.
             && child.status.holder().is_none()
             && let EntryOwner::Child { peer: Some(last), .. } = &former.owner
         {
@@ -125,7 +127,7 @@ impl NameEntry {
         }
     }
 
-    /// Node of the present holder, which answers as long as that node is a member.
+    /// The node of the current holder. The holder can respond as long as that node is a member.
     pub fn holder_node(&self) -> Option<&NodeBoot> {
         match &self.owner {
             EntryOwner::Plain { peer, .. } => Some(&peer.node),
@@ -133,7 +135,7 @@ impl NameEntry {
         }
     }
 
-    /// Returns the holder if it can answer. A holder on a node that is no longer a member never can.
+    /// Returns the holder if it can respond. A holder on a node that is no longer a member never can.
     #[inline]
     pub(super) fn reachable_holder(&self) -> Option<ActorAddress> {
         if !self.serves() {
@@ -165,7 +167,7 @@ impl NameEntry {
         peer.is_some_and(|peer| peer.serves.load(Ordering::Acquire))
     }
 
-    /// The name of an actor ends with its node. The name of a child stays until the child has ended for good.
+    /// A hosted actor's name disappears with its node. A child's name stays until the child is permanently terminated.
     pub(super) fn is_visible(&self) -> bool {
         if self.child().is_some() { !self.is_guard() } else { self.serves() }
     }
@@ -191,7 +193,7 @@ impl NameEntry {
         self.extras.get_or_init(Box::default).queue.get_or_init(|| Arc::new(NameQueue::new(name.clone())))
     }
 
-    /// The same, if this node has sent one.
+    /// The queue, if this node has sent a message to the name.
     pub(super) fn used_queue(&self) -> Option<&Arc<NameQueue>> {
         self.extras.get()?.queue.get()
     }
@@ -201,7 +203,7 @@ impl NameEntry {
         self.extras.into_inner()?.queue.into_inner()
     }
 
-    /// Continues with the queue of the former entry.
+    /// Takes over the queue of the previous entry.
     pub(super) fn set_queue(&self, queue: Arc<NameQueue>) {
         drop(self.extras.get_or_init(Box::default).queue.set(queue));
     }

@@ -34,8 +34,8 @@ impl NameTable {
         }
     }
 
-    /// Returns whether the table may lack children and metadata that the arbiter has kept. Meanwhile the node is not ready, no
-    /// child starts, and no name counts as free.
+    /// Returns whether the table may be missing children and metadata that the arbiter has kept. While that is so, the
+    /// node is not ready, no child starts, and no name counts as free.
     pub fn awaits_copy(&self) -> bool {
         if self.shared.is_restored.load(Ordering::Relaxed) {
             return false;
@@ -44,7 +44,7 @@ impl NameTable {
             return true;
         }
 
-        // From now on a directory that loses its replicas holds up only its own names.
+        // From now on, a directory that loses its replicas blocks only its own names.
         let expects_copy = self.shared.shards.iter().all(|shard| shard.inner.read().expects_copy);
         self.shared.is_restored.store(expects_copy, Ordering::Relaxed);
         false
@@ -55,7 +55,7 @@ impl NameTable {
         self.read(directory, |shard| shard.awaits_copy(shard.is_unfilled())) == Some(true)
     }
 
-    /// Returns the same for a state that differs from the table: that of a primary, or of a backup.
+    /// Like `directory_awaits_copy`, for a state that differs from the table: a primary's state, or a backup's.
     pub(crate) fn state_awaits_copy(&self, id: PartitionId, directory: &Directory) -> bool {
         let is_unfilled = directory.last_number().0 == 0 || directory.has_meta_under(MARK_PREFIX);
         self.read(id, |shard| shard.awaits_copy(is_unfilled)) == Some(true)
@@ -71,8 +71,8 @@ impl NameTable {
         }
     }
 
-    /// The primary has logged a part of the copy, up to the number `last`. From there on the directory's mark says that it
-    /// awaits the copy.
+    /// Records that the primary has logged a part of the copy, up to the number `last`. From there on, the directory's
+    /// own mark shows that it awaits the copy.
     pub(crate) fn handle_part_logged(&self, directory: PartitionId, last: FencingToken) {
         let Some(shard) = self.shard(directory) else { return };
         let mut shard = shard.inner.write();

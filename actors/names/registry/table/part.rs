@@ -19,7 +19,7 @@ use tumen_core::partitions::identity::LogPosition;
 
 use super::{NameEntry, NameTable, ShardState, Step, Steps};
 
-/// Approximate limit in bytes for the steps of one answer, and for its entries.
+/// Approximate limit in bytes for the steps in one response, and for its entries.
 const PART_LEN: usize = 384 << 10;
 /// A longer step is not sent. The receiver gets the directory from the start, in parts.
 const STEP_LEN_MAX: usize = 4 << 20;
@@ -81,7 +81,7 @@ impl NameTable {
 }
 
 impl ShardState {
-    /// Returns the steps after a position, as many as fit. The flag says whether these are all. `None`: they are no
+    /// Returns as many steps after a position as fit, and whether these are all. Returns `None` if the steps are no
     /// longer kept, or one is too long.
     fn steps_after(&self, have: LogPosition) -> Option<(Steps, bool)> {
         if have == self.position {

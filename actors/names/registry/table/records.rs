@@ -16,12 +16,12 @@ use super::NameTable;
 /// Number of successive renames that are followed.
 const RENAMES_MAX: usize = 16;
 
-/// The used parts of the limits of the fullest directories, from 0 to 1.
+/// The utilisation of the fullest directories, from 0 to 1.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct UsedRatios {
-    /// That of names.
+    /// Utilisation of the limit on names.
     pub names: f64,
-    /// That of metadata keys.
+    /// Utilisation of the limit on metadata keys.
     pub meta: f64,
 }
 
@@ -110,7 +110,7 @@ impl NameTable {
     }
 }
 
-/// Listeners receive the fencing token in place of the claim's number.
+/// Returns the event with the claim's number replaced by the fencing token, which is what listeners expect.
 pub(super) fn with_token(fences: &Fences, event: &DirectoryEvent) -> DirectoryEvent {
     let mut event = event.clone();
     let (DirectoryEvent::Registered { number, .. }

@@ -9,7 +9,7 @@ use super::{NameEntry, NameTable, ShardState};
 use crate::names::children::child::actor_name;
 use crate::names::delivery::queue::NameQueue;
 
-/// An instance that can answer, with the number of its claim.
+/// An instance that can respond, with the number of its claim.
 type Instance = (FencingToken, ActorAddress);
 
 impl NameTable {
@@ -26,7 +26,8 @@ impl NameTable {
         self.read(directory_of(&queue.name), |shard| self.instance_of(shard.entry_for(queue)?))?
     }
 
-    /// Lends the running child of a name, and its queue. A shard brings its own. The table is locked meanwhile.
+    /// Calls a function with a name's running child and its queue, under the table's lock. For a shard, the caller
+    /// supplies the queue.
     #[inline]
     pub(crate) fn with_running_child<T>(
         &self,

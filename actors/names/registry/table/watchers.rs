@@ -11,10 +11,10 @@ use tumen_core::names::{FencingToken, Name, Reason};
 
 use crate::watch;
 
-/// The end of a claim or of an instance.
+/// The exit of an instance, or the removal of a claim.
 #[derive(Clone)]
 pub(crate) struct End {
-    /// Its place among the ends since the name is watched, from 1.
+    /// The position among the exits since the name has been watched, starting at 1.
     pub(crate) nth: u64,
     pub(crate) number: FencingToken,
     pub(crate) reason: Reason,
@@ -24,7 +24,7 @@ pub(crate) struct End {
 #[derive(Default)]
 struct Ends {
     last: Option<End>,
-    /// The last one without a restart.
+    /// The last exit that was not followed by a restart.
     last_exit: Option<End>,
     /// The number of the last instance that has run.
     last_run: Option<FencingToken>,
@@ -62,7 +62,7 @@ impl Watchers {
         NameWatch { watchers: self.clone(), name: name.clone(), ends, of_all: self.0.of_all.subscribe() }
     }
 
-    /// Something about this name has changed, with or without an event.
+    /// Wakes the watchers of this name. Call it after any change, with or without an event.
     pub(super) fn wake(&self, name: &Name) {
         if let Some(watched) = self.0.by_name.get(name) {
             watched.ends.send_modify(|_| {});
@@ -107,12 +107,12 @@ impl NameWatch {
         }
     }
 
-    /// Returns why a claim with at least this number has ended for good.
+    /// Returns why a claim with at least this number was permanently removed.
     pub(crate) fn exit_reason(&self, since: Option<FencingToken>) -> Option<Reason> {
         self.ends.borrow().last_exit.clone().filter(|end| Some(end.number) >= since).map(|end| end.reason)
     }
 
-    /// Returns whether an instance with at least this number has run, and has ended.
+    /// Returns whether an instance with at least this number has run and exited.
     pub(crate) fn has_run(&self, since: Option<FencingToken>) -> bool {
         self.ends.borrow().last_run.is_some_and(|number| Some(number) >= since)
     }
@@ -121,7 +121,7 @@ impl NameWatch {
         self.ends.borrow().last.as_ref().map_or(0, |last| last.nth)
     }
 
-    /// Returns the last end after the first `count` ones. One without a restart comes first.
+    /// Returns the latest exit after the first `count` exits. An exit without a restart takes precedence.
     pub(crate) fn end_after(&self, count: u64) -> Option<End> {
         let ends = self.ends.borrow();
         ends.last_exit.iter().chain(&ends.last).find(|end| end.nth > count).cloned()

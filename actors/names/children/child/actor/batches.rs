@@ -1,4 +1,4 @@
-//! Runs the handlers of the messages that have waited for a child, and replies only while its node has a lease.
+//! Runs the handlers for a child's queued messages, and replies only while the node has a lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,8 @@ use crate::names::delivery::mailbox;
 use crate::names::delivery::messenger::CastBatch;
 use crate::supervision::Interrupted;
 
-/// Lets one reading of the clock end a handler and admit the next.
+/// Caches a lease check, so that one clock reading serves both the previous handler's reply and the next handler's
+/// admission.
 #[derive(Default)]
 pub(super) struct Lease {
     /// True if the lease was valid, and the child has neither waited nor run the application's code since.
@@ -44,7 +45,7 @@ impl Lease {
     }
 }
 
-/// The messages behind the one that is handled.
+/// The messages that are queued behind the current one.
 #[derive(Clone, Copy)]
 struct Later<'a> {
     in_batch: &'a [Arrival],
@@ -65,7 +66,8 @@ impl Later<'_> {
 }
 
 impl ChildActor {
-    /// Handles messages until the instance has to end. The others are dropped, which returns them to their senders.
+    /// Handles messages until the instance has to stop. The remaining messages are dropped, which returns them to their
+    /// senders.
     pub(super) async fn handle_batch(
         &self,
         myself: &ActorRef<ChildMsg>,
@@ -112,7 +114,7 @@ impl ChildActor {
         Ok(Next::Continue)
     }
 
-    /// Handles casts that follow each other.
+    /// Handles a batch of consecutive casts.
     async fn handle_casts(
         &self,
         myself: &ActorRef<ChildMsg>,
@@ -131,7 +133,8 @@ impl ChildActor {
             if !self.may_begin(state) {
                 break;
             }
-            // A cast that has begun gives up its body, so it could not return from a child that has not started.
+            // Don't begin the cast before the child has started. Beginning a cast consumes its body, so it could no
+            // longer be returned to its sender.
             if state.deferred.is_some() {
                 state.returns_messages = self.control.is_stopping();
                 continue;
@@ -173,7 +176,8 @@ impl ChildActor {
         Ok(Next::Continue)
     }
 
-    /// A cast has taken this long. `work` adds up the casts that wait, for the admission of calls.
+    /// Records that a cast took `took`. `work` sums the expected duration of the waiting casts, which is used to admit
+    /// calls.
     #[inline]
     fn measure_cast(
         &self,
@@ -182,7 +186,8 @@ impl ChildActor {
         took: Duration,
         work: impl FnOnce(&CastPace) -> Duration,
     ) {
-        // The last sum has counted this method's casts as slow, and would refuse calls after they have all ended.
+        // Recompute the sum if this method has become fast. The previous sum counted its casts as slow, and would still
+        // shed calls after they have all finished.
         let has_turned_quick = took < SLOW_FROM && !state.cast_pace.cost(message).is_zero();
         if state.cast_pace.handle_ended(message, took) || has_turned_quick {
             self.control.watched.backlog().record_waiting_casts(took, work(&state.cast_pace));
@@ -248,15 +253,16 @@ impl ChildActor {
         Ok(())
     }
 
-    /// Returns whether the next message may be handled. Once one has returned to its sender, no later one may overtake it.
+    /// Returns whether the next message may be handled. Once a message was returned to its sender, no later message may
+    /// overtake it.
     #[inline]
     fn may_begin(&self, state: &mut ChildState) -> bool {
         state.returns_messages |= !self.control.may_begin_handler();
         !state.returns_messages
     }
 
-    /// Runs a start that has waited for a restore. Before that, a cast waits until a handler may begin: it is never refused,
-    /// because its sender would not learn of it.
+    /// Runs a start that was deferred for a restore. Before that, a cast waits until a handler may run. A cast is never
+    /// rejected here, because its sender would not find out.
     async fn prepare(
         &self,
         myself: &ActorRef<ChildMsg>,
@@ -271,7 +277,7 @@ impl ChildActor {
                     () = mailbox::wait_until_allowed(&self.lease_guard) => {}
                 }
             }
-            // The lease may end during a start.
+            // The lease may expire during a start.
             if !self.start_if_deferred(myself, state).await? {
                 return Ok(());
             }

@@ -17,7 +17,7 @@ use crate::tasks::News;
 const REPORT_DELAY_AFTER: Duration = Duration::from_secs(3);
 
 impl ChildActor {
-    /// Handles the next message of the tasks. Returns the end that a task or a linked actor has caused.
+    /// Handles the next message from the tasks. Returns an exit if a task or a linked actor has caused one.
     pub(super) async fn serve_tasks(
         &self,
         state: &mut ChildState,
@@ -48,7 +48,7 @@ impl ChildActor {
         }
     }
 
-    /// Handles the messages of the tasks until these have finished. Returns the end that a handler has requested.
+    /// Handles messages from the tasks until the tasks have finished. Returns an exit if a handler has requested one.
     pub(super) async fn finish_tasks(
         &self,
         state: &mut ChildState,
@@ -68,7 +68,7 @@ impl ChildActor {
             if let Some(exit) = self.serve_tasks(state).await? {
                 return Ok(Some(exit));
             }
-            // A handler that sends to itself would otherwise keep the thread.
+            // Yield, because a handler that sends messages to itself would otherwise never release the thread.
             tokio::task::coop::consume_budget().await;
         }
     }
