@@ -28,8 +28,8 @@ use crate::clock::Clock;
 use crate::task;
 use crate::watch;
 
-/// Time that the supervisor gives a killed child to end. Only a child that blocks its thread takes longer, and is
-/// abandoned.
+/// Time that the supervisor gives a killed child to exit. Only a child that blocks its thread takes longer, and such a
+/// child is abandoned.
 const KILLED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Starts a child under the given supervisor with `Actor::spawn_linked`, and returns once it runs.
@@ -91,7 +91,7 @@ pub enum StartError {
     Spawn(String),
 }
 
-/// End of a supervisor.
+/// How a supervisor has exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SupervisorExit {
     /// It was stopped on request.
@@ -148,15 +148,15 @@ impl NodeSupervisor {
         }
     }
 
-    /// Stops all children in reverse order, within the spec's `stop_within`, and returns how the supervisor ended. A second
-    /// call has no further effect.
+    /// Stops all children in reverse order, within the spec's `stop_within`, and returns how the supervisor exited. A
+    /// second call has no further effect.
     pub async fn stop(&self) -> SupervisorExit {
-        // If the supervisor has ended already, `ended` has the result.
+        // If the supervisor has already exited, `ended` has the result.
         drop(self.actor.cast(NodeSupervisorMsg::Stop { within: self.stop_within }));
         self.ended().await
     }
 
-    /// Waits until the supervisor ends, for whatever reason.
+    /// Waits until the supervisor exits, for whatever reason.
     pub async fn ended(&self) -> SupervisorExit {
         let mut ended = self.ended.clone();
         let result = match ended.wait_for(Option::is_some).await {
@@ -205,7 +205,7 @@ impl SupervisorSpec {
 
 /// Message to a supervisor.
 pub enum NodeSupervisorMsg {
-    /// Stop all children, and end.
+    /// Stop all children, and exit.
     Stop {
         /// Time until the remaining children are killed.
         within: Duration,
@@ -217,7 +217,7 @@ pub enum NodeSupervisorMsg {
     },
     /// Return each child's name, and its actor id if it runs.
     Children {
-        /// Channel for the answer.
+        /// Channel for the response.
         reply: oneshot::Sender<Vec<(String, Option<ActorId>)>>,
     },
 }
@@ -363,7 +363,7 @@ impl NodeSupervisorState {
                 let clock = self.spec.clock;
                 let timer = task::spawn(async move {
                     tokio::time::sleep(clock.until(at)).await;
-                    // If the supervisor has ended, nothing needs to start.
+                    // If the supervisor has exited, nothing needs to start.
                     drop(myself.cast(NodeSupervisorMsg::StartPending { directive }));
                 });
                 self.restart_timer = Some(timer.abort_handle());
@@ -445,7 +445,7 @@ impl NodeSupervisorState {
 }
 
 async fn stop_and_wait(cell: &ActorCell) {
-    // An actor that has already ended accepts no stop message.
+    // An actor that has already exited accepts no stop message.
     if cell.stop_and_wait(None, None).await.is_err() {
         cell.wait(None).await.unwrap_or_default();
     }

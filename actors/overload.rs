@@ -6,7 +6,7 @@
 //! | `capacity` | the writes of a node whose disk or memory is nearly full |
 //! | `backlog` | the calls that wait for one actor |
 //! | `limits` | the handlers that run under a concurrency limit |
-//! | `threads` | the handlers that compute while the threads are full |
+//! | `threads` | the CPU-bound handlers, while the threads are saturated |
 //! | `gate` | lets one handler wait for its permit and its thread |
 
 pub(crate) mod backlog;

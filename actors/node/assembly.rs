@@ -72,7 +72,8 @@ pub(super) async fn start(settings: Settings, kinds: Kinds) -> Result<Arc<Opaque
 
 /// Opens the store that has the node's boot number and its votes.
 fn open_store(settings: &Settings, has_arbiter: bool) -> Result<Store, StartError> {
-    // A node that starts with others can recover damaged votes from them. A node that founds a cluster alone cannot.
+    // A node that starts together with others can recover damaged votes from them. A node that bootstraps a cluster
+    // alone cannot.
     let expects_other_nodes = !settings.may_found || settings.bootstrap_expect > 1 || has_arbiter;
     let if_damaged =
         if expects_other_nodes { DamagedStorePolicy::StartEmpty } else { DamagedStorePolicy::Refuse };

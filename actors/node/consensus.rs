@@ -1,6 +1,6 @@
 //! Runs this node's part in Raft.
 //!
-//! The way of a request to the leader:
+//! A request to the leader goes through these steps:
 //!
 //! 1. `leader_requests` sends the request to the leader, or handles it if this node leads.
 //! 2. `raft_node` commits the command through openraft.

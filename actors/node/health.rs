@@ -1,6 +1,6 @@
 //! Collects the facts that only some nodes can observe, so that every node can assess the cluster's health.
 //!
-//! The way of a problem, such as a stuck actor:
+//! A problem, such as a stuck actor, is reported in these steps:
 //!
 //! 1. The file for that sort of problem, here `actor_reports`, checks this node at intervals.
 //! 2. `retained_report` publishes the finding on a topic that retains each node's last report.

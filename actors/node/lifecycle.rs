@@ -1,5 +1,5 @@
-//! The node's actors and background tasks, and its end: gracefully on request ([`super::stopping`]), or immediately after a
-//! permanent failure.
+//! Owns the node's actors and background tasks, and shuts them down: gracefully on request ([`super::stopping`]), or
+//! immediately after a permanent failure.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -43,7 +43,7 @@ pub enum StartError {
     },
 }
 
-/// A node's actors and background tasks, and whether and why they end.
+/// A node's actors and background tasks, and whether and why they are stopping.
 pub(crate) struct Lifecycle {
     id: NodeBoot,
     worker_table: WorkerTable,
@@ -51,18 +51,18 @@ pub(crate) struct Lifecycle {
     pub(crate) stop_within: Duration,
     /// Time for which the node keeps its place after a graceful stop.
     pub(crate) rejoin_grace: Duration,
-    /// What the end of this node does to its partitions, as its stop last saw it.
+    /// How this node's exit affects its partitions, as last assessed during the shutdown.
     pub(crate) exit: Mutex<Exit>,
     supervisor: OnceLock<NodeSupervisor>,
     /// The application's runtime. Background tasks run there, even if a control thread starts them.
     runtime: Handle,
     tasks: TaskTracker,
-    /// Ends the background tasks.
+    /// Cancels the background tasks.
     tasks_end: CancellationToken,
     stop_begun: AtomicBool,
     /// Why this node cannot continue, if it cannot.
     failure: OnceLock<String>,
-    /// True if this node ends because its stores went back in time. It must be started again.
+    /// True if this node is shutting down because its stores went back in time. It must be restarted.
     needs_restart: AtomicBool,
 }
 
@@ -95,7 +95,7 @@ impl Lifecycle {
         drop(self.supervisor.set(supervisor));
     }
 
-    /// Runs a task that ends by itself. The node waits for it when it stops.
+    /// Runs a task that finishes on its own. The node waits for the task when it stops.
     pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
         self.tasks.spawn_on(work.boxed(), &self.runtime)
     }
@@ -105,7 +105,7 @@ impl Lifecycle {
         self.spawn_on_until_stopping(&self.runtime, work.boxed());
     }
 
-    /// Does the same on another runtime.
+    /// Like `spawn_until_stopping`, on another runtime.
     pub(crate) fn spawn_on_until_stopping(&self, runtime: &Handle, work: BoxFuture<'static, ()>) {
         self.tasks.spawn_on(self.tasks_end.clone().run_until_cancelled_owned(work), runtime);
     }
@@ -120,8 +120,8 @@ impl Lifecycle {
         self.stop_begun.load(Ordering::SeqCst)
     }
 
-    /// Ends this node because of a permanent failure. Its actors end, and callers that wait for the node's end receive the
-    /// reason. Other nodes take over after its lease has expired.
+    /// Shuts this node down because of a permanent failure. Its actors stop, and callers that are waiting for the node
+    /// to exit receive the reason. Other nodes take over once its lease has expired.
     pub(crate) async fn fail(&self, why: String) {
         tracing::error!(node = %self.id, error = why, "node failed permanently, stopping");
         // Only the first reason is stored.
@@ -135,7 +135,8 @@ impl Lifecycle {
         self.worker_table.close_all();
     }
 
-    /// As [`Self::fail`], for a caller that the stop would end, or that must answer first: it runs on a separate task.
+    /// Like [`Self::fail`], but on a separate task. Use this if the shutdown would abort the caller, or the caller must
+    /// respond first.
     pub(crate) fn spawn_fail(self: &Arc<Self>, why: String) {
         let lifecycle = Arc::clone(self);
         task::spawn_on(&self.runtime, async move { lifecycle.fail(why).await });
@@ -147,7 +148,7 @@ impl Lifecycle {
         self.fail(why).await;
     }
 
-    /// Returns true if this node ended in order to be started again.
+    /// Returns true if this node has shut down in order to be restarted.
     pub(crate) fn needs_restart(&self) -> bool {
         self.needs_restart.load(Ordering::Acquire)
     }
@@ -157,7 +158,7 @@ impl Lifecycle {
         self.failure.get()
     }
 
-    /// Waits until the node's actors have ended, and returns how they did. `None`: they never started.
+    /// Waits until the node's actors have exited, and returns how they exited. Returns `None` if they never started.
     pub(crate) async fn actors_ended(&self) -> Option<SupervisorExit> {
         match self.supervisor.get() {
             Some(supervisor) => Some(supervisor.ended().await),
@@ -184,17 +185,17 @@ impl Lifecycle {
         }
     }
 
-    /// Ends the tasks that run until the node stops.
+    /// Cancels the tasks that run until the node stops.
     pub(crate) fn end_tasks(&self) {
         self.tasks_end.cancel();
     }
 
-    /// Returns true if the background tasks have to end.
+    /// Returns true if the background tasks were cancelled.
     pub(crate) fn is_ending_tasks(&self) -> bool {
         self.tasks_end.is_cancelled()
     }
 
-    /// Waits until all tasks have ended and no further one is expected.
+    /// Waits until all tasks have finished and no further task is expected.
     pub(crate) async fn tasks_ended(&self) {
         self.tasks.wait().await;
     }

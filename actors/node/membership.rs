@@ -1,6 +1,6 @@
 //! Joins this node to its cluster, and follows the other members.
 //!
-//! The way of a node that starts:
+//! A starting node goes through these steps:
 //!
 //! 1. `members_store` reads the members that the node knew before, and `announcement` describes the node to others.
 //! 2. `sessions` receives each new connection. `cluster_identity` compares the peer's cluster with this node's.

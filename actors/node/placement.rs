@@ -1,6 +1,6 @@
 //! Connects the placement of partitions to this node.
 //!
-//! The way of a partition that moves:
+//! A partition moves in these steps:
 //!
 //! 1. `placement_reports` tells the leader what this node can't run.
 //! 2. The coordinator drafts a snapshot. It reaches Raft and the other nodes through `environment`.

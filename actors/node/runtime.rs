@@ -64,8 +64,8 @@ use crate::topics::Exchange;
 use crate::transport::Transport;
 use crate::watch;
 
-/// Time for which [`Runtime::node_down`] keeps a node out of the view. It is longer than the suspicion period after a session's
-/// end, so a node that is really gone does not return.
+/// How long [`Runtime::node_down`] keeps a node out of the view. This is longer than the suspicion period after a
+/// session closes, so a node that is really gone does not return.
 pub const NODE_DOWN_FOR: Duration = Duration::from_secs(2);
 
 /// Maximum wait for the primary's preview.
@@ -199,7 +199,7 @@ impl Runtime {
         self.parts.runtime.replication.encoding()
     }
 
-    /// Returns the lease guard, which decides whether this node may answer.
+    /// Returns the lease guard, which decides whether this node may reply.
     #[inline]
     pub fn lease_guard(&self) -> &LeaseGuard {
         &self.parts.runtime.lease_guard
@@ -256,8 +256,9 @@ impl Runtime {
     }
 
     /// Continues the cluster from this node alone, as its next generation. `stopped` lists all members that cannot be
-    /// reached. If one of them still runs, both generations acknowledge writes until the two meet; then the writes of the
-    /// former generation are set aside. With `gives_up` the recovery proceeds even if another reachable node has newer data.
+    /// reached. If one of them is still running, both generations acknowledge writes until the two meet, and the
+    /// previous generation's writes are then quarantined. With `gives_up`, the recovery proceeds even if another
+    /// reachable node has newer data.
     ///
     /// # Errors
     /// See [`NotRecovered`].
@@ -275,7 +276,7 @@ impl Runtime {
         self.parts.view.lost_partitions.current()
     }
 
-    /// Subscribes to this node's contact with the cluster: whether it is cut off from the majority of the voters, and which
+    /// Subscribes to this node's connectivity: whether it is partitioned from the majority of the voters, and which
     /// nodes it reaches.
     pub fn connectivity(&self) -> watch::Receiver<Arc<Connectivity>> {
         self.parts.view.connectivity.subscribe()
@@ -287,7 +288,8 @@ impl Runtime {
         self.parts.view.lost_partitions.any()
     }
 
-    /// Returns a partition's state as its primary sees it. `None`: it has no primary, or the primary did not answer in time.
+    /// Returns a partition's state as its primary sees it. Returns `None` if there is no primary, or it did not respond
+    /// in time.
     pub fn partition_report(
         &self,
         partition: PartitionId,
@@ -304,7 +306,8 @@ impl Runtime {
         })
     }
 
-    /// Asks a partition's primary what would remain if its loss were accepted. `None`: it did not answer in time.
+    /// Returns what would remain of a partition if its loss were accepted, according to its primary. Returns `None` if
+    /// the primary did not respond in time.
     pub fn preview_loss<'a>(
         &'a self,
         primary: &'a NodeName,
@@ -366,7 +369,7 @@ impl Runtime {
         Box::pin(self.parts.configuration.write(key, ExpectedVersion::Anything, Some(value), within))
     }
 
-    /// Carries out an operator's order about a node, unless the key has changed meanwhile.
+    /// Carries out an operator's command for a node, unless the key has changed in the meantime.
     ///
     /// # Errors
     /// As [`Runtime::configure`].
@@ -394,8 +397,8 @@ impl Runtime {
         &self.parts.hub
     }
 
-    /// Waits until the node's actors have ended. Returns the reason if an actor failed repeatedly or consensus failed, and
-    /// `None` if the node was stopped.
+    /// Waits until the node's actors have exited. Returns the reason if an actor crashed repeatedly or consensus
+    /// failed, and `None` if the node was stopped.
     pub fn ended(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async move {
             let ended = self.parts.lifecycle.actors_ended().await?;
@@ -410,8 +413,8 @@ impl Runtime {
         })
     }
 
-    /// Returns true if the node ended in order to be started again. Its data directory was older than other nodes remember,
-    /// so it continues as a node that lost its data.
+    /// Returns true if the node has shut down in order to be restarted. Its data directory was older than other nodes
+    /// remember, so it continues as a node that has lost its data.
     pub fn needs_restart(&self) -> bool {
         self.parts.lifecycle.needs_restart()
     }
@@ -421,7 +424,8 @@ impl Runtime {
         self.lease_guard().overseer().crashes().process().is_some()
     }
 
-    /// Logs the application's code in which this node's last process ended. Call it once the overseer can name messages.
+    /// Logs the application code in which this node's previous process crashed. Call this once the watchdog knows the
+    /// names of messages.
     pub fn log_last_crash(&self) {
         crashes::log_last_crash(self.lease_guard().overseer());
     }
@@ -435,8 +439,9 @@ impl Runtime {
         self.parts.transport.add_seed(address);
     }
 
-    /// Stops waiting for unreachable members of this node's former cluster. The node then founds a new, empty cluster
-    /// without them, unless it meets a living cluster. Returns false, and changes nothing, if the node was not waiting.
+    /// Stops waiting for unreachable members of this node's previous cluster. The node then bootstraps a new, empty
+    /// cluster without them, unless it meets a living cluster. Returns false, and changes nothing, if the node was not
+    /// waiting.
     pub fn found_without_missing(&self) -> bool {
         let waited_for_arbiter =
             self.parts.arbitration.as_ref().is_some_and(|it| arbitration::order_founding(&self.parts, it));
@@ -448,8 +453,8 @@ impl Runtime {
         self.parts.admission.rival()
     }
 
-    /// Leaves this node's cluster, sets its data on disk aside, and joins the other cluster of the same name that it met.
-    /// Returns false, and changes nothing, if it met none.
+    /// Leaves this node's cluster, quarantines its data on disk, and joins the other cluster with the same name that it
+    /// has met. Returns false, and changes nothing, if it has met none.
     pub fn join_rival(&self) -> bool {
         recovering::join_rival(&self.parts)
     }
@@ -463,8 +468,8 @@ impl Runtime {
         self.parts.members.set_seeds(Seeds { fixed: seeds, ..former });
     }
 
-    /// Treats a node as gone: ends its session and removes it from this node's view. After [`NODE_DOWN_FOR`], or after
-    /// [`Self::node_up`], gossip about the node counts again, so a living node returns by itself.
+    /// Treats a node as gone: closes its session and removes it from this node's view. After [`NODE_DOWN_FOR`], or
+    /// after [`Self::node_up`], gossip about the node counts again, so a living node returns automatically.
     pub fn node_down(&self, node: &NodeName) {
         if *node == self.parts.id.node {
             return;
@@ -482,14 +487,14 @@ impl Runtime {
         });
     }
 
-    /// Ends the node because of a permanent failure. Other nodes take over after its lease has expired.
+    /// Shuts the node down because of a permanent failure. Other nodes take over once its lease has expired.
     pub fn fail(&self, why: String) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.parts.lifecycle.fail(why).await;
         })
     }
 
-    /// Ends a simulated node as the end of its process would. It hands nothing over, and runs no hooks.
+    /// Kills a simulated node as if its process had exited. The node hands nothing over, and runs no hooks.
     pub fn kill(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let lifecycle = &self.parts.lifecycle;
@@ -503,8 +508,8 @@ impl Runtime {
         })
     }
 
-    /// Stops the node gracefully: it hands over its partitions and its leadership, returns its lease, and ends. The stop
-    /// deadline limits all of this; other nodes take over the rest after the node has ended.
+    /// Stops the node gracefully: it hands over its partitions and its leadership, returns its lease, and exits. The
+    /// stop timeout limits all of this. Other nodes take over whatever is left after the node has exited.
     pub fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             stopping::stop(&self.parts).await;

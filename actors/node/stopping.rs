@@ -1,6 +1,6 @@
-//! Stops a node gracefully. It hands over its partitions, then its children, its vote and its leadership; after that it
-//! runs the hooks of the children, workers and entities that remain, waits until the others can do without its replicas,
-//! returns its lease and ends its sessions.
+//! Stops a node gracefully. The node hands over its partitions, then its children, its vote and its leadership. It then
+//! runs the hooks of the remaining children, workers and entities, and waits until the other nodes can do without its
+//! replicas. Finally it returns its lease and closes its sessions.
 //!
 //! ```text
 //!  departure, committed ─▶ partitions served and writable elsewhere ─▶ children ─▶ vote ─▶ leadership ─▶ hooks ─▶ casts ─▶ replicas ─▶ close
@@ -35,7 +35,7 @@ use crate::partitions::stop_hooks;
 use crate::task;
 use crate::transport::Transport;
 
-/// Time for the last lease request to reach the leader, before the sessions end.
+/// Time for the last lease request to reach the leader before the sessions close.
 const LEASE_RETURN_DELAY: Duration = Duration::from_millis(50);
 
 /// Interval between checks for children that still run here.
@@ -44,8 +44,8 @@ const CHECK_CHILDREN_EVERY: Duration = Duration::from_millis(10);
 /// Interval between checks for nodes that stay.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// Number of consecutive checks without such a node, after which the hand-over ends. A single check is not enough, because a
-/// session may be interrupted for a moment.
+/// The handover is abandoned after this many consecutive checks that find no node that stays. One check is not enough,
+/// because a session may be briefly interrupted.
 const EMPTY_CHECKS_MAX: u32 = 4;
 
 /// Time for casts before the last hooks, if other nodes may be stopping too. Their receivers may never run again.
@@ -54,15 +54,16 @@ const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 /// Time for other nodes to handle the last casts to their children.
 const RETURNS_WITHIN: Duration = Duration::from_secs(5);
 
-/// Interval between two requests for the replicas that count, and the time for the leader's answer.
+/// Interval between two requests for the counted replicas, and the timeout for the leader's response.
 const CHECK_REPLICAS_EVERY: Duration = Duration::from_millis(100);
 const REPLICAS_WITHIN: Duration = Duration::from_secs(2);
 
-/// Number of partitions of a stopping peer that are asked whether they still serve, and the time for their answers.
+/// Number of a stopping peer's partitions that are probed to see whether they still serve, and the timeout for their
+/// responses.
 const PROBES_MAX: usize = 256;
 const PROBE_WITHIN: Duration = Duration::from_millis(150);
 
-/// The times by which the stages of a stop end.
+/// The deadlines for the stages of a shutdown.
 #[derive(Clone, Copy)]
 struct Deadlines {
     handlers: Instant,
@@ -119,7 +120,7 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
         while_others_stay(parts, half(), hand_over_partitions(parts)).await;
     }
 
-    // The casts of a cluster's only node have no other receivers than those that end next.
+    // On a cluster's only node, flush the casts now, because their only receivers are about to stop.
     let is_alone = parts.runtime.lease_guard.overseer().is_alone();
     if is_alone {
         let _ = tokio::time::timeout(time_until(deadlines.hooks) / 4, flush_messages(parts)).await;
@@ -128,7 +129,7 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     // These effects may call whatever remains on this node.
     in_place.wait(&parts.runtime.lease_guard, deadlines.handovers).await;
 
-    // The remaining children end first, because their hooks may call workers and entities.
+    // The remaining children stop first, because their hooks may call workers and entities.
     let for_children = time_until(deadlines.hooks) * 3 / 4;
     if tokio::time::timeout(for_children, names.stop_children()).await.is_err() {
         tracing::warn!(within = ?for_children, "children did not stop in time, their node stops");
@@ -154,7 +155,8 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     while_others_stay(parts, std::future::pending(), wait_for_returns(names, for_returns)).await;
     names.handle_hooks_ended();
 
-    // This comes last, because a large copy takes all the time that it gets. The copies have been running meanwhile.
+    // This comes last, because a large transfer takes all the time that it gets. The transfers have been running during
+    // the earlier steps.
     while_others_stay(parts, until_copied(), wait_for_replicas(parts)).await;
     if successors(parts).is_empty() {
         // No node is left that would miss the partitions.
@@ -177,7 +179,8 @@ async fn flush_messages(parts: &NodeParts) {
     }
 }
 
-/// A child that moves returns its unhandled casts, and only their sender can pass them to the next instance.
+/// Waits for this node's open casts. A moving child returns its unhandled casts, and only their sender can pass them to
+/// the next instance.
 async fn wait_for_returns(names: &Names, within: Duration) {
     let begun = Instant::now();
     while names.has_open_casts() && begun.elapsed() < within {
@@ -185,7 +188,7 @@ async fn wait_for_returns(names: &Names, within: Duration) {
     }
 }
 
-/// Names what ends with the last node of a cluster without disks.
+/// Logs what is lost when the last node of a cluster without disks stops.
 fn warn_of_losses(parts: &NodeParts) {
     let Some(snapshot) = parts.view.snapshots.newest() else { return };
     if parts.identity.info.is_caller() || !snapshot.servers().all(|it| it.info.shows(Mark::InMemory)) {
@@ -216,8 +219,8 @@ fn warn_of_losses(parts: &NodeParts) {
     }
 }
 
-/// If all nodes stop together, the handlers of a busy one need the others for their lease and as replicas. A partition
-/// answers until its handlers have finished.
+/// Waits for peers that are stopping too. If all nodes stop together, the handlers on a busy node need the other nodes
+/// for their lease and as replicas. A partition keeps responding until its handlers have finished.
 async fn wait_for_stopping_peers(parts: &NodeParts) {
     let Some(snapshot) = parts.view.snapshots.newest() else { return };
     let mut partitions = Vec::new();
@@ -234,8 +237,8 @@ async fn wait_for_stopping_peers(parts: &NodeParts) {
         let mut answers = task::join_all(probes).await.into_iter();
         partitions.retain(|_| answers.next().is_some_and(|answer| answer.is_ok()));
 
-        // A node that inherits a partition after its hooks serves it until it ends. Such nodes would wait for themselves, or
-        // for each other.
+        // Skip partitions that have moved. A node that inherits a partition after its hooks have run serves it until
+        // the node exits, so such nodes would wait for themselves or for each other.
         if let Some(newest) = parts.view.snapshots.newest() {
             partitions.retain(|partition| newest.primary_of(*partition) == snapshot.primary_of(*partition));
         }
@@ -276,7 +279,7 @@ fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
 
-/// Runs a step while there are nodes that stay, and until `patience` ends.
+/// Runs a step for as long as some nodes stay, and at most until `patience` completes.
 async fn while_others_stay<T>(
     parts: &NodeParts,
     patience: impl Future<Output = ()>,
@@ -344,7 +347,7 @@ async fn close(parts: &NodeParts, deadline: Instant) {
     tracing::debug!("stopping, closing the sessions with other nodes");
     parts.transport.stop().await;
     parts.members.sessions().close();
-    // No further request can arrive, so the replicas' data is final and matches all answers.
+    // No further request can arrive, so the replicas' data is final and matches all replies.
     parts.runtime.replication.disk_writer().close().await;
     parts.lifecycle.close_tasks(deadline).await;
     let _ = tokio::time::timeout_at(deadline, arbitration::release(parts, was_only_voter)).await;
@@ -455,7 +458,8 @@ async fn hand_over_vote(parts: &NodeParts) {
 /// Transfers leadership to another voter that will stay, if this node leads. Returns true if that voter leads now.
 async fn hand_over_leadership(parts: &NodeParts) -> bool {
     let consensus = parts.raft.consensus();
-    // A leader that loses its vote has begun a transfer by itself, which must not end with this node.
+    // A leader that is losing its vote has already begun a transfer. Wait for that, so that the shutdown doesn't
+    // interrupt it.
     let mut leadership = consensus.leadership();
     if !leadership.wait_for(|current| !current.is_transferring).await.is_ok_and(|current| current.is_leader) {
         return false;

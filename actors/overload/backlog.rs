@@ -1,5 +1,6 @@
-//! Shares one actor's [`Admission`] between its senders and itself. While its handlers are quick, a call only reads a flag here.
-//! The actor notices a slow handler by the times that it reads for its lease anyway.
+//! Shares one actor's [`Admission`] state between the actor and its senders. While the actor's handlers are fast, a
+//! call only reads a flag here. The actor detects a slow handler from the clock readings that it takes for its lease
+//! anyway.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,7 +14,7 @@ use tumen_core::call_chain::CallChain;
 use tumen_core::overload::{Admission, Call};
 use tumen_core::partitions::request::{CallError, MessageId};
 
-/// A handler of this length may keep its thread for so long that the replies before it should leave first.
+/// A handler that takes this long may occupy its thread for so long that earlier replies should be sent first.
 pub(crate) const LONG_FROM: Duration = Duration::from_millis(2);
 
 /// The calls that wait for one actor.
@@ -32,7 +33,7 @@ struct State {
     waker: Option<Waker>,
 }
 
-/// One call in a measured backlog. Dropping it takes the call out.
+/// One call in a measured backlog. Dropping it removes the call.
 #[derive(Debug)]
 pub(crate) struct Place {
     backlog: Arc<Backlog>,
@@ -53,7 +54,7 @@ impl Backlog {
         self.is_measured.load(Ordering::Relaxed)
     }
 
-    /// Admits a call that arrives. `sheds` returns whether it may be refused.
+    /// Admits an arriving call. `sheds` returns whether the call may be shed.
     #[cold]
     pub(crate) fn enter(
         self: &Arc<Self>,
@@ -95,12 +96,13 @@ impl Backlog {
         self.update(|state, _| state.admission.handle_measured(method, took));
     }
 
-    /// A slow cast has ended after `took`, and those that wait need `work` in all.
+    /// Records that a slow cast took `took`, and that the waiting casts need `work` in total.
     pub(crate) fn record_waiting_casts(&self, took: Duration, work: Duration) {
         self.update(|state, now| state.admission.handle_waiting_casts(now, took, work));
     }
 
-    /// Returns the greatest number of permits' holders that wait for one of its calls. A further such call wakes `waker`.
+    /// Returns the greatest *depth* among the waiting calls: the number of permit holders that are waiting for one
+    /// call. The arrival of another call from a permit holder wakes `waker`.
     pub(crate) fn deepest_holder(&self, waker: &Waker) -> u8 {
         self.update(|state, _| {
             state.waker = Some(waker.clone());
@@ -128,7 +130,7 @@ impl State {
         Call { method, arrived_at, deadline, work: callers.work(), depth: callers.holders() }
     }
 
-    /// The origin lies in the middle of the moments, because calls may have arrived before it.
+    /// Converts an `Instant`. The origin is in the middle of the range, because calls may have arrived before it.
     fn moment_of(&self, instant: Instant) -> Moment {
         let origin = Moment::from_nanos(u64::MAX / 2);
         origin + instant.saturating_duration_since(self.origin)
@@ -137,7 +139,7 @@ impl State {
 }
 
 impl Place {
-    /// The call is next. Returns the expected duration of its handler.
+    /// Called when the call reaches the front of the queue. Returns the expected duration of its handler.
     pub(crate) fn begin(&mut self, sheds: &dyn Fn() -> bool) -> Result<Duration, CallError> {
         let stage = std::mem::replace(&mut self.stage, Stage::Uncounted);
         self.backlog.update(|state, now| {
@@ -152,13 +154,13 @@ impl Place {
         })
     }
 
-    /// Its handler has returned, or a later queue has refused the call.
+    /// Called when the call's handler has returned, or a later queue has shed the call.
     pub(crate) fn end(&mut self, is_refused: bool) {
         let Stage::Running { since } = self.stage else { return };
         self.stage = Stage::Uncounted;
         self.backlog.update(|state, now| {
             state.admission.handle_ended(now, self.call, since, is_refused);
-            // Refusals would count as capacity.
+            // Don't measure shed calls, which would make the actor look faster than it is.
             if !is_refused {
                 state.admission.handle_measured(self.call.method, now.since(since));
             }

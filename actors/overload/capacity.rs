@@ -1,4 +1,5 @@
-//! The room on a node's disk and in its memory. [`tumen_core::cluster::replication::capacity`] has the decisions.
+//! Tracks the free capacity of a node's disk and memory. [`tumen_core::cluster::replication::capacity`] makes the
+//! decisions.
 //!
 //! | File | Job |
 //! |---|---|

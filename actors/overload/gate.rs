@@ -1,4 +1,5 @@
-//! What one handler waits for after its turn at its actor has come.
+//! A *gate* makes a handler wait for a concurrency permit and for a thread, after the handler has reached the front of
+//! its actor's queue.
 //!
 //! ```text
 //!  turn ─▶ waits for a permit ─▶ waits for a thread ─▶ step ─▶ waits for a thread ─▶ step ─▶ …
@@ -21,12 +22,12 @@ use super::limits::{DeclaredLimit, LimitedMethod, Permit};
 use super::threads::{RunQueueId, Threads};
 use crate::caller::{Caller, Callers};
 
-/// The wait before a handler's next step.
+/// The wait before a handler's next step. A *step* is one poll of the handler.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// Set until the first step of a call. Casts, timers and later steps are never refused.
+    /// Set until a call's first step. Casts, timers and later steps are never shed.
     caller: Option<Caller>,
-    /// True if the call is refused as soon as it would be late, and not only at its deadline.
+    /// True if the call is shed as soon as it would finish too late, instead of only at its deadline.
     sheds: bool,
     claim: Option<Claim>,
     /// The request for a permit, with its time.
@@ -36,7 +37,7 @@ pub(crate) struct Gate {
     thread: Option<(oneshot::Receiver<()>, Instant)>,
 }
 
-/// A handler's need of a permit.
+/// A handler's need for a permit.
 #[derive(Clone)]
 pub(crate) struct Claim {
     limit: Arc<DeclaredLimit>,
@@ -45,7 +46,7 @@ pub(crate) struct Claim {
     request: Request,
     /// True if another handler waits for this one.
     is_nested: bool,
-    /// That of its actor.
+    /// The backlog of the handler's actor.
     backlog: Arc<Backlog>,
 }
 
@@ -116,7 +117,7 @@ impl Gate {
         self.caller.map(|caller| caller.deadline)
     }
 
-    /// Waits for the handler's permit, if it needs one. `false`: the call is refused.
+    /// Waits for the handler's permit, if it needs one. Yields `false` if the call is shed.
     pub(crate) fn poll_permit(&mut self, cx: &mut Context<'_>) -> Poll<bool> {
         let Some(claim) = &self.claim else { return Poll::Ready(true) };
         let now = Instant::now();
@@ -127,7 +128,8 @@ impl Gate {
             return Poll::Ready(true);
         }
 
-        // A holder that waits in this actor's mailbox would keep its permit until this handler has had one.
+        // Inherit the depth of the queued calls. A permit holder that is waiting in this actor's mailbox would
+        // otherwise keep its permit until this handler has got one.
         permit.deepen(claim.backlog.deepest_holder(cx.waker()));
         let Some((caller, method)) = self.caller.zip(claim.method.as_ref()) else {
             return permit.poll(cx).map(|()| true);
@@ -155,8 +157,8 @@ impl Gate {
         Poll::Ready(false)
     }
 
-    /// Ends the wait for a permit once the future of `stopping` completes. A nested call waits on, because the stop may be
-    /// waiting for its caller.
+    /// Cancels the wait for a permit once the future from `stopping` completes. A nested call keeps waiting, because
+    /// the stop may be waiting for its caller.
     pub(crate) fn poll_stop<F: Future<Output = ()> + Send + Sync + 'static>(
         &mut self,
         cx: &mut Context<'_>,
@@ -171,14 +173,15 @@ impl Gate {
         Poll::Ready(())
     }
 
-    /// Returns the permit, once [`Self::poll_permit`] has let the handler pass. Later polls of that then pass at once.
+    /// Returns the permit, once [`Self::poll_permit`] has let the handler pass. Later calls of `poll_permit` pass
+    /// immediately.
     pub(crate) fn take_permit(&mut self) -> Option<Box<Held>> {
         let method = self.claim.take()?.method;
         let (permit, _) = self.permit.take()?;
         Some(Box::new(Held { permit, method, since: Instant::now() }))
     }
 
-    /// Waits until the step may run. `false`: the call is refused.
+    /// Waits until the step may run. Yields `false` if the call is shed.
     pub(crate) fn poll_thread(
         &mut self,
         cx: &mut Context<'_>,
@@ -187,7 +190,7 @@ impl Gate {
     ) -> Poll<bool> {
         let now = Instant::now();
         let deadline = self.deadline().filter(|_| self.sheds);
-        // This is asked before and after the wait, which uses up some of the call's time.
+        // This is checked both before and after the wait, which uses up some of the call's timeout.
         if deadline.is_some_and(|deadline| threads.refuses_to_begin(line, deadline - now)) {
             return Poll::Ready(false);
         }
@@ -213,7 +216,7 @@ impl Gate {
 }
 
 impl Held {
-    /// Its handler has ended.
+    /// Records the duration once the handler has finished.
     pub(crate) fn record(&self) {
         if let Some(method) = &self.method {
             method.durations.lock().add(self.since.elapsed());

@@ -19,11 +19,12 @@ pub(crate) use self::last_resorts::{LastResorts, Watch};
 pub(crate) use self::permits::Permit;
 pub use self::permits::{ConcurrencyLimit, LimitReport};
 
-/// A method without a limit needs a lookup only if it shares one of these with a limited one.
+/// Number of buckets for method ids. A method without a limit needs a lookup only if it shares a bucket with a limited
+/// method.
 const BUCKETS: usize = 1024;
 
 thread_local! {
-    /// Number of permits' holders that wait for the calls of the running handler, if it holds one itself.
+    /// If the running handler holds a permit: the number of permit holders that wait for the calls it makes.
     static HOLDERS: Cell<u8> = const { Cell::new(0) };
 }
 
@@ -47,10 +48,10 @@ pub struct DeclaredLimit {
     tenant_of_key: Option<fn(&str) -> &str>,
 }
 
-/// A method that names a limit.
+/// A method that uses a declared limit.
 pub(crate) struct LimitedMethod {
     pub(crate) limit: Arc<DeclaredLimit>,
-    /// Those of its last calls, in all actors.
+    /// The durations of the method's recent calls, across all actors.
     pub(crate) durations: Mutex<Durations>,
 }
 
@@ -61,11 +62,11 @@ struct Declared {
     has_limited: Box<[bool; BUCKETS]>,
 }
 
-/// Restores the former number of holders, also after a panic.
+/// Restores the previous number of holders when dropped, even after a panic.
 pub(crate) struct Holding(u8);
 
 impl Limits {
-    /// Sets, once, the limits. `methods` has the name of each registered message, and that of its limit.
+    /// Sets the limits. Call this once. `methods` has the name of each registered message, and the name of its limit.
     pub fn declare(&self, limits: Vec<DeclaredLimit>, methods: &[(&'static str, Option<&'static str>)]) {
         if limits.is_empty() {
             return;
@@ -109,7 +110,7 @@ impl Limits {
         self.declared().iter().map(|limit| limit.permits.end_round()).fold(0.0, f64::max)
     }
 
-    /// Returns the method if it names a limit.
+    /// Returns the method if it uses a declared limit.
     #[inline]
     pub(crate) fn of_method(&self, id: MessageId) -> Option<&Arc<LimitedMethod>> {
         let declared = self.declared.get()?;
@@ -123,7 +124,7 @@ impl Limits {
 }
 
 impl Declared {
-    /// The sender may have the message's type in another module.
+    /// Finds a method by id. The sender may have the message's type in another module, which changes part of the id.
     #[inline(never)]
     fn find(&self, id: MessageId) -> Option<&Arc<LimitedMethod>> {
         let names = self.methods.iter().map(|(id, (name, _))| (*id, *name));
@@ -160,7 +161,7 @@ impl Tenants for DeclaredLimit {
 }
 
 impl Permit {
-    /// Marks the calls that this thread makes as those of its holder, until the result is dropped.
+    /// Marks the calls that this thread makes as calls from this permit's holder, until the result is dropped.
     pub(crate) fn hold(&self) -> Holding {
         Holding(HOLDERS.replace(self.depth().saturating_add(1)))
     }
@@ -172,7 +173,8 @@ impl Drop for Holding {
     }
 }
 
-/// Returns the number of permits' holders that wait for a call that is made now. `None`: the running handler is none.
+/// Returns the number of permit holders that would wait for a call made now. Returns `None` if the running handler
+/// holds no permit.
 #[inline]
 pub(crate) fn holders() -> Option<u8> {
     Some(HOLDERS.get()).filter(|holders| *holders > 0)

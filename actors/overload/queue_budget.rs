@@ -1,5 +1,5 @@
-//! The memory for all messages that wait on one node. A queue grows only while it is smaller than the room that is left, so a
-//! slow actor leaves room for others.
+//! The memory budget for all queued messages on one node. A queue may grow only while it is smaller than the remaining
+//! free budget, so a slow actor leaves capacity for other actors.
 //!
 //! ```text
 //!  │ any message 6/8                        │ small messages 1/8 │ short queues 1/8 │ beyond it: empty queues
@@ -10,7 +10,7 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The unit in which queues take room, in bytes.
+/// The unit in which queues are charged to the budget, in bytes.
 pub(crate) const PAGE: usize = 4 << 10;
 /// A queue with fewer bytes may use the whole budget.
 pub(crate) const SHORT_QUEUE: usize = 64 << 10;
@@ -35,15 +35,15 @@ pub struct QueueBudget {
     used: AtomicUsize,
 }
 
-/// The step for which a message needs room.
+/// The step for which a message needs capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Entry {
-    /// It begins to wait on its sender's node.
+    /// The message starts to wait on its sender's node.
     Send,
-    /// It enters a mailbox. An empty one always has room: otherwise two nodes whose budgets are full of casts for each other
-    /// would wait for ever.
+    /// The message enters a mailbox. An empty mailbox always admits it. Otherwise two nodes whose budgets are full of
+    /// casts for each other would wait forever.
     Receive,
-    /// It was accepted before, and changes its queue. It counts, but is never refused.
+    /// The message was already accepted, and moves to another queue. It is counted, but never rejected.
     Move,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct QueueLoad {
     budget: OnceLock<Arc<QueueBudget>>,
 }
 
-/// The room of one message in a [`QueueLoad`]. Dropping it frees the room.
+/// One message's share of a [`QueueLoad`]. Dropping it frees the share.
 #[derive(Debug)]
 pub(crate) struct Charge {
     pub(crate) load: Arc<QueueLoad>,
@@ -97,7 +97,8 @@ impl QueueBudget {
         queued / PAGE == (queued + size) / PAGE || self.has_room(entry, queued, size)
     }
 
-    /// The message itself needn't fit, or small messages would starve a large one.
+    /// Returns whether the budget admits a message. The message itself doesn't have to fit, or else small messages
+    /// would starve a large one.
     fn has_room(&self, entry: Entry, queued: usize, size: usize) -> bool {
         if entry == Entry::Move || (entry == Entry::Receive && queued == 0) {
             return true;
@@ -126,7 +127,7 @@ impl QueueBudget {
 }
 
 impl QueueLoad {
-    /// Counts a message until the result is dropped. `None`: there is no room.
+    /// Counts a message until the result is dropped. Returns `None` if there is no capacity.
     pub(crate) fn charge(
         self: &Arc<Self>,
         budget: &Arc<QueueBudget>,
@@ -137,7 +138,8 @@ impl QueueLoad {
         Some(Charge { load: Arc::clone(self), size })
     }
 
-    /// Counts a message, and returns the number of those ahead. `None`: there is no room, or `len_max` messages wait.
+    /// Counts a message, and returns the number of messages ahead of it. Returns `None` if there is no capacity, or
+    /// `len_max` messages are waiting.
     #[inline]
     pub(crate) fn add(
         &self,
@@ -157,7 +159,7 @@ impl QueueLoad {
         Some(len_of(before))
     }
 
-    /// Frees the room of `count` messages that have this size together.
+    /// Stops counting `count` messages with a total size of `size`.
     #[inline]
     pub(crate) fn remove(&self, count: usize, size: usize) {
         let before = bytes_of(self.packed.fetch_sub(pack(count, size), Ordering::Relaxed));

@@ -1,7 +1,8 @@
-//! Lets handlers that compute take turns while the application's threads are full.
+//! Makes CPU-bound handlers take turns while the application's threads are saturated.
 //!
-//! tokio reads its sockets and timers only after 61 tasks, and each actor's task handles all its waiting messages. With
-//! handlers of some milliseconds, the node would be deaf for seconds. So their steps then wait here, and run in [`Slices`]:
+//! tokio polls its sockets and timers only after every 61 tasks, and each actor's task handles all its queued messages.
+//! With handlers of a few milliseconds, the node would be unresponsive for seconds. So under saturation, each *step*
+//! (one poll of a handler) waits here, and runs in [`Slices`]:
 //!
 //! ```text
 //!  no thread sleeps, and a new task waits for 50 ms ─▶ full: each step is timed ─▶ long steps use little time ─▶ not full
@@ -28,17 +29,18 @@ use crate::{task, upkeep};
 
 /// The control threads wake at this interval anyway.
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// The threads are full if a new task needs longer.
+/// The threads count as saturated if a new task has to wait longer than this.
 const LAG_MAX: Duration = Duration::from_millis(50);
-/// They stay full until long steps have used less than a quarter of this time.
+/// The threads stay saturated until long steps use less than a quarter of a period of this length.
 const FULL_FOR: Duration = Duration::from_secs(1);
 /// Shorter steps never wait, because that would cost about as much as they do. In microseconds.
 const LONG_FROM: u32 = 50;
-/// Rounds of the other tasks between two slices. A reply passes several tasks that yield, and must not wait for a slice at each.
+/// Number of scheduler rounds for other tasks between two slices. A reply passes through several tasks that yield, and
+/// must not wait for a slice at each of them.
 const ROUNDS: usize = 10;
 /// No further round begins after this time.
 const ROUNDS_WITHIN: Duration = Duration::from_millis(20);
-/// Number of lines. Two methods rarely share one.
+/// Number of run queues. Two methods rarely share one.
 const LINES: usize = 2048;
 
 /// The application's threads on one node.
@@ -46,24 +48,25 @@ const LINES: usize = 2048;
 pub(crate) struct Threads {
     are_full: AtomicBool,
     origin: Instant,
-    /// The moving mean of each line's steps, in microseconds.
+    /// The moving average of the steps in each run queue, in microseconds.
     costs: [AtomicU32; LINES],
     /// Microseconds in long steps since the last check.
     used: AtomicU64,
     waiting: Mutex<Waiting>,
-    /// By the lines of their later steps.
+    /// The handlers that have begun, by the run queue of their later steps.
     begun: Mutex<BTreeMap<usize, Begun>>,
 }
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// Dropping a channel ends the wait of its step.
+    /// Dropping a sender lets its step run.
     slices: Slices<oneshot::Sender<()>>,
     /// Number of tasks that give out slices: one for each thread, and as many again for those that are stuck.
     dispatchers: usize,
 }
 
-/// The first steps of a method's handlers, or their later ones. So a handler that has begun doesn't wait behind new calls.
+/// A run queue. Each method has one for the first steps of its handlers, and one for their later steps. So a handler
+/// that has begun doesn't wait behind new calls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunQueueId(usize);
 
@@ -72,7 +75,7 @@ impl RunQueueId {
         Self(method.0 as usize % (LINES / 2) * 2 + has_begun as usize)
     }
 
-    /// The line of the same method's later steps.
+    /// The run queue for the same method's later steps.
     const fn later(self) -> Self {
         Self(self.0 | 1)
     }
@@ -96,13 +99,13 @@ impl Threads {
         self.are_full.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the steps of this line may have to wait.
+    /// Returns whether the steps in this run queue may have to wait.
     pub(crate) fn is_long(&self, line: RunQueueId) -> bool {
         self.are_full() && self.costs[line.0].load(Ordering::Relaxed) >= LONG_FROM
     }
 
-    /// Returns a channel that closes when the step may run, or is overdue. `None`: it may run now. `within` is the time that
-    /// its call has left, if it may be refused.
+    /// Returns a channel that closes when the step may run, or is overdue. Returns `None` if the step may run now.
+    /// `within` is the call's remaining time, if the call may be shed.
     pub(crate) fn enter(
         self: &Arc<Self>,
         line: RunQueueId,
@@ -132,7 +135,8 @@ impl Threads {
         Ok(Some(wait))
     }
 
-    /// A step has taken this long. Quick methods write nothing, so that they share no memory between the threads.
+    /// Records the duration of a step. Fast methods write nothing, so that their threads don't contend for a cache
+    /// line.
     pub(crate) fn record(&self, line: RunQueueId, took: Duration) {
         let micros = u32::try_from(took.as_micros()).unwrap_or(u32::MAX);
         let cost = self.costs[line.0].load(Ordering::Relaxed);
@@ -142,7 +146,7 @@ impl Threads {
         }
     }
 
-    /// Decides when the threads of the `application` are full. It runs for ever, outside of them.
+    /// Detects when the threads of the `application` runtime are saturated. Runs forever, on another runtime.
     pub(crate) async fn watch(self: Arc<Self>, application: Handle) {
         let metrics = application.metrics();
         let mut counts = vec![0; metrics.num_workers()];
@@ -216,7 +220,7 @@ impl Threads {
     }
 }
 
-/// Returns whether a runtime needs too long for a new task and its next reading of sockets.
+/// Returns whether a runtime takes too long to run a new task and then poll its sockets.
 async fn lags(application: &Handle) -> bool {
     timeout(LAG_MAX, task::spawn_on(application, tokio::task::yield_now())).await.is_err()
 }

@@ -1,4 +1,5 @@
-//! One partition's share of the [cuts](tumen_core::backup) of backups. They end with its epoch.
+//! One partition's part in the [consistent snapshots](tumen_core::backup) for backups. The snapshots are dropped when
+//! the partition's epoch is over.
 //!
 //! ```text
 //!  Held ─ Release ─▶ Copying ─▶ Copied ─ End, or five minutes without a request ─▶ gone
@@ -28,26 +29,26 @@ use crate::calls::export_parts::{Pages, all_parts};
 use crate::replication::{OpenCut, StateAtCut, WorkerLog};
 use crate::{codec, task, watch};
 
-/// Number of cuts that a partition keeps. One more replaces the one that would expire first. Each keeps a copy of the workers'
-/// states, and the table's files from being freed.
+/// Number of snapshots that a partition keeps. A further one replaces the snapshot that would expire first. Each keeps
+/// a copy of the workers' states, and keeps the table's files from being freed.
 const CUTS_MAX: usize = 4;
-/// Time for which a cut waits for its next request.
+/// How long a snapshot waits for its next request.
 const KEPT_FOR: Duration = Duration::from_secs(300);
-/// Longest hold, whatever its request says.
+/// Longest pause of the log, whatever the request specifies.
 const HELD_MAX: Duration = Duration::from_secs(10);
-/// Maximum wait for a write quorum. The state applies nothing meanwhile.
+/// Maximum wait for a write quorum. The state applies nothing during this wait.
 const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// The cuts of a partition, by their ids.
+/// A partition's consistent snapshots, by id.
 #[derive(Default)]
 pub(super) struct Cuts(Mutex<SortedMap<u64, Arc<Cut>>>);
 
 struct Cut {
-    /// Set from the hold to its end.
+    /// Set while the log is paused.
     held: Mutex<Option<OpenCut>>,
     stage: watch::Sender<Stage>,
     expires_at: Mutex<Instant>,
-    /// Its timer, and then also the task that copies.
+    /// The snapshot's timer, and later also the task that copies.
     tasks: Mutex<Vec<AbortOnDropHandle<()>>>,
 }
 
@@ -62,13 +63,13 @@ enum Stage {
 struct Copied {
     state: StateAtCut,
     key_time: u64,
-    /// Set once the cut is complete.
+    /// Set once the snapshot is complete.
     entities: Option<Pages>,
     configuration: Vec<(String, String)>,
 }
 
 impl Cuts {
-    /// Answers a step. A partition copies its workers only with one of the `turns`, if it has to take one.
+    /// Handles one step of a snapshot. If there are `turns`, the partition needs one of them to copy its workers.
     pub(super) fn handle(
         self: &Arc<Self>,
         log: &WorkerLog,
@@ -84,7 +85,7 @@ impl Cuts {
             (Step::Hold { within }, None) => {
                 delivery.reply(self.hold(log, id, within.min(HELD_MAX)).map(done));
             }
-            // A repetition must not hold the log again, because others may have been released.
+            // A retry must not pause the log again, because other partitions may already have resumed.
             (Step::Hold { .. }, Some(_)) => delivery.reply(Ok(Bytes::new())),
             (Step::Release, Some(cut)) => delivery.reply(cut.release(turns).map(done)),
             (Step::End, _) => {
@@ -126,7 +127,7 @@ impl Cuts {
     }
 
     fn remove(&self, id: u64) {
-        // The map's lock ends with this statement, because the end of a hold sends replies.
+        // The map's lock must be released at the end of this statement, because resuming the log sends replies.
         let removed = self.0.lock().remove(&id);
         drop(removed);
     }
@@ -139,7 +140,7 @@ impl fmt::Debug for Cuts {
 }
 
 impl Cut {
-    /// Ends the hold, and begins the copy if that has lasted.
+    /// Resumes the log. If the pause has lasted until now, begins the copy.
     fn release(&self, turns: Option<Arc<Semaphore>>) -> Result<(), CallError> {
         let mut held = self.held.lock();
         match held.take() {
@@ -161,7 +162,7 @@ impl Cut {
         if matches!(*self.stage.borrow(), Stage::Lost) { Err(lost()) } else { Ok(()) }
     }
 
-    /// Ends a hold that nobody has released. Otherwise a backup that dies would stop all writes.
+    /// Resumes a log that nobody has resumed. Otherwise a backup that dies would block all writes.
     fn give_up_hold(&self) {
         let mut held = self.held.lock();
         if held.take().is_some() {
@@ -223,7 +224,7 @@ impl Copied {
     }
 
     fn read(&mut self, section: Section) -> Reply {
-        // Only a cut whose holds have all lasted is completed.
+        // A snapshot is completed only if the pauses of all partitions have lasted.
         let entities = self.entities.as_mut().ok_or_else(lost)?;
         match section {
             Section::Entities(from) => {

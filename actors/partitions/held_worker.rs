@@ -1,4 +1,5 @@
-//! Takes the place of a replicated worker that must not run yet, and refuses its messages with the reason.
+//! A placeholder for a replicated worker that must not run yet. It rejects the worker's messages, and tells the callers
+//! why.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +12,7 @@ use super::worker_table::{PartitionWorkerMsg, WorkerSlot};
 use crate::calls::merging;
 use crate::calls::request_counters::BatchCounters;
 
-/// The actor in the place of one partition's worker.
+/// The placeholder actor for one partition's worker.
 pub(super) struct HeldWorker {
     pub(super) kind: Kind,
     pub(super) why: &'static str,
@@ -50,7 +51,7 @@ impl Actor for HeldWorker {
                 let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
                 for mut delivery in batch {
                     delivery.count_with(counters.detach_request());
-                    // A state that is refused for good would never be merged.
+                    // A state that is rejected permanently would never be merged, so let its sender retry.
                     let may_retry = delivery.message == merging::message_id()
                         || (self.has_sessions && delivery.is_session_request());
                     delivery.reply(Err(if may_retry { CallError::NotReady } else { self.refusal() }));

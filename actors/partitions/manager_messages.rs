@@ -13,11 +13,11 @@ use tumen_core::ids::{Epoch, Kind, PartitionId};
 pub enum PartitionManagerMsg {
     /// A snapshot was committed. The manager ignores it if it knows a newer one.
     Snapshot(Arc<Snapshot>),
-    /// This node is leaving its cluster. The manager answers once no worker runs here.
+    /// This node is leaving its cluster. The manager responds once no worker runs here.
     LeaveCluster(oneshot::Sender<()>),
     /// The leader requests the release of these partitions.
     RequestRelease(Vec<Release>),
-    /// The workers of a partition have ended.
+    /// The workers of a partition have exited.
     WorkersStopped {
         /// Their partition.
         partition: PartitionId,
@@ -40,7 +40,7 @@ pub enum PartitionManagerMsg {
         /// The last error.
         why: String,
     },
-    /// An actor couldn't be started. ractor sends a supervisor no event for a child that ends before it has started.
+    /// An actor couldn't be started. ractor doesn't notify a supervisor about a child that exits before it has started.
     WorkerNotStarted {
         /// Actor of the worker.
         actor: ActorId,

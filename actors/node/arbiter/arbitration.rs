@@ -1,7 +1,7 @@
 //! Lets a cluster continue without its majority, and decides which data it continues with.
 //!
 //! # Problem
-//! Of two pods without disks, Raft survives the loss of neither, and the loss of both takes all children with it. A lone pod can't
+//! With two diskless pods, Raft can't survive the loss of either one, and losing both loses all children. A lone pod can't
 //! tell whether the other one is dead or partitioned, so it must not simply continue. An *arbiter* is a store outside the cluster,
 //! with compare-and-swap. It has two things:
 //!
@@ -9,9 +9,10 @@
 //!   serve for one *window*. A node that finds the record unchanged for longer may swap in a *claim*, which is a takeover.
 //! - The *copy* has the children, their saved state, the metadata and the configuration. It is labelled with a lineage too.
 //!
-//! A node that takes over is a *survivor* if it has a snapshot, and then begins the next generation of its cluster. Otherwise it
-//! is a *founder*, and bootstraps a new cluster. Its own data may be older or newer than the copy, so it has to choose.
-//! The record lists each lineage's ancestors, and a node adopts a copy that descends from its own data.
+//! A node that takes over is a *survivor* if it has a snapshot, and then begins the next generation of its cluster.
+//! Otherwise it is a *founder*, and bootstraps a new cluster. The node's own data may be older or newer than the copy,
+//! so the node has to choose between them. The record lists each lineage's ancestors, and a node adopts a copy that
+//! descends from its own data.
 //!
 //! # Example
 //! Pods A and B serve generation 0 of cluster 7, with a window of 10 s.
@@ -44,11 +45,11 @@
 //! | File | Job |
 //! |---|---|
 //! | `takeover` | claims the record, leaves a cluster that has lost it, or releases it |
-//! | `keeping` | writes the copy. Its `restoring` adopts and restores the copy, `preserving` saves the side that loses, and `ending` writes the last copy |
+//! | `keeping` | writes the copy. Its `restoring` adopts and restores the copy, `preserving` saves the data that a takeover would overwrite, and `ending` writes the last copy |
 //! | `borrowing` | gets the permit from the node that has renewed the record |
 //! | `peers`, `sharing` | decide which nodes to dial and admit, and keep out those with another record |
 //! | `losses` | accepts the loss of single partitions |
-//! | `reports` | tells health |
+//! | `reports` | reports to health |
 
 mod borrowing;
 mod keeping;
@@ -124,7 +125,8 @@ async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>
     }
 }
 
-/// Without a binding record, the usual rules of founding apply too.
+/// Checks whether this node may bootstrap a cluster. Unless the record is binding, the usual rules for bootstrapping
+/// apply too.
 fn check_founding(parts: &NodeParts, arbitration: &Arbitration) {
     let Some(founder) = &parts.admission.founder else { return };
     let is_binding = arbitration.state.lock().watch.known().is_some_and(|it| it.is_binding);
@@ -215,7 +217,8 @@ async fn swap(
     Ok(is_written)
 }
 
-/// Collects the facts about this node that the watch needs, and notes its outsiders and its history.
+/// Collects the facts about this node that the `Watch` needs. Also records this node's history, and whether there are
+/// *outsiders*: nodes without the arbiter.
 fn collect_facts(parts: &NodeParts, arbitration: &Arbitration) -> LocalFacts {
     let now = parts.clock.now();
     let info = &parts.identity.info;

@@ -24,9 +24,9 @@ pub(crate) struct CopyClient {
     pub(crate) store: Store,
     /// Why the copy kept this node from its last takeover.
     pub(crate) obstacle: Mutex<Option<CopyFailure>>,
-    /// What this node had when its cluster ended.
+    /// What this node had when its cluster stopped.
     pub(crate) last: Mutex<Option<ClusterCopy>>,
-    /// Why that is not stored, if the node has no disk.
+    /// Why `last` could not be stored, if the node has no disk.
     pub(crate) last_failure: Mutex<Option<CopyFailure>>,
     /// `None` while another node writes the copy.
     pub(crate) progress: Mutex<Option<Progress>>,

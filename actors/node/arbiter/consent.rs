@@ -26,7 +26,7 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// Interval at which a waiting request checks the permit.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 
-/// Stands between the primaries' requests and the leader's coordinator.
+/// Filters the primaries' requests before they reach the leader's coordinator.
 pub(crate) struct ConsentGate {
     pub(crate) me: NodeBoot,
     pub(crate) clock: Clock,
@@ -80,7 +80,7 @@ impl ConsentGate {
         now
     }
 
-    /// A permit ends one window after its renewal began. A borrowed one may have the longer window of another node.
+    /// A permit expires one window after its renewal began. A borrowed permit may have another node's longer window.
     fn has_renewed_since(&self, lineage: Lineage, since: Moment) -> bool {
         let window = self.arbitration.window;
         let longest = self.arbitration.state.lock().watch.known().map_or(window, |it| it.window.max(window));

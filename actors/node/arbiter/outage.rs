@@ -1,4 +1,4 @@
-//! Tells an outage of the arbiter from the loss of a majority. Both close the lease guard.
+//! Distinguishes an outage of the arbiter from the loss of a majority. Both close the lease guard.
 //!
 //! ```text
 //!  the guard is closed ─┬─ the leader grants no lease ─▶ cut off
@@ -50,7 +50,7 @@ pub(crate) fn check(
     parts.view.health.report_pause((cut_off && is_paused(parts)).then(pause));
 }
 
-/// Returns whether this node is a member that lacks only the arbiter's permit.
+/// Returns whether this node is a member that is missing only the arbiter's permit.
 pub(crate) fn is_paused(parts: &NodeParts) -> bool {
     let guard = &parts.runtime.lease_guard;
     if parts.arbitration.is_none() || parts.identity.info.is_caller() || guard.is_open() || guard.is_leaving()
@@ -62,7 +62,7 @@ pub(crate) fn is_paused(parts: &NodeParts) -> bool {
         return false;
     }
 
-    // During an election the node has no lease, and only its permit shows whether that is all.
+    // During an election the node has no lease anyway, so only its permit shows whether the arbiter is a cause too.
     let now = parts.clock.now();
     let permit_end = parts.runtime.lease.permit().end(Lineage::from(&*snapshot));
     permit_end <= now || parts.runtime.lease.is_granted(now)

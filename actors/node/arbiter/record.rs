@@ -45,11 +45,11 @@ pub(crate) struct State {
     pub(crate) failure: Option<Failure>,
     pub(crate) obstacle: Option<Obstacle>,
     pub(crate) went_back_at: Option<Moment>,
-    /// The last time at which there may have been an outsider.
+    /// The last time at which there may have been an *outsider*: a node without the arbiter.
     pub(crate) outsiders_at: Moment,
-    /// True if the node would found a cluster without an arbiter.
+    /// True if the node would bootstrap a cluster if it had no arbiter.
     pub(crate) may_found: bool,
-    /// True if an operator lets this node give up the present record's data.
+    /// True if an operator allows this node to abandon the current record's data.
     pub(crate) is_ordered_to_found: bool,
     /// True while the record lets this node, as the leader, admit outsiders.
     pub(crate) admits_outsiders: bool,
@@ -59,7 +59,7 @@ pub(crate) struct State {
     pub(crate) own_history: Descent,
     /// Each partition's last change that needed the arbiter's consent, with the time of its first request.
     pub(crate) consent_requests: SortedMap<PartitionId, (InSyncUpdate, Moment)>,
-    /// The end of the permit that answers all these requests.
+    /// A permit that lasts until this time satisfies all of `consent_requests`.
     pub(crate) wanted_permit_end: Moment,
 }
 
@@ -75,7 +75,8 @@ impl Arbitration {
             lease: settings.coordinator.lease,
         };
 
-        // With slower answers, one renewal after another would not keep a permit.
+        // The timeout is half a window. With slower responses, even back-to-back renewals would not keep the permit
+        // valid.
         let store = Store::new(Arc::clone(&arbiter.store), settings.cluster.clone(), window / 2);
         let state = State {
             watch: Watch::new(config),
@@ -159,7 +160,8 @@ impl Arbitration {
         self.state.lock().watch.has_written()
     }
 
-    /// Includes those of a record that has gone back, to which a survivor adds its own.
+    /// Returns the addresses in the record. If the stored record has gone back to an older state, its addresses are
+    /// included too, because a survivor adds its own address there.
     pub(crate) fn recorded_addresses(&self) -> Vec<String> {
         let watch = &self.state.lock().watch;
         let mut addresses = watch.known().map(|it| it.addresses.clone()).unwrap_or_default();

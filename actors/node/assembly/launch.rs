@@ -1,6 +1,6 @@
 //! Starts the actors and tasks of a node whose parts are wired together.
 //!
-//! A simulated run follows from its seed and from the order of these starts.
+//! A simulated run is determined by its seed and by the order of these starts.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ use crate::node::supervision::{self, ActorSettings};
 use crate::opaque::Opaque;
 use crate::overload::capacity::Meter;
 
-/// Starts the node's actors, then its tasks, and then its search for a cluster. `former` are the members that it knew last.
+/// Starts the node's actors, then its tasks, and then its search for a cluster. `former` lists the members that the
+/// node last knew.
 pub(super) async fn launch(
     parts: &Arc<Opaque<NodeParts>>,
     settings: Settings,
@@ -71,7 +72,7 @@ async fn start_actors(parts: &Arc<Opaque<NodeParts>>, actors: ActorSettings) -> 
     }
 }
 
-/// Starts the tasks that follow events beside the actors.
+/// Starts the tasks that follow events alongside the actors.
 fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<PartitionReports>) {
     let lifecycle = &parts.lifecycle;
     let runtime = &parts.runtime;
@@ -174,7 +175,8 @@ fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: b
     }
 }
 
-/// Dials the former members. The node also asks its arbiter if it has one, or else founds a cluster if it may.
+/// Dials the previously known members. The node also consults its arbiter if it has one, or else bootstraps a cluster
+/// if it may.
 fn look_for_cluster(parts: &Arc<Opaque<NodeParts>>, former: Vec<KnownMember>) {
     let addresses = former.into_iter().map(|member| member.address).collect();
     parts.lifecycle.spawn_until_stopping(bootstrap::dial_members(Arc::clone(parts), addresses));

@@ -97,7 +97,7 @@ impl CommonParts {
         let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
         let per_node = crate::entities::kinds_in(&kinds.users).per_node;
         per_node.overseer.get_or_init(|| lease_guard.overseer().clone());
-        // They must leave room for the entities that handle messages.
+        // The cached states must leave half of the memory for the entities that handle messages.
         per_node.decoded_states.set_len_max(budget.active() / 2);
 
         Self {
@@ -129,7 +129,8 @@ fn replication_config(settings: &Settings, budget: MemoryBudget) -> replication:
     }
 }
 
-/// Creates the part that founds a cluster, if this node may found one. `former` are the members that it knew last.
+/// Creates the part that bootstraps a cluster, if this node may do so. `former` lists the members that the node last
+/// knew.
 pub(super) fn founder(settings: &Settings, was_interrupted: bool, former: &[KnownMember]) -> Option<Founder> {
     if !settings.may_found {
         return None;
@@ -155,7 +156,7 @@ pub(super) fn admission(
     founder: Option<Founder>,
     members_store: Option<MembersStore>,
 ) -> ClusterAdmission {
-    // Discovery may find another seed at any time, so refusals by the known ones are not final.
+    // Discovery may find another seed at any time, so rejections by the known seeds are not final.
     let refusing = if settings.discover.is_some() { Vec::new() } else { settings.seeds.clone() };
     ClusterAdmission::new(
         settings.clock,
@@ -295,7 +296,8 @@ fn local_runtime(
     }
 }
 
-/// Creates replication. The snapshot that it has stored gives the node its format and its lease until a newer one arrives.
+/// Creates the replication service. If a snapshot was stored with the replicas, the node takes its data format and
+/// lease duration from that snapshot until a newer one arrives.
 fn replication(
     settings: &Settings,
     common: &CommonParts,

@@ -6,7 +6,7 @@ use crate::cluster::health_monitor::Health;
 use crate::partitions::WorkerTable;
 use crate::restore_pause::RestorePause;
 
-/// Wakes the workers and the health monitor when a restore begins, advances or ends.
+/// Wakes the workers and the health monitor when a restore begins, advances or finishes.
 pub(crate) async fn follow(pause: RestorePause, worker_table: WorkerTable, health: Health) {
     let mut restores = pause.subscribe();
     if restores.borrow().is_some() {

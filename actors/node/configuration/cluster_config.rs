@@ -45,14 +45,15 @@ use crate::transport::{
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Deadline for one attempt. After it the write is sent again, perhaps to another leader.
 const TRY_WITHIN: Duration = Duration::from_secs(2);
-/// Deadline for a leader without recent acknowledgements to reach a majority, before it answers that there is no quorum.
+/// How long a leader without recent acknowledgements tries to reach a majority, before it reports that there is no
+/// quorum.
 const QUORUM_WITHIN: Duration = Duration::from_secs(1);
-/// Minimum time for a committed change to reach this node, even if the caller's deadline ends earlier.
+/// Minimum time allowed for a committed change to reach this node, even if the caller's deadline is earlier.
 const VISIBLE_WITHIN: Duration = Duration::from_millis(500);
 
 /// Deadline for one node to return the missing changes.
 const PULL_WITHIN: Duration = Duration::from_secs(2);
-/// Deadline for the answers of all peers, before a side of the cluster continues on its own.
+/// Timeout for the responses of all peers, before a side of the cluster continues on its own.
 const PULL_FROM_PEERS_WITHIN: Duration = Duration::from_millis(500);
 /// Delay before missing changes are requested again.
 const PULL_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -176,7 +177,7 @@ impl ClusterConfig {
     }
 }
 
-// Writes: sent to the leader repeatedly, until the outcome is known.
+// Writes. Each is sent to the leader, and retried until its outcome is known.
 impl ClusterConfig {
     /// Writes a value, and waits until a majority of the voters and this node have applied it.
     pub(crate) async fn write(
@@ -204,7 +205,7 @@ impl ClusterConfig {
                     return reached.map(|()| written).map_err(|_| ConfigFailure::NotVisible(written.version));
                 }
                 ConfigReply::Written(Err(Refused::Outdated { version })) if !may_be_applied => {
-                    // The refusal is final, so the old id will never take effect. The write is repeated under a new id.
+                    // The rejection is final, so the old id will never take effect. Retry the write under a new id.
                     drop(tokio::time::timeout_at(deadline, store.reached(version)).await);
                     write.id = clock::random_u64();
                     write.known = version;
@@ -223,7 +224,7 @@ impl ClusterConfig {
                 ConfigReply::NoQuorum | ConfigReply::CatchUp(..) => {}
             }
 
-            // An answer may arrive immediately, and be the same each time, so the loop waits.
+            // Wait before retrying, because the same response may arrive immediately each time.
             tokio::time::sleep_until(deadline.min(Instant::now() + WRITE_RETRY_DELAY)).await;
         }
 
@@ -235,7 +236,7 @@ impl ClusterConfig {
         Err(failure.into())
     }
 
-    /// On slow disks a fixed time would end each attempt before its commit.
+    /// Returns the timeout for one attempt. On slow disks, a fixed timeout would abort each attempt before its commit.
     fn try_within(&self) -> Duration {
         TRY_WITHIN + self.raft.consensus().allowance().for_message()
     }
@@ -284,7 +285,7 @@ impl ClusterConfig {
         }
         match consensus.commit(Command::Configure(write), deadline).await {
             Ok(Outcome::Configured(outcome)) => ConfigReply::Written(outcome),
-            // The cluster is not founded yet.
+            // The cluster is not bootstrapped yet.
             Ok(_) => ConfigReply::NotLeader(None),
             Err(CommitError::NotLeader { hint }) => ConfigReply::NotLeader(hint),
             Err(
@@ -386,7 +387,7 @@ impl ClusterConfig {
                 self.store.replace_if_newer(founding.id, configuration);
                 self.announce(founding.id, configuration, &mut announced);
             }
-            // A founder leads before its cluster is founded. It announces the configuration after that.
+            // The first node leads before its cluster is bootstrapped. It announces the configuration afterwards.
             None => *announced = Some(configuration.version()),
         }
     }
@@ -499,8 +500,8 @@ impl ClusterConfig {
     }
 }
 
-/// Returns true if a refusal is final although an earlier attempt may still take effect. This holds for an expected version
-/// that has passed, because it never returns.
+/// Returns true if a rejection is final even though an earlier attempt may still be in flight. That is so if the
+/// expected version has already passed, because it never comes back.
 fn is_final(refused: &Refused, expected: ExpectedVersion) -> bool {
     matches!((refused, expected), (Refused::Differs { found: Some(found) }, ExpectedVersion::Version(wanted)) if wanted < *found)
 }
@@ -519,7 +520,7 @@ enum ConfigReply {
     Written(Result<Written, Refused>),
     /// Another node leads, or no node does. Nothing changed.
     NotLeader(Option<NodeName>),
-    /// This node leads, and no majority answers it. Nothing changed.
+    /// This node is the leader, but no majority responds to it. Nothing changed.
     NoQuorum,
     /// The outcome is unknown, and will remain so.
     Unknown,
@@ -671,7 +672,7 @@ pub(crate) async fn follow(config: Arc<ClusterConfig>) {
 
         if let Some(wanted) = missing {
             config.pull(wanted).await;
-            // Versions of a new cluster may be lower than the missing version of the former one.
+            // Versions in a new cluster may be lower than the version that was missing in the previous cluster.
             missing = read_retained(&config);
         }
     }

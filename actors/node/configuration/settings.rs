@@ -45,7 +45,7 @@ pub struct ArbiterSettings {
     pub store: Arc<dyn Arbiter>,
     /// Time for which the cluster serves after a renewal.
     pub window: Duration,
-    /// True if the node may give up entities and replicated state by itself.
+    /// True if the node may automatically accept the loss of entities and replicated state.
     pub may_lose_data: bool,
     /// False if the user has turned the copy of the children off.
     pub keeps_copy: bool,
@@ -72,12 +72,12 @@ pub struct Settings {
     pub labels: Labels,
     /// Weight of the node in the assignment of partitions.
     pub weight: u32,
-    /// True if the node only calls. It then ignores the settings for data, founding and children.
+    /// True if the node only makes calls. It then ignores the settings for data, bootstrapping and children.
     pub is_caller: bool,
     /// A feature that the node doesn't announce, so that it stands for an older one in a test.
     pub hidden_feature: Option<Feature>,
-    /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the node
-    /// ends.
+    /// Parent of the node's own supervisor, if the node is part of a larger supervision tree. It is notified when the
+    /// node stops.
     pub supervisor: Option<ActorCell>,
     /// Settings of each group, sorted by group. All nodes must have the same.
     pub groups: Vec<(GroupId, GroupSpec)>,
@@ -85,7 +85,7 @@ pub struct Settings {
     pub seeds: Vec<String>,
     /// Discovers more seeds, for example if only HTTP addresses are known.
     pub discover: Option<SeedDiscovery>,
-    /// True if this node may found a cluster. Never true for a node that has seeds or discovers them.
+    /// True if this node may bootstrap a cluster. Never true for a node that has seeds or discovers them.
     pub may_found: bool,
     /// Decides which node continues after the loss of a majority.
     pub arbiter: Option<ArbiterSettings>,
@@ -93,9 +93,9 @@ pub struct Settings {
     pub consistency: SplitPolicy,
     /// Decides which actor keeps a name that two sides have. Only used if availability has priority.
     pub resolver: Resolver,
-    /// Number of nodes that found the cluster together.
+    /// Number of nodes that bootstrap the cluster together.
     pub bootstrap_expect: usize,
-    /// True if a cluster that this node founds runs nothing until a backup is restored.
+    /// True if a cluster that this node bootstraps runs nothing until a backup is restored.
     pub awaits_restore: bool,
     /// Settings of the leader's decision logic.
     pub coordinator: coordinator::Config,
@@ -130,7 +130,8 @@ pub struct Settings {
     pub strategies: StrategyFactory,
     /// Kinds of children that this node can start.
     pub child_kinds: ChildKinds,
-    /// Time without a change of members after which the children are evened. `None`: only an operator evens them.
+    /// The children are rebalanced once the members have been unchanged for this long. With `None`, only an operator
+    /// rebalances them.
     pub rebalance_children_after: Option<Duration>,
     /// The user's own placement strategies for children.
     pub placements: PlacementRegistry,
@@ -140,7 +141,7 @@ pub struct Settings {
     pub health: health::Config,
     /// True if health expects one replica, until the node has seen another member.
     pub is_for_development: bool,
-    /// Number of nodes with which the cluster is complete, if that is too few for the default number of replicas.
+    /// The cluster's intended number of nodes, if that is fewer than the default number of replicas.
     pub small_size: Option<u32>,
     /// Creates the transport.
     pub connect: TransportFactory,

@@ -1,4 +1,4 @@
-//! The cluster's [lease setting](Setting) as this node knows it. The node greets with it.
+//! The cluster's [lease setting](Setting) as this node knows it. The node sends it in its greeting.
 
 use std::time::Duration;
 
@@ -17,17 +17,18 @@ pub(crate) struct KnownLease(Mutex<Known>);
 
 #[derive(Debug)]
 struct Known {
-    /// It outlasts a move to another cluster, because a side that this node founds continues with it.
+    /// Kept when the node moves to another cluster, because a side that this node bootstraps continues with the same
+    /// setting.
     setting: Setting,
     source: Option<Source>,
     /// The connected nodes.
     peers: SortedMap<NodeName, PeerLease>,
 }
 
-/// The lease that a peer grants and awaits as a leader.
+/// The lease duration that a peer uses when it is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PeerLease {
-    /// That of the snapshot, because the peer has [`Feature::LeaseSetting`].
+    /// The duration in the snapshot, because the peer has [`Feature::LeaseSetting`].
     Recorded,
     Own(Duration),
 }
@@ -50,7 +51,7 @@ impl KnownLease {
         self.0.lock().setting
     }
 
-    /// This snapshot was applied, or found on the disk.
+    /// Handles a snapshot that was applied, or loaded from disk.
     pub(crate) fn handle_snapshot(&self, snapshot: &Snapshot) {
         let mut known = self.0.lock();
         let id = SnapshotId::from(snapshot);
@@ -76,7 +77,7 @@ impl KnownLease {
         self.0.lock().peers.get(node) == Some(&PeerLease::Recorded)
     }
 
-    /// Returns the lease of a connected node that lacks [`Feature::LeaseSetting`].
+    /// Returns the lease duration of a connected node without [`Feature::LeaseSetting`].
     pub(crate) fn of_older_peer(&self, node: &NodeName) -> Option<Duration> {
         match self.0.lock().peers.get(node)? {
             PeerLease::Recorded => None,

@@ -1,4 +1,5 @@
-//! Requests to the leader. The leader answers its own; other nodes send theirs to it.
+//! Sends requests to the leader, and retries until a leader accepts them. If this node is the leader, it handles them
+//! locally.
 
 mod survivors;
 
@@ -29,16 +30,16 @@ use crate::transport::{DATA_LEN_MAX, IncomingRequest, LaneError, Serve, ServeErr
 /// Delay before the leader is looked up again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Why a request has no answer.
+/// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaderRequestError {
-    /// The leader refused the request. Nothing changed.
+    /// The leader rejected the request. Nothing changed.
     #[error(transparent)]
     Refused(#[from] AskError),
     /// No leader is known, or it cannot be reached. Nothing changed.
     #[error("no leader was reached in time; nothing changed; retry")]
     NoLeader,
-    /// The leader may have received the request, and did not answer in time. It may still carry the request out.
+    /// The leader may have received the request, but did not respond in time. It may still carry the request out.
     #[error("the leader did not answer in time; the request may still be carried out")]
     Timeout,
 }
@@ -50,7 +51,7 @@ pub(crate) struct LeaderRequests {
     pub(crate) view: Arc<ClusterView>,
 }
 
-/// Answers requests on this node. Cheap to clone.
+/// Handles requests on this node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct LocalAnswers {
     /// `None` without an arbiter.
@@ -79,7 +80,7 @@ impl LeaderRequests {
         send_request(&self.transport, to, cluster, &request, deadline).await.ok()
     }
 
-    /// Sends a request to the leader. Looks the leader up again until it answers or the time is over.
+    /// Sends a request to the leader. Keeps looking up the leader until it responds or the time is up.
     pub(crate) async fn send_to_leader(
         &self,
         request: ClusterRequest,
@@ -134,7 +135,8 @@ impl LeaderRequests {
                 Err(error) => return Err(error.into()),
             }
 
-            // Such a leader names itself. Its next answer names its successor.
+            // A leader that lost its leadership during the request names itself as the leader. Its next response names
+            // its successor.
             if hint.is_some() && hint == to && !*is_in_doubt {
                 *is_in_doubt = true;
                 continue;
@@ -168,7 +170,7 @@ impl LocalAnswers {
         deadline: Instant,
     ) -> Result<RequestResult, LeaderRequestError> {
         if cluster.is_some_and(|theirs| self.snapshots.cluster().is_some_and(|ours| ours != theirs)) {
-            // A request for another cluster's snapshot could match this one by its numbers.
+            // Reject requests from another cluster, whose snapshot versions could happen to match this cluster's.
             return Ok(Err(AskError::NotLeader { leader: None }));
         }
         let mut request = match self.answer_as_primary(request).await {
@@ -194,7 +196,8 @@ impl LocalAnswers {
         }
     }
 
-    /// Answers a request to a partition's primary, or to the node itself. Returns other requests to the caller.
+    /// Handles a request that is meant for a partition's primary, or for the node itself. Returns any other request to
+    /// the caller.
     async fn answer_as_primary(&self, request: ClusterRequest) -> Result<ClusterReply, ClusterRequest> {
         let snapshot = self.snapshots.newest();
         match request {
@@ -228,7 +231,7 @@ impl LocalAnswers {
     }
 }
 
-/// Sends a request to another node. `cluster` is the requester's; `None` accepts an answer from any cluster.
+/// Sends a request to another node. `cluster` is the requester's cluster; `None` accepts a response from any cluster.
 pub(crate) async fn send_request(
     transport: &Transport,
     to: &NodeName,

@@ -1,4 +1,5 @@
-//! Follows the cluster's [lease setting](tumen_core::cluster::consensus::lease::Setting), and refuses older nodes that have another.
+//! Follows the cluster's [lease setting](tumen_core::cluster::consensus::lease::Setting), and rejects older nodes that
+//! use a different lease duration.
 
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::greeting::Greeting;
@@ -34,7 +35,7 @@ pub(crate) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
     }
 }
 
-/// Ends the session with an older node that was greeted before a change. The next greeting has the reason.
+/// Closes the session with an older node that connected before the lease changed. The next greeting tells it why.
 fn disconnect_if_unfit(parts: &NodeParts, peer: &Greeting) {
     if !peer.info.has(Feature::LeaseSetting)
         && peer.lease.length != parts.identity.lease.setting().of_older_nodes()

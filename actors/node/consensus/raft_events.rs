@@ -1,5 +1,5 @@
-//! Follows the events of this node's Raft node: passes them to the coordinator, and does the leader's work beside creating
-//! snapshots. It announces itself, the voters and the newest snapshot.
+//! Follows the events of this node's Raft node, and passes them to the coordinator. Also does the leader's work other
+//! than creating snapshots: it announces the leader, the voters and the newest snapshot.
 //!
 //! ```text
 //!  leadership ─▶ Coordinator, LeaseKeeper; "I lead" to every session
@@ -87,11 +87,11 @@ pub(crate) async fn replace_raft_node(
     Ok(())
 }
 
-/// Waits until the Raft node ends without a request to stop, and then ends the node.
+/// Waits until the Raft node exits unexpectedly, and then shuts down the node.
 ///
-/// Consensus fails if its store fails. Submitted records may then be lost, and the store rejects further ones until it is
-/// reopened. If the node continued, it would remain a voter that never answers, and would look healthy to observers. So the
-/// process ends with the reason, and its next boot reads what is really on disk.
+/// Consensus fails if its store fails. Submitted records may then be lost, and the store rejects further records until
+/// it is reopened. If the node continued, it would remain a voter that never responds, while looking healthy to
+/// observers. So the process exits with the reason, and its next boot reads what is really on disk.
 async fn watch_for_failure(lifecycle: Arc<Lifecycle>, raft_node: Arc<RaftNode>) {
     if let Some(why) = raft_node.failed().await {
         lifecycle.spawn_fail(format!("consensus failed: {why}"));
@@ -162,7 +162,8 @@ fn handle_leadership(parts: &NodeParts, consensus: &consensus::Handle, leadershi
         first_entry_applied: leadership.first_entry_applied,
     });
 
-    // The coordinator has ignored an acknowledgement that preceded its term, and would grant no lease until the next one.
+    // Pass the newest acknowledgement on again. The coordinator ignores one that arrives before it knows the term, and
+    // would grant no lease until the next one.
     let newest_ack = *consensus.acks().borrow();
     if let Some(ack) = newest_ack.filter(|ack| ack.term == leadership.term) {
         parts
@@ -225,7 +226,7 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
         {
             return;
         }
-        // A new snapshot is checked without delay. Until its members vote, the cluster depends on the former voters.
+        // Check a new snapshot immediately. Until its members vote, the cluster depends on the previous voters.
         tokio::select! {
             biased;
             _ = ticks.tick() => {}
@@ -287,9 +288,10 @@ async fn keep_voters(parts: Arc<Opaque<NodeParts>>, consensus: consensus::Handle
     }
 }
 
-/// Returns the members that are in order now: they are up, connected and stay, their disks work, and they don't keep failing.
+/// Returns the members that are currently healthy: they are up, connected and not leaving, their disks work, and they
+/// don't keep failing.
 fn steady_members(parts: &NodeParts, snapshot: &Snapshot, departures: &Departures) -> Vec<NodeBoot> {
-    // Without zones no vote moves, and the leader asks ten times a second.
+    // Without zones, no vote needs to move. Skip the work, because the leader calls this ten times a second.
     if snapshot.members.iter().all(|member| member.info.zone.is_none()) {
         return Vec::new();
     }
@@ -386,8 +388,8 @@ fn announce_to_all(transport: &Transport, frame: &CoordinatorFrame) {
     }
 }
 
-/// Announces this node's leadership to a new peer, if it leads. Leader and term are read together: a former leader that was
-/// frozen receives its successor's term before it learns that it no longer leads.
+/// Announces this node's leadership to a new peer, if this node leads. The leader and the term are read together,
+/// because a previous leader that was frozen receives its successor's term before it learns that it no longer leads.
 pub(crate) fn announce_leadership_to(parts: &NodeParts, node: &NodeName) {
     let leadership = parts.raft.consensus().leadership().borrow().clone();
     // A node that leaves its cluster does not lead the nodes that it joins.
@@ -406,8 +408,9 @@ pub(crate) fn announce_leadership_to(parts: &NodeParts, node: &NodeName) {
     }
 }
 
-/// Repeats that announcement for the new members of a recovered cluster. A node may have received it just before it left the
-/// former generation, and forgotten it then. Without a vote of its own it would never learn the voters, and stay unready.
+/// Announces the leadership again to the new members of a recovered cluster. A node may have received the announcement
+/// just before it left the previous generation, and forgotten it then. Unless it votes, it would never learn the
+/// voters, and would never become ready.
 pub(crate) fn announce_to_rejoined(parts: &NodeParts, previous: &Snapshot, snapshot: &Snapshot) {
     if Lineage::from(snapshot).recoveries() == 0 || parts.identity.each_side_serves() {
         return;
@@ -450,7 +453,7 @@ pub(crate) fn withdraw_announcements(parts: &NodeParts) {
     parts.configuration.withdraw();
 }
 
-/// The members' store ids, which each boot returns once.
+/// Caches the members' store ids, so that each boot is asked only once.
 #[derive(Default)]
 pub(crate) struct StoreIds(SortedMap<NodeBoot, Life>);
 

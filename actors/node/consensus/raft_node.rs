@@ -57,7 +57,7 @@ impl RaftNode {
         self.followers.run(task)
     }
 
-    /// Waits until the Raft node ends. Returns the reason if it ended without a request to stop.
+    /// Waits until the Raft node exits. Returns the reason if the exit was not requested.
     pub(crate) async fn failed(&self) -> Option<String> {
         if self.actor.wait(None).await.is_err() || self.followers.stop.is_cancelled() {
             return None;
@@ -78,7 +78,7 @@ impl RaftNode {
     }
 }
 
-/// The tasks that follow a Raft node. All of them end before the Raft node does.
+/// The tasks that follow a Raft node. All of them are stopped before the Raft node is.
 ///
 /// Otherwise one of them could report that the Raft node no longer leads after the next one reported that it leads. This node
 /// would then take itself for a follower, and never get a lease.
@@ -93,7 +93,7 @@ impl Followers {
         self.tasks.track_future(self.stop.clone().run_until_cancelled_owned(task).map(drop))
     }
 
-    /// Ends the tasks, and waits until none of them runs.
+    /// Stops the tasks, and waits until none of them is running.
     async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();
@@ -113,7 +113,8 @@ pub(crate) struct CurrentRaftNode {
     pub(crate) data_dir: Option<PathBuf>,
     /// Held during a recovery of the cluster from this node.
     pub(crate) recovery_lock: tokio::sync::Mutex<()>,
-    /// Each proposal of the coordinator shares it until it has ended, also if the coordinator fails meanwhile.
+    /// Each of the coordinator's proposals holds a read lock until it has finished, even if the coordinator crashes in
+    /// the meantime.
     pub(crate) proposing: Arc<tokio::sync::RwLock<()>>,
 }
 
@@ -186,8 +187,8 @@ impl CurrentRaftNode {
         self.load().stop().await;
     }
 
-    /// Stops the current Raft node, and starts another one over the store that `open` returns. `open` receives the former
-    /// store, which is closed. After an error this node has no running Raft node, and has to end.
+    /// Stops the current Raft node, and starts another one over the store that `open` returns. `open` receives the
+    /// previous store, which is closed. After an error, this node has no running Raft node, and has to shut down.
     pub(crate) async fn replace(
         &self,
         open: impl FnOnce(&Store) -> Result<Store, StartError> + Send,
@@ -201,7 +202,7 @@ impl CurrentRaftNode {
         Ok(())
     }
 
-    /// Deletes the former store, and returns an empty one with a new store id.
+    /// Deletes the previous store, and returns an empty one with a new store id.
     pub(crate) fn recreate_store(&self, former: &Store) -> Result<Store, StartError> {
         if let Some(file) = former.path() {
             std::fs::remove_file(file).map_err(|error| {
@@ -263,7 +264,7 @@ impl consensus::RaftPort for RaftTransport {
 /// Reaction to a damaged file with votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DamagedStorePolicy {
-    /// Refuse to start, and leave the file to an operator: no other node may have the same data.
+    /// Fail to start, and leave the file to an operator, because possibly no other node has the same data.
     Refuse,
     /// Move the file aside, and start with a new store id. The node receives the data from the other voters. It never votes
     /// under the old store id, whose votes may be lost.

@@ -1,4 +1,5 @@
-//! Finds rot in the file with this node's votes while the other voters are intact.
+//! Periodically checks the file with this node's votes for corruption, so that it is found while the other voters are
+//! still intact.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::{task, upkeep};
 const FIRST_AFTER: Duration = Duration::from_secs(60);
 const CHECK_EVERY: Duration = Duration::from_secs(600);
 
-/// Runs for as long as the node does. Damage does not end the node, because a lone one could not start again.
+/// Runs for the node's whole lifetime. Damage doesn't shut the node down, because a lone node could not start again.
 pub(crate) async fn run(raft: Arc<CurrentRaftNode>) {
     if raft.data_dir.is_none() {
         return;

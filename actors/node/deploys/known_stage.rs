@@ -16,8 +16,8 @@ struct Inner {
     newest: Option<SeenStage>,
     /// The requirements of that snapshot.
     requirements: Option<Requirements>,
-    /// True if this boot saw an operator's switch. A cluster that began with the new format doesn't count: a node may
-    /// found one for a moment during a rolling upgrade.
+    /// True if this boot has seen an operator switch the format. A cluster that began with the new format doesn't
+    /// count, because a node may briefly bootstrap such a cluster during a rolling upgrade.
     has_seen_switch: bool,
 }
 
@@ -30,7 +30,7 @@ struct SeenStage {
 }
 
 impl KnownStage {
-    /// This snapshot was applied, or found on the disk.
+    /// Handles a snapshot that was applied, or loaded from disk.
     pub(crate) fn handle_snapshot(&self, snapshot: &Snapshot) {
         let mut inner = self.0.lock();
         let stage = snapshot.switch_stage();

@@ -1,5 +1,6 @@
-//! Ends the sessions with nodes that would misread the cluster's [format](tumen_core::cluster::deploys::format) or
-//! [data](tumen_core::cluster::deploys::requirements), and repeats the switch of formats on a side that has missed it.
+//! Closes the sessions with nodes that would misread the cluster's [format](tumen_core::cluster::deploys::format) or
+//! [data](tumen_core::cluster::deploys::requirements). Also switches the format again on a side that has missed the
+//! switch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +38,7 @@ pub(crate) fn handle_snapshot(parts: &NodeParts, previous: Option<&Snapshot>, sn
     }
 }
 
-/// Ends the session with an older node that was greeted before it was refused. The next greeting has the reason.
+/// Closes the session with an older node that connected before it became unacceptable. The next greeting tells it why.
 pub(crate) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
     let is_of_other_cluster =
         || peer.member_of.as_ref().is_some_and(|theirs| parts.identity.cluster_id() != Some(theirs.id));
@@ -49,7 +50,7 @@ pub(crate) fn disconnect_if_older(parts: &NodeParts, peer: &Greeting) {
     }
 }
 
-/// Repeats the switch whenever this node has joined a side that was cut off during it.
+/// Switches the format again whenever this node has joined a side that was partitioned during the switch.
 pub(crate) async fn repeat_on_other_sides(parts: Arc<Opaque<NodeParts>>) {
     loop {
         upkeep::pause(CHECK_EVERY).await;

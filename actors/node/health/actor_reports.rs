@@ -4,7 +4,8 @@
 //!  Watchdog ─▶ TroubleReport ─▶ topic `actors` ─▶ every node ─▶ health, `tumen actors`
 //! ```
 //!
-//! A node without troubles sends nothing. Nodes without `Feature::Supervision` keep the topic's values without reading them.
+//! A node without problems sends nothing. Nodes without `Feature::Supervision` keep the topic's values without reading
+//! them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -69,7 +69,7 @@ impl CallReports {
     }
 
     fn reason(&self, own: Option<&Failures>, retained: &RetainedReport<Failures>) -> Option<Reason> {
-        // A node without a session can't take its report back.
+        // Ignore nodes without a session, which can't withdraw their reports.
         let connectivity = self.view.connectivity.borrow().clone();
         let others = retained.collect(|it| it.node != self.id.node && connectivity.reached.contains(it));
         let reports: Vec<_> = others.chain(own.map(|own| (self.id.clone(), own.clone()))).collect();

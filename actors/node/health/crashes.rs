@@ -1,4 +1,4 @@
-//! Connects [`Crashes`] to its node: unclean ends, the findings in the cluster configuration, and health.
+//! Connects [`Crashes`] to its node: to unclean exits, to the findings in the cluster configuration, and to health.
 
 mod presence;
 
@@ -29,7 +29,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// Deadline for one change of the configuration.
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 
-/// Logs the application's code in which this node's last process ended.
+/// Logs the application code in which this node's previous process crashed.
 pub(crate) fn log_last_crash(overseer: &Overseer) {
     for Finding { work, .. } in overseer.crashes().process().iter().flat_map(|process| &process.found) {
         let running = describe(overseer, work);
@@ -37,7 +37,8 @@ pub(crate) fn log_last_crash(overseer: &Overseer) {
     }
 }
 
-/// Returns the places for a node's notes, the best first. There is none if the next run could not find them.
+/// Returns the candidate paths for the node's attempts file, the best first. Returns none if the next run could not
+/// find the file.
 pub(crate) fn files_of(settings: &Settings) -> Vec<PathBuf> {
     if let Some(dir) = &settings.data_dir {
         return vec![dir.join("attempts")];
@@ -82,7 +83,7 @@ pub(crate) fn start(parts: &Arc<Opaque<NodeParts>>, files: &[PathBuf], has_disk:
     parts.lifecycle.spawn_on_until_stopping(&control, Box::pin(following));
 }
 
-/// Removes the file when the node's tasks end, which they don't in a crash.
+/// Removes the attempts file when the node's tasks are dropped, which doesn't happen in a crash.
 struct CleanEnd(Crashes);
 
 impl Drop for CleanEnd {
@@ -106,7 +107,8 @@ fn open(parts: &NodeParts, path: &Path, has_disk: bool) -> std::io::Result<()> {
     Ok(())
 }
 
-/// A node that stops in good order has left the gossip, or announced its departure, before its sessions end.
+/// Returns whether a peer whose session has closed may have crashed. A node that stops gracefully leaves the gossip, or
+/// announces its departure, before its sessions close.
 fn may_have_crashed(parts: &NodeParts, peer: &NodeBoot) -> bool {
     let has_left =
         parts.members.view().nodes.iter().any(|it| *it.name() == peer.node && it.state == State::Left);
@@ -157,7 +159,8 @@ async fn follow(
     }
 }
 
-/// A cluster without disks can lose its configuration in the next crash, so there the file keeps all that counts.
+/// Drops the findings that the file no longer needs. A cluster without disks can lose its configuration in the next
+/// crash, so there the file keeps all valid findings.
 fn prune_file(parts: &NodeParts) {
     let crashes = crashes_of(parts);
     let Some(Process { file, has_disk, .. }) = crashes.process() else { return };
@@ -181,7 +184,7 @@ impl Reports {
         let overseer = parts.runtime.lease_guard.overseer();
         let details = verdicts.iter().flat_map(|verdicts| details(overseer, verdicts));
         let next: Vec<_> = details.map(|(actor, detail)| report(overseer, actor, detail)).collect();
-        // The former reports end last, so that an actor stays in health without a gap.
+        // Drop the previous reports last, so that an actor stays in the health report without a gap.
         drop(std::mem::replace(&mut self.reported, next));
         self.verdicts = verdicts;
     }

@@ -1,5 +1,5 @@
-//! Reports about links that are cut, flap or are slow, and about slow disks. Only some nodes can observe such a fact, and
-//! the health of every node shows it.
+//! Reports about links that are down, flapping or slow, and about slow disks. Only some nodes can observe such a
+//! problem, but every node's health shows it.
 //!
 //! ```text
 //!  relayed sessions here ──────────▶ topic `cut-links` ───┐

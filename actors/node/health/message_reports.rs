@@ -45,7 +45,7 @@ impl LetterReports {
         let per_node = &self.kinds.per_node;
         let mut all = per_node.backlogs.total();
         if self.pause.effects_hold().is_some() {
-            // Effects that an operator holds are not stuck.
+            // Count only sent messages, because effects that an operator has paused are not stuck.
             all.oldest = per_node.backlogs.oldest_message();
         }
         all.full += per_node.letter_budget.full_count() as u64;

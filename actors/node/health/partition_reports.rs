@@ -57,8 +57,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 const HEALTH_REPORTED_MAX: usize = 8_192;
 /// The most partitions in one node's report about lost partitions, and about unreadable replicas.
 const REPORTED_MAX: usize = 16_384;
-/// A partition counts as found after it has not been lost for this long. It may be lost again under the next epoch, and is
-/// not found in between then.
+/// A partition counts as found only after it has not been lost for this long. Otherwise a partition that is lost again
+/// under the next epoch would be reported as found in between.
 const FOUND_AFTER: Duration = Duration::from_secs(2);
 
 /// Report on the topic `health`.
@@ -305,7 +305,7 @@ impl PartitionReports {
                 }
             }
 
-            // A restarted coordinator has no reports, so they are repeated.
+            // Resend the reports, because a restarted coordinator has none.
             if all != reported || !all.is_empty() {
                 coordinator.cast(AssignmentCoordinatorMsg::Unreadable(all.clone()));
                 reported = all;
@@ -316,7 +316,7 @@ impl PartitionReports {
     /// Logs and reports a change of the unreadable replicas on this node.
     fn report_unreadable(&self, before: &BTreeMap<PartitionId, String>, now: &BTreeMap<PartitionId, String>) {
         let mut new: Vec<_> = now.iter().filter(|(partition, _)| !before.contains_key(partition)).collect();
-        // Damage has a message of its own.
+        // Damaged replicas have their own log message.
         let unreadable = self.replication.replicas().unreadable();
         new.retain(|(partition, _)| unreadable.contains_key(partition));
         if let Some((partition, why)) = new.first() {

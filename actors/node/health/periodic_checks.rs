@@ -29,11 +29,12 @@ const STRANDED_AFTER: Duration = Duration::from_secs(5);
 const REPORT_LINKS_EVERY: Duration = Duration::from_millis(250);
 /// Interval between checks of the invariants.
 const CHECK_INVARIANTS_EVERY: Duration = Duration::from_secs(5);
-/// Time after the last snapshot at which replicas are expected to match it. It is several times the delay after which a
-/// leader repeats a failed change.
+/// Time after the last snapshot by which the replicas are expected to match it. It is several times the delay after
+/// which a leader retries a failed change.
 const AT_REST_AFTER: Duration = Duration::from_secs(30);
 
-/// Checks this node's contact until it stops. A stopping node ends its own lease and sessions, which is no outage.
+/// Checks this node's connectivity until the node stops. A stopping node gives up its own lease and sessions, which is
+/// not an outage.
 pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_reports: LinkReports) {
     let mut lease_watch = LeaseWatch::default();
     let mut majority_watch = LeaseWatch::default();
@@ -58,7 +59,7 @@ pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_repo
             lease_watch.check(parts.clock.now(), snapshot.as_ref().map(|snapshot| snapshot.cluster), leased);
         outage::check(&parts, &mut majority_watch, snapshot.as_deref(), cut_off);
 
-        // A node without a snapshot is never cut off, although its cluster may serve nothing.
+        // A node without a snapshot never counts as partitioned, although its cluster may be serving nothing.
         let is_leaderless =
             snapshot.is_none() && parts.identity.is_connected_to_members() && parts.view.leader().is_none();
         leaderless_since = is_leaderless.then(|| leaderless_since.unwrap_or_else(|| parts.clock.now()));
@@ -116,7 +117,7 @@ pub(crate) async fn check_invariants(parts: Arc<Opaque<NodeParts>>, rebalance: R
     }
 }
 
-/// Returns the snapshot with all steps that followed it, if this node has them. Only a voter does.
+/// Returns the snapshot with all later changes to the counted replicas, if this node has them. Only a voter does.
 pub(crate) fn with_in_sync_updates(consensus: &consensus::Handle, snapshot: Arc<Snapshot>) -> Arc<Snapshot> {
     let updated = consensus.state().borrow().state.snapshot.clone();
     let same = |other: &Arc<Snapshot>| other.cluster == snapshot.cluster && other.version == snapshot.version;

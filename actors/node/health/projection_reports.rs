@@ -90,7 +90,8 @@ impl ProjectionReports {
     }
 }
 
-/// Finds each projection that a member has and a primary lacks. Those that are `known` keep their times.
+/// Finds each projection that some member has, but a primary doesn't. Those that are already `known` keep their
+/// timestamps.
 fn find_missing(
     snapshot: &Snapshot,
     reports: &[(NodeBoot, Report)],

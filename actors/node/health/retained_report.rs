@@ -41,8 +41,8 @@ impl<T: PartialEq + Serialize + DeserializeOwned> RetainedReport<T> {
         self.replace((report != T::default()).then_some(report))
     }
 
-    /// Replaces or removes this node's report, unless that changes nothing. After an error the former report stays, so the
-    /// next call tries again.
+    /// Replaces or removes this node's report, unless that would change nothing. After an error the previous report
+    /// stays, so the next call tries again.
     pub(crate) fn replace(&self, report: Option<T>) -> Result<(), PublishError> {
         let mut published = self.published.lock();
         if *published == report {

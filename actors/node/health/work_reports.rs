@@ -25,9 +25,9 @@ use crate::supervision::{KindUpdate, Overseer};
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Number of works in one report. Each takes up to 8 KiB, and a topic's message has 1 MiB.
+/// Maximum number of entries in one report. Each takes up to 8 KiB, and a topic's message is limited to 1 MiB.
 const REPORTED_MAX: usize = 64;
-/// The same for the changes of streaks.
+/// Maximum number of streak updates in one report.
 const UPDATES_MAX: usize = 128;
 
 /// The handles that the reports about background work need.
@@ -54,7 +54,7 @@ impl WorkReports {
             let connectivity = self.view.connectivity.borrow().clone();
             let has_new_node = !connectivity.reached.is_subset(&reached);
             reached.clone_from(&connectivity.reached);
-            // A node without a session can't take its reports back.
+            // Ignore nodes without a session, which can't withdraw their reports.
             let is_reached = |boot: &NodeBoot| reached.contains(boot);
 
             for (_, report) in updates.collect(|it| *it != self.id && is_reached(it)) {
@@ -64,7 +64,7 @@ impl WorkReports {
             let mut of_entities = streaks.failing(Sharing::Local);
             of_entities.truncate(REPORTED_MAX);
             for work in &mut of_entities {
-                // The report has no other way to tell which keys count towards a page.
+                // Keep only the keys that count as failing, because the report has no other way to mark them.
                 work.keys.drain(..work.keys.len() - work.failing_keys());
             }
             let changes = streaks.take_updates(has_new_node, UPDATES_MAX);

@@ -1,4 +1,5 @@
-//! Founding and joining: a node founds a cluster or joins one, and two clusters of one name that meet become one.
+//! Bootstrapping and joining. A node either bootstraps a cluster or joins one. If two clusters with the same name meet,
+//! they become one.
 //!
 //! ```text
 //!  data of a cluster on its disk ▶ never founds: continues with that cluster, and includes it in its greeting
@@ -7,12 +8,13 @@
 //!  neither ──────────────────────▶ founds once no living node knows it; drops that cluster for an older one of its name
 //! ```
 //!
-//! [`tumen_core::cluster::membership::bootstrap`] decides when a node may found a cluster.
+//! [`tumen_core::cluster::membership::bootstrap`] decides when a node may bootstrap a cluster. A node that does so is
+//! called a *founder*.
 //!
-//! A node that drops its cluster answers no requests meanwhile. It removes its Raft node, its partitions, its names and its
-//! dispatch table, and at last its lease, so that it requests admission without any remains of the old cluster. Names and
-//! children are claimed again after that ([`crate::names`]). Anything else that a client may rely on prevents a cluster from
-//! being dropped.
+//! While a node drops its cluster, it responds to no requests. It removes its Raft node, its partitions, its names, its
+//! dispatch table and finally its lease, so that it requests admission without any remains of the old cluster. Names
+//! and children are claimed again afterwards ([`crate::names`]). If a client may rely on anything else, the cluster is
+//! not dropped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,10 +49,10 @@ use crate::store::Store;
 /// Interval between a founder's checks.
 const CHECK_EVERY: Duration = Duration::from_millis(CHECK_INTERVAL_MS);
 
-/// Deadline for founding a cluster.
+/// Timeout for bootstrapping a cluster.
 const FOUNDING_WITHIN: Duration = Duration::from_secs(10);
 
-/// A node that dropped its cluster founds another one after it has met no member of any cluster for this long.
+/// A node that has dropped its cluster bootstraps another one if it meets no member of any cluster for this long.
 const REFOUND_AFTER: Duration = Duration::from_secs(5);
 
 /// Time for a node that drops its cluster to become a member of this one. After it, the two nodes exchange greetings again.
@@ -72,7 +74,8 @@ pub(crate) fn stored_cluster(store: &Store, replicas: &LoadedReplicas) -> Option
     })
 }
 
-/// Founds a cluster once no living node can know this one. Ends without founding if the node finds a cluster before.
+/// Bootstraps a cluster once no living node can know this node. Returns early if the node finds an existing cluster
+/// first.
 pub(crate) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
     let Some(founder) = &parts.admission.founder else { return };
 
@@ -94,7 +97,8 @@ pub(crate) async fn found_cluster(parts: Arc<Opaque<NodeParts>>) {
     found(&parts, founder, ClusterId(clock::random_u64()), parts.clock.unix(), None).await;
 }
 
-/// Founds a cluster with this node as its only voter. `inherited` is the configuration of a cluster that it continues.
+/// Bootstraps a cluster with this node as its only voter. `inherited` is the configuration of the cluster that the new
+/// one continues.
 pub(crate) async fn found(
     parts: &NodeParts,
     founder: &Founder,
@@ -139,7 +143,8 @@ pub(crate) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) {
         // A greeting from before this node began to leave is outdated.
         MeetingOutcome::Yield | MeetingOutcome::Conflict if parts.runtime.lease_guard.is_leaving() => {}
         MeetingOutcome::Yield if !begin_leaving(parts) => {
-            // A client was answered at this very moment, and relies on this cluster. The next greeting includes that.
+            // A client has just got a reply, and now relies on this cluster. Reconnect, so that the next greeting
+            // includes that.
             parts.transport.disconnect(&peer.info.id);
         }
         MeetingOutcome::Yield => {
@@ -172,7 +177,8 @@ pub(crate) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) {
     }
 }
 
-/// Begins to leave this node's cluster, if no client relies on it. From then on the node answers no requests in it.
+/// Begins to leave this node's cluster, unless a client relies on it. From then on, the node responds to no requests in
+/// that cluster.
 fn begin_leaving(parts: &NodeParts) -> bool {
     let begun = parts.identity.begin_leaving();
     if begun {
@@ -195,7 +201,8 @@ async fn check_admitted(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
     }
 }
 
-/// Drops the cluster that this node founded, or the side that it was in, and requests admission to the other one.
+/// Drops the cluster that this node has bootstrapped, or the side that it was in, and requests admission to the other
+/// cluster.
 pub(crate) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: ClusterId) {
     {
         // From here on no component receives a snapshot of this cluster.
@@ -222,7 +229,7 @@ pub(crate) async fn leave_cluster(parts: &Arc<Opaque<NodeParts>>, cluster: Clust
     // The partitions must finish their writes before those of the next cluster begin.
     let (done, idle) = oneshot::channel();
     parts.runtime.ports.manager.cast(PartitionManagerMsg::LeaveCluster(done));
-    // A manager that has failed meanwhile runs no partitions.
+    // If the manager has crashed in the meantime, it runs no partitions.
     drop(idle.await);
 
     {
@@ -270,7 +277,7 @@ async fn transfer_states(parts: Arc<Opaque<NodeParts>>, states: Vec<(PartitionId
     }
 }
 
-/// Founds another cluster, if the one that this node met disappears before it admits this node.
+/// Bootstraps another cluster, if the cluster that this node has met disappears before admitting it.
 async fn refound_cluster(parts: Arc<Opaque<NodeParts>>) {
     let mut ticks = tokio::time::interval(CHECK_EVERY);
     let mut alone_since = Instant::now();
@@ -285,8 +292,9 @@ async fn refound_cluster(parts: Arc<Opaque<NodeParts>>) {
     }
 }
 
-/// Dials these addresses until a snapshot with other members lists this node. From then on the snapshot has the addresses. A
-/// node that founds a cluster without them dials them for as long as it runs, so that the two clusters meet.
+/// Dials these addresses until a snapshot with other members lists this node. From then on, the snapshot has the
+/// addresses. A node that bootstraps a cluster without these members keeps dialling them, so that the two clusters
+/// meet.
 pub(crate) async fn dial_members(parts: Arc<Opaque<NodeParts>>, members: Vec<String>) {
     if members.is_empty() {
         return;

@@ -1,4 +1,4 @@
-//! Callers: members that only send requests. They have no data, no vote and no children, and never found a cluster.
+//! Callers: members that only send requests. They have no data, no vote and no children, and never bootstrap a cluster.
 
 use std::sync::Arc;
 

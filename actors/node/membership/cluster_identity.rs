@@ -37,7 +37,7 @@ impl Greeter {
         let mut greeting = Greeting {
             protocol: PROTOCOL,
             cluster: self.identity.cluster_name.clone(),
-            // A caller that has outlived its cluster must not keep the nodes from founding the next one.
+            // A caller that has outlived its cluster must not keep the other nodes from bootstrapping the next one.
             member_of: if self.identity.info.is_caller() { None } else { self.identity.cluster_summary() },
             info: self.identity.info.clone(),
             groups: self.groups(),
@@ -77,9 +77,9 @@ pub(crate) struct ClusterIdentity {
     pub(crate) switch_stage: KnownStage,
     pub(crate) lease: KnownLease,
     /// The cluster whose data this node found on its disk. The greeting includes it from the start. Otherwise a founder
-    /// without data would consider this node free, and found another cluster.
+    /// without data would consider this node free, and bootstrap another cluster.
     stored_cluster: Mutex<Option<ClusterSummary>>,
-    /// The cluster that this boot founded, for as long as the node is its only member.
+    /// The cluster that this boot has bootstrapped, for as long as the node is its only member.
     founded_cluster: Mutex<Option<(ClusterId, UnixMillis)>>,
     /// True if this node has served no client for a while and its side may continue on its own.
     stranded: AtomicBool,
@@ -125,7 +125,7 @@ impl ClusterIdentity {
         self.consistency.is_available()
     }
 
-    /// Records that this node founded a cluster.
+    /// Records that this node has bootstrapped a cluster.
     pub(crate) fn record_founded(&self, id: ClusterId, at: UnixMillis) {
         *self.lock_founded_cluster() = Some((id, at));
     }
@@ -135,12 +135,13 @@ impl ClusterIdentity {
         *self.lock_founded_cluster() = None;
     }
 
-    /// Returns true if this boot founded its cluster, and is its only member.
+    /// Returns true if this boot has bootstrapped its cluster, and is its only member.
     pub(crate) fn is_lone_founder(&self) -> bool {
         self.lock_founded_cluster().is_some()
     }
 
-    /// Begins to leave this node's cluster, if no client relies on it. From then on the node answers no requests in it.
+    /// Begins to leave this node's cluster, unless a client relies on it. From then on, the node responds to no
+    /// requests in that cluster.
     pub(crate) fn begin_leaving(&self) -> bool {
         if !self.lease_guard.begin_leaving() {
             return false;
@@ -168,7 +169,7 @@ impl ClusterIdentity {
         *self.destination.lock() = Some(side);
     }
 
-    /// Ends the move, because a snapshot lists this node.
+    /// Completes the move, because a snapshot lists this node.
     pub(crate) fn end_move(&self) {
         *self.destination.lock() = None;
     }
@@ -183,15 +184,15 @@ impl ClusterIdentity {
         self.stored_cluster.lock().clone()
     }
 
-    /// Forgets the cluster that this node founded, and the one whose data it found on its disk.
+    /// Forgets the cluster that this node has bootstrapped, and the cluster whose data it found on its disk.
     pub(crate) fn forget_own_clusters(&self) {
         self.switch_stage.handle_left();
         *self.lock_founded_cluster() = None;
         *self.stored_cluster.lock() = None;
     }
 
-    /// Returns the cluster that this node founded, is a member of, has data of, or is moving to. A cluster of which it only
-    /// has a snapshot is not its own.
+    /// Returns the cluster that this node has bootstrapped, is a member of, has data of, or is moving to. Merely having
+    /// a cluster's snapshot doesn't make it the node's cluster.
     pub(crate) fn cluster_summary(&self) -> Option<ClusterSummary> {
         if self.lease_guard.is_leaving()
             && let Some(destination) = self.destination()
@@ -213,8 +214,8 @@ impl ClusterIdentity {
             version: snapshot.as_ref().map_or(Version::ZERO, |snapshot| snapshot.version),
             members: snapshot.as_ref().map_or(1, |snapshot| snapshot.servers().count() as u32),
             stranded: self.stranded.load(Ordering::SeqCst),
-            // A node that did not found the cluster, or was not alone in it, does not know what other nodes or earlier boots
-            // acknowledged.
+            // A node that did not bootstrap the cluster, or was not alone in it, doesn't know what other nodes or
+            // earlier boots have acknowledged.
             has_client_data: founded.is_none()
                 || self.lease_guard.is_relied_on()
                 || self.client_writes.is_relied_on(),
@@ -255,7 +256,7 @@ impl ClusterIdentity {
         let Some(theirs) = peer_clusters.get(id).map(|theirs| theirs.id) else { return false };
         drop(peer_clusters);
         if self.each_side_serves() {
-            // Nodes repeat which side they belong to, so the last value is current.
+            // Nodes announce their side periodically, so the last value is current.
             return self.cluster_id().is_some_and(|ours| ours != theirs);
         }
         let Some(ours) = self.cluster_id() else { return false };

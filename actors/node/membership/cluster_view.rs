@@ -23,14 +23,14 @@ use crate::watch;
 pub(crate) struct ClusterView {
     pub(crate) snapshots: Snapshots,
     pub(crate) applied_snapshot: AppliedSnapshot,
-    /// This node's contact: whether it is cut off, and which nodes it reaches.
+    /// This node's connectivity: whether it is partitioned, and which nodes it reaches.
     pub(crate) connectivity: watch::Sender<Arc<Connectivity>>,
     pub(crate) outage: Outage,
     pub(crate) lost_partitions: LostPartitionTracker,
     pub(crate) health: Health,
     /// Health reasons that follow from the reports about links.
     pub(crate) link_reasons: watch::Sender<Vec<Reason>>,
-    /// The pauses that this node imposes while it leads.
+    /// The failbacks that this node has paused while it is the leader.
     pub(crate) paused_failbacks: watch::Sender<Vec<PausedFailback>>,
     /// The last reports of all nodes about their replicas that lag.
     pub(crate) lagging: Mutex<LaggingReplicas>,
@@ -162,7 +162,7 @@ impl ClusterView {
         snapshot.filter(|snapshot| snapshot.names(me)).map_or(Version::ZERO, |snapshot| snapshot.version)
     }
 
-    /// Begins to pull a snapshot. Returns false if a pull for this version or a newer one is under way.
+    /// Begins to pull a snapshot. Returns false if a pull for this version or a newer one is in progress.
     pub(crate) fn begin_pull(&self, version: Version) -> bool {
         self.pulling_version.fetch_max(version.0, Ordering::SeqCst) < version.0
     }
@@ -189,8 +189,8 @@ impl ClusterView {
 pub(crate) struct Outage {
     /// True if the leader has granted no lease for longer than an election takes.
     pub(crate) lacks_majority: AtomicBool,
-    /// True if all other members have vanished, until this node serves or reaches one again. It outlasts their removal, which
-    /// a lone voter decides by itself.
+    /// True from when all other members have vanished until this node serves or reaches a member again. It stays true
+    /// after their removal, which a lone voter can decide on its own.
     pub(crate) is_deserted: AtomicBool,
 }
 

@@ -1,5 +1,5 @@
-//! Obstacles to founding or joining a cluster: members that it waits for, seeds that refuse it, and another cluster
-//! of the same name.
+//! What can keep a node from bootstrapping or joining a cluster: members that it waits for, seeds that reject it, and
+//! another cluster with the same name.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::clock::Clock;
 use crate::cluster::membership::{Members, SEEDS_MAX};
 use crate::transport::Transport;
 
-/// Time after the last refusal for which the other cluster counts as met. Its nodes are dialled about once a second.
+/// How long after the last rejection the other cluster counts as met. Its nodes are dialled about once a second.
 const RIVAL_VALID_FOR: Duration = Duration::from_secs(10);
 
 /// Another cluster of the same name that this node met. Clients may rely on either, so neither is dropped automatically.
@@ -41,26 +41,26 @@ pub struct RivalCluster {
 pub(crate) struct ClusterAdmission {
     clock: Clock,
     identity: Arc<ClusterIdentity>,
-    /// State of the founder, if this node may found a cluster.
+    /// The founder's state, if this node may bootstrap a cluster.
     pub(crate) founder: Option<Founder>,
     /// File that records the other members.
     pub(crate) members_store: Option<MembersStore>,
     crash_detection: CrashDetection,
     /// The loopback interface that this node's dials use.
     pub(crate) loopback: Option<Loopback>,
-    /// Refusals that this node received from its seeds.
+    /// The rejections that this node has received from its seeds.
     seed_refusals: Mutex<SeedRefusals>,
     /// The other cluster of the same name that this node met last, and the time of the meeting.
     last_rival: Mutex<Option<(RivalCluster, Moment)>>,
 }
 
-/// State of a node that may found a cluster.
+/// The state of a node that may bootstrap a cluster.
 pub(crate) struct Founder {
     pub(crate) cluster: ClusterName,
     pub(crate) groups: Vec<(GroupId, GroupSpec)>,
-    /// True if the cluster begins in the pause of a restore.
+    /// True if the cluster starts paused, waiting for a restore.
     pub(crate) awaits_restore: bool,
-    /// True if an earlier boot ended while it founded a cluster: it stored Raft data, but committed no cluster.
+    /// True if an earlier boot exited during a bootstrap: it stored Raft data, but committed no cluster.
     pub(crate) was_interrupted: bool,
     inner: Mutex<Inner>,
 }
@@ -71,7 +71,7 @@ struct Inner {
     vacant_addresses: BTreeSet<String>,
     /// Addresses whose last dial showed that no other node of this cluster's name is there.
     vacant_seeds: BTreeSet<String>,
-    /// The last verdict, while this node does not found a cluster.
+    /// The last verdict, for as long as this node doesn't bootstrap a cluster.
     last_action: Option<FoundingAction>,
 }
 
@@ -92,14 +92,14 @@ impl Founder {
         Self { cluster, groups, awaits_restore, was_interrupted, inner: Mutex::new(inner) }
     }
 
-    /// Records that this node found a cluster, and founds none.
+    /// Records that this node has discovered an existing cluster, and so won't bootstrap one.
     pub(crate) fn handle_cluster_found(&self) {
         self.inner.lock().last_action = None;
     }
 }
 
 impl ClusterAdmission {
-    /// `seeds` are those whose refusals are final. Refusals by other nodes are not.
+    /// Rejections by `seeds` are final. Rejections by other nodes are not.
     pub(crate) fn new(
         clock: Clock,
         identity: Arc<ClusterIdentity>,
@@ -127,7 +127,8 @@ impl ClusterAdmission {
         }
     }
 
-    /// Records the end of a dial that led to no peer. `is_vacant` is false if a member of a cluster may still be there.
+    /// Records a dial that didn't lead to a peer. `is_vacant` is false if a member of a cluster may still be at the
+    /// address.
     pub(crate) fn handle_failed_dial(&self, address: &str, is_vacant: bool) {
         let Some(founder) = &self.founder else { return };
         let mut inner = founder.inner.lock();
@@ -136,14 +137,14 @@ impl ClusterAdmission {
             return;
         }
 
-        // Present seeds are dialled again, so only former ones are forgotten for good.
+        // Clearing is safe: the current seeds are dialled again, so only previous seeds are forgotten for good.
         if inner.vacant_seeds.len() >= 2 * SEEDS_MAX {
             inner.vacant_seeds.clear();
         }
         inner.vacant_seeds.insert(address.to_owned());
     }
 
-    /// Returns the reason why this node founds no cluster yet, if it may found one.
+    /// Returns why this node doesn't bootstrap a cluster yet, if it is allowed to.
     pub(crate) fn founding_obstacle(&self) -> Option<String> {
         let founder = self.founder.as_ref()?;
         let action = founder.inner.lock().last_action.clone()?;
@@ -181,8 +182,8 @@ impl ClusterAdmission {
         }
     }
 
-    /// Stops waiting for silent seeds and for members of a former cluster, on an operator's order. The node then founds a
-    /// new cluster, unless it meets a living one. Returns true if it was waiting.
+    /// Stops waiting for silent seeds and for members of a previous cluster, on an operator's command. The node then
+    /// bootstraps a new cluster, unless it meets a living one. Returns true if it was waiting.
     pub(crate) fn ignore_missing_members(&self) -> bool {
         let Some(founder) = &self.founder else { return false };
         let mut inner = founder.inner.lock();
@@ -200,7 +201,7 @@ impl ClusterAdmission {
         waited
     }
 
-    /// Checks once whether this node may found a cluster.
+    /// Checks once whether this node may bootstrap a cluster.
     pub(crate) fn check_founding(
         &self,
         founder: &Founder,
@@ -234,12 +235,12 @@ impl ClusterAdmission {
         action
     }
 
-    /// Returns true if a refused connection to this node proves that its process has ended.
+    /// Returns true if "connection refused" from this node's address proves that its process has exited.
     pub(crate) fn proves_crash(&self, node: &NodeInfo) -> bool {
         self.crash_detection.proves(self.loopback, node)
     }
 
-    /// Returns true if no proxy can refuse a dial in place of the host at this address.
+    /// Returns true if no proxy could reject a connection on behalf of the host at this address.
     pub(crate) fn dials_directly(&self, address: &str) -> bool {
         self.crash_detection == CrashDetection::Always || CrashDetection::Loopback.holds_for(address)
     }
@@ -248,7 +249,7 @@ impl ClusterAdmission {
         self.seed_refusals.lock()
     }
 
-    /// Replaces the seeds, and forgets the refusals of the former ones.
+    /// Replaces the seeds, and forgets the rejections by the previous seeds.
     pub(crate) fn reset_refusals(&self, seeds: Vec<String>) {
         *self.lock_seed_refusals() = SeedRefusals::new(seeds);
     }
@@ -258,12 +259,12 @@ impl ClusterAdmission {
         self.lock_seed_refusals().handle_accepted();
     }
 
-    /// Records that a dial to this address ended without a refusal.
+    /// Records that a dial to this address was not rejected.
     pub(crate) fn handle_not_refused(&self, address: &str) {
         self.lock_seed_refusals().handle_not_refused(address);
     }
 
-    /// Records a refused connection. Returns the reason if no seed will ever admit this node.
+    /// Records a rejected session. Returns the reason if no seed will ever admit this node.
     pub(crate) fn handle_refused(&self, address: &str, refusal: &PeerRefusal) -> Option<String> {
         let now = self.clock.now();
         let mut seed_refusals = self.lock_seed_refusals();
@@ -271,10 +272,10 @@ impl ClusterAdmission {
         seed_refusals.hopeless_reason(now)
     }
 
-    /// Records a refused connection, if the reason is that the nodes belong to two clusters.
+    /// Records a rejected session, if the reason is that the two nodes belong to different clusters.
     pub(crate) fn record_rival(&self, address: &str, refusal: &PeerRefusal, by_us: bool) {
         let PeerRefusal::TwoClusters { ours, theirs, .. } = refusal else { return };
-        // In a refusal, `ours` is the refusing node's cluster.
+        // In a rejection, `ours` is the rejecting node's cluster.
         let (ours, theirs) = if by_us { (*ours, *theirs) } else { (*theirs, *ours) };
         let rival = RivalCluster { ours, theirs, address: address.to_owned() };
         let is_new = self.rival().is_none_or(|known| known.theirs != theirs);

@@ -1,4 +1,4 @@
-//! Ends the wait for replies of members that a snapshot has declared lost or silent.
+//! Stops waiting for replies from members that a snapshot has declared lost or silent.
 //!
 //! A frozen node keeps its connections open. Without this, a call to it would wait until its session counts as silent,
 //! although another node has taken over.
@@ -14,8 +14,8 @@ use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::transport::Service;
 
-/// Time that a lost member has for its replies. One that still runs rejects its calls, so their callers learn that nothing
-/// changed.
+/// Time that a lost member gets to send its last replies. If it is still running, it rejects its calls, so their
+/// callers learn that nothing changed.
 const LAST_REPLIES_WITHIN: Duration = Duration::from_millis(50);
 
 /// The services whose requests go to a role that a lost member no longer has. Its vote and its data may still be needed.
@@ -61,7 +61,7 @@ async fn abandon_requests(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
 
     if let Some(snapshot) = &snapshot {
         if let Some(member) = silent_member(&node, snapshot) {
-            // The actors that it keeps may still reply.
+            // A silent member keeps its children and unreplicated workers, which may still reply.
             let keeps_workers = !snapshot.users().spec.replicated && !member.info.runs_nothing();
             services
                 .retain(|it| *it != Service::Application && !(keeps_workers && *it == Service::Partition));

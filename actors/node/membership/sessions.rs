@@ -22,10 +22,10 @@ use crate::node::recovery::recovering;
 use crate::opaque::Opaque;
 use crate::transport::{self, Channel, DownReason};
 
-/// Deadline for a dial that is to prove a crash. A refusal arrives immediately.
+/// Timeout for a dial that is meant to prove a crash. "Connection refused" arrives immediately.
 const PROBE_WITHIN: Duration = Duration::from_millis(500);
 
-/// First delay before a leader is dialled again that did not refuse the connection. The delay doubles each time.
+/// Initial delay before a leader whose port still accepts connections is dialled again. The delay doubles each time.
 const PROBE_AGAIN_AFTER: Duration = Duration::from_millis(2);
 /// The longest delay. By then the voters elect another leader without a proof.
 const PROBE_AGAIN_MAX: Duration = Duration::from_millis(300);
@@ -42,7 +42,7 @@ pub(crate) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
     parts.members.sessions().subscribe("node", listener);
     parts.members.sessions().follow(transport);
 
-    // The calls that fail with a session ask the guard whether to try again, so it has to know first.
+    // Tell the lease guard first, because the calls that fail with the session consult it to decide whether to retry.
     let weak_parts = Arc::downgrade(parts);
     transport.before_replacing(Arc::new(move || {
         if let Some(parts) = weak_parts.upgrade() {
@@ -121,7 +121,7 @@ pub(crate) fn register_handlers(parts: &Arc<Opaque<NodeParts>>) {
                     || cluster.is_some_and(|cluster| parts.identity.is_other_side(cluster)) => {}
                 Ok(CoordinatorFrame::AnnounceLeader { leader, term, .. }) => {
                     parts.view.learn_leader(Some(&leader), term);
-                    // A former leader's last announcement may arrive after its successor's first one.
+                    // A previous leader's last announcement may arrive after its successor's first one.
                     if parts.view.leader_term() <= term {
                         parts.runtime.ports.lease_keeper.cast(LeaseKeeperMsg::Leader(leader));
                     }
@@ -214,7 +214,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
             parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerStalled(peer));
         }
         Session::Refused { address, refusal, by_us } => {
-            // The transport logs the first refusal, but not its repetitions.
+            // The transport logs the first rejection, but not later ones.
             tracing::debug!(%address, %refusal, by_us, "session refused");
             handle_refused(parts, &address, &refusal);
             parts.admission.record_rival(&address, &refusal, by_us);
@@ -228,7 +228,8 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
         Session::DialFailed { address, probe, .. } => {
             parts.admission.handle_not_refused(&address);
 
-            // Until a sidecar listens, every dial from its pod is refused. A session shows that the way out is open.
+            // Until a sidecar proxy listens, every dial from its pod fails as if nobody were there. An existing session
+            // proves that outgoing connections work.
             let is_refused = probe == transport::Probe::Refused;
             let is_from_seed = parts.view.has_session() || parts.admission.dials_directly(&address);
             parts.admission.handle_failed_dial(&address, is_refused && is_from_seed);
@@ -239,9 +240,9 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
     }
 }
 
-/// Handles a refused connection. If no seed will ever admit this node, the node ends with the reason; otherwise it would
-/// look like a node that waits for others. A node that has belonged to a cluster continues, because it may still find
-/// members.
+/// Handles a rejected session. If no seed will ever admit this node, the node shuts down with the reason, because it
+/// would otherwise look as if it were waiting for others. A node that has belonged to a cluster keeps running, because
+/// it may still find members.
 fn handle_refused(parts: &Arc<Opaque<NodeParts>>, address: &str, refusal: &PeerRefusal) {
     let hopeless = parts.admission.handle_refused(address, refusal);
     if let Some(why) = hopeless
@@ -252,8 +253,8 @@ fn handle_refused(parts: &Arc<Opaque<NodeParts>>, address: &str, refusal: &PeerR
     }
 }
 
-/// Handles the end of the leader's session. If the leader's process is certainly gone, this voter need not wait for the
-/// election timeout.
+/// Called when the leader's session closes. If the leader's process is certainly gone, this voter doesn't have to wait
+/// for the election timeout.
 fn probe_leader_crash(parts: &Arc<Opaque<NodeParts>>, node: NodeBoot) {
     let Some(snapshot) = parts.view.snapshots.newest() else { return };
     let Some(member) = snapshot.member(node.node.as_str()).filter(|member| *member.id() == node) else {
@@ -266,7 +267,7 @@ fn probe_leader_crash(parts: &Arc<Opaque<NodeParts>>, node: NodeBoot) {
     }
 }
 
-/// Starts an election as soon as a dial proves that the leader's process has ended.
+/// Starts an election as soon as a dial proves that the leader's process has exited.
 async fn replace_crashed_leader(parts: Arc<Opaque<NodeParts>>, node: NodeBoot, address: String) {
     // A dying process closes its listener last, shortly after its sessions, so the first dial may come too early.
     let mut wait = PROBE_AGAIN_AFTER;

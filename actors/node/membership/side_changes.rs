@@ -1,5 +1,5 @@
-//! Moves this node between the sides of a cluster that is split by a network partition, if availability has priority over consistency. A side that
-//! is cut off becomes a cluster of its own, and sides that meet become one.
+//! Moves this node between the sides of a cluster that is split by a network partition, if availability has priority
+//! over consistency. An isolated side becomes a cluster of its own, and sides that meet become one.
 //!
 //! ```text
 //!  checks itself ─ has served no client for long, and is the first of its side ─▶ leaves, founds the next generation
@@ -35,9 +35,9 @@ use crate::upkeep;
 
 /// Number of checks after which this node sends its side to every peer again.
 const ANNOUNCE_AGAIN_CHECKS: u32 = 10;
-/// Interval between a founder's checks that it has left its former side.
+/// Interval at which a founder checks whether it has left its previous side.
 const CHECK_LEFT_EVERY: Duration = Duration::from_millis(1);
-/// Deadline for founding a cluster.
+/// Timeout for bootstrapping a cluster.
 const FOUNDING_WITHIN: Duration = Duration::from_secs(10);
 /// Time for which a partition must be lost before the loss is accepted: a member may be about to return.
 const ACCEPT_LOSS_AFTER: Duration = Duration::from_secs(2);
@@ -145,7 +145,7 @@ fn begin_moving(parts: &NodeParts, to: ClusterSummary) -> Option<ClusterId> {
     Some(cluster)
 }
 
-/// Founds a cluster for this node's side: the next generation of the cluster that it is cut off from.
+/// Bootstraps a cluster for this node's side, as the next generation of the cluster from which it is isolated.
 async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
     let Some(ours) = parts.identity.cluster_summary() else { return };
     let id = ClusterId(clock::random_u64());
@@ -167,19 +167,20 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
     );
     parts.configuration.pull_from_peers(ours.id).await;
     if parts.runtime.lease_guard.is_open() || parts.identity.cluster_id() != Some(ours.id) {
-        // The node has meanwhile received a lease, or moved to another side.
+        // In the meantime, the node has received a lease or moved to another side.
         return;
     }
 
     let Some(cluster) = begin_moving(parts, side) else { return };
     bootstrap::leave_cluster(parts, cluster).await;
 
-    // The lease keeper ends the departure. A founder that is elected before then would never announce itself.
+    // Wait for the lease keeper to complete the departure. A founder that was elected before then would never announce
+    // itself.
     while parts.runtime.lease_guard.is_leaving() {
         upkeep::sleep(CHECK_LEFT_EVERY).await;
     }
     if parts.identity.cluster_id() != Some(id) {
-        // The node has meanwhile met another side, and joins that.
+        // In the meantime, the node has met another side, and joins that side.
         return;
     }
 
@@ -236,7 +237,7 @@ pub(crate) async fn follow(parts: Arc<Opaque<NodeParts>>) {
     }
 }
 
-/// Logs which entries of this node's former configuration no longer apply. Does so once the node has the configuration of its
+/// Logs which entries of this node's previous configuration no longer apply, once the node has the configuration of its
 /// new side.
 fn compare_configurations(parts: &NodeParts) {
     let now = parts.identity.cluster_id().filter(|ours| parts.configuration.is_up_to_date(*ours));

@@ -32,13 +32,13 @@ pub(crate) struct Sides {
 #[derive(Debug, Default)]
 struct Inner {
     former: FormerSide,
-    /// True if the former side's configuration must still be compared with the next cluster's.
+    /// True if the previous side's configuration still has to be compared with the next cluster's.
     must_compare: bool,
     /// The peers. The flag is true if the coordinator has the peer as a candidate.
     peers: SortedMap<NodeBoot, (NodeInfo, bool)>,
 }
 
-/// The cluster that a node was in last. A side is founded with the same groups, configuration and format.
+/// The cluster that a node was last in. A new side is bootstrapped with the same groups, configuration and format.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormerSide {
     pub(crate) groups: Vec<(GroupId, GroupSpec)>,
@@ -79,7 +79,8 @@ impl Sides {
         self.inner.lock().former.clone()
     }
 
-    /// Logs which entries of the former side's configuration no longer apply. Does so once for each former side.
+    /// Logs which entries of the previous side's configuration no longer apply. This happens once for each previous
+    /// side.
     pub(crate) fn compare_configuration(&self, now: &Configuration) {
         let former = {
             let mut inner = self.inner.lock();
@@ -100,7 +101,7 @@ impl Sides {
 
     /// Returns the nodes that this node can reach, each with the side that it belongs to.
     pub(crate) fn neighbours(&self) -> Vec<Neighbour> {
-        // A caller founds no side, so no node waits for it.
+        // A caller never bootstraps a side, so no node waits for it.
         let snapshot = self.snapshots.newest();
         let is_caller = |peer: &NodeBoot| {
             let member = snapshot.as_ref().and_then(|snapshot| snapshot.member(peer.node.as_str()));
@@ -163,7 +164,7 @@ impl Sides {
         self.inner.lock().peers.insert(info.id.clone(), (info.clone(), false));
     }
 
-    /// Removes a peer whose session has ended.
+    /// Removes a peer whose session has closed.
     pub(crate) fn remove_peer(&self, peer: &NodeBoot) {
         self.inner.lock().peers.remove(peer);
     }

@@ -1,6 +1,7 @@
 //! Postpones the release of a partition while its stop would interrupt work, unless this node leaves.
 //!
-//! The partition serves as before meanwhile. The leader moves the others, and this one when its release arrives.
+//! The partition keeps serving in the meantime. The leader moves the other partitions, and moves this one when its
+//! release arrives.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +21,20 @@ use crate::partitions::worker_table::{ReleaseRequest, WorkerSlot};
 use crate::task;
 
 const CHECK_EVERY: Duration = Duration::from_millis(10);
-/// A handler that begins after the request counts from this age. A partition under load always runs younger ones.
+/// A handler that starts after the request delays the release only once it has run this long. A partition under load
+/// always has younger handlers.
 const LONG_FROM: Duration = Duration::from_secs(1);
-/// On a full node, ordinary handlers take most of the default deadline of calls, and only a move relieves them.
+/// The same threshold on a saturated node. There, ordinary handlers take most of the default call timeout, and only a
+/// move can relieve them.
 const LONG_ON_FULL_NODE_FROM: Duration = Duration::from_secs(5);
-/// Longest wait of a move that is needed.
+/// Longest delay for a move that is not optional.
 const NEEDED_WITHIN: Duration = Duration::from_secs(60);
 /// Longest wait for streams and tasks. A partition has many actors, so it may never be without them.
 const TASKS_WITHIN: Duration = Duration::from_secs(300);
-/// A leader that still wants an optional move has repeated its request by then.
+/// By this time, a leader that still wants an optional move has sent its request again.
 const REPEATED_WITHIN: Duration = Duration::from_secs(75);
 
-/// The leader requests the release of these partitions.
+/// Handles the leader's request to release these partitions.
 pub(crate) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Release>, urgency: Urgency) {
     let may_wait = !is_leaving(parts);
     let mut due = Vec::new();
@@ -44,7 +47,7 @@ pub(crate) fn handle_request(parts: &Arc<Opaque<NodeParts>>, releases: Vec<Relea
             && (slot.has_work_since(Duration::ZERO)
                 || (urgency == Urgency::Optional && slot.tasks().have_work()))
         {
-            // The leader repeats its request, and one wait serves all.
+            // The leader resends its request, and one wait serves all copies of it.
             if slot.postponed_release().replace(ReleaseRequest { urgency, at: Instant::now() }).is_none() {
                 postponed.push(slot);
             }
@@ -77,7 +80,8 @@ async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<Wo
                 return true;
             }
 
-            // The request may be older than the failure, and this partition might not start again either.
+            // Skip an optional move while a worker is down. The request may predate that failure, and this partition
+            // might not start again either.
             if is_due && (urgency == Urgency::Needed || must_move || !is_any_worker_down(&parts)) {
                 due.push(Release { partition: slot.fence().partition, epoch: slot.fence().epoch });
             }

@@ -26,7 +26,7 @@ use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::partitions::partition_manager::ManagerListener;
 use crate::replication::{EpochReleaser, InSyncUpdateSender};
 
-/// Deadline for the empty command that follows all proposals, and the delay before it is repeated.
+/// Timeout for the empty command that follows all proposals, and the delay before it is retried.
 const FLUSH_WITHIN: Duration = Duration::from_secs(2);
 const FLUSH_RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -61,7 +61,7 @@ impl CoordinatorEnvironment for NodeEnvironment {
     }
 
     fn flush_proposals(&self) -> Option<BoxFuture<'static, ()>> {
-        // The first entry of a later term does the same.
+        // Stop once this node no longer leads. The first entry of a later term flushes the proposals too.
         let leads =
             |parts: &Arc<Opaque<NodeParts>>| parts.raft.consensus().leadership().borrow().first_entry_applied;
         let proposing = Arc::clone(&self.parts.upgrade().filter(leads)?.raft.proposing);
@@ -157,8 +157,8 @@ impl ManagerListener for NodeEnvironment {
     }
 }
 
-/// Returns a function that sends in-sync updates to the leader. Without an answer the outcome is unknown, and the primaries repeat the
-/// request.
+/// Returns a function that sends in-sync updates to the leader. Without a response the outcome is unknown, and the
+/// primaries retry.
 pub(crate) fn in_sync_update_sender(parts: &Arc<Opaque<NodeParts>>) -> InSyncUpdateSender {
     let parts = Arc::downgrade(parts);
     Arc::new(move |updates, within| {
@@ -191,7 +191,7 @@ pub(crate) fn in_sync_update_sender(parts: &Arc<Opaque<NodeParts>>) -> InSyncUpd
 pub(crate) fn epoch_releaser(parts: &Arc<Opaque<NodeParts>>) -> EpochReleaser {
     let manager = parts.runtime.ports.manager.clone();
     Arc::new(move |partition, epoch| {
-        // If no manager runs now, the caller repeats the release later.
+        // If no manager is running now, the caller retries the release later.
         manager.cast(PartitionManagerMsg::RequestRelease(vec![Release { partition, epoch }]));
     })
 }

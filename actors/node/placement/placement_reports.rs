@@ -1,4 +1,4 @@
-//! Reports on what this node can't run: to the leader, which places partitions elsewhere, and to the overseer.
+//! Reports what this node can't run, both to the leader, which places partitions elsewhere, and to the watchdog.
 //!
 //! ```text
 //!  workers that don't start ─▶ topic `failed-starts` ─▶ every node: AssignmentCoordinator
@@ -60,7 +60,7 @@ impl PlacementReports {
         tokio::join!(biased; self.check(), self.follow_starts());
     }
 
-    /// Passes each successful start to the leader at once, because further moves wait for it.
+    /// Passes each successful start to the leader immediately, because further moves wait for it.
     async fn follow_starts(&self) {
         let retained: RetainedReport<Version> = RetainedReport::new(&self.hub, "starts");
         let mut reports = retained.changes();
@@ -129,8 +129,8 @@ impl PlacementReports {
             || self.entities.per_node.in_place.has_attempts()
     }
 
-    /// Lets the leader remove the leaving members whose children have moved, and whose effects have ended. An earlier
-    /// removal would interrupt both.
+    /// Lets the leader remove the leaving members whose children have moved, and whose effects have finished. An
+    /// earlier removal would interrupt both.
     fn report_moved_children(&self, snapshot: &Snapshot, in_place: &RetainedReport<bool>, is_new: bool) {
         // The check scans all names, so only the leader makes it.
         let is_leader = self.view.leader().as_ref() == Some(&self.id.node);
@@ -189,7 +189,7 @@ impl StartReports {
         if !self.published.workers.is_empty() {
             reports.insert(node.id.clone(), self.published.clone());
         }
-        // A restarted coordinator has no reports, so they are repeated.
+        // Resend the reports, because a restarted coordinator has none.
         if std::mem::replace(&mut self.had_reports, !reports.is_empty()) || self.had_reports {
             node.coordinator.cast(AssignmentCoordinatorMsg::FailedStarts(reports));
         }
@@ -237,7 +237,7 @@ impl StartReports {
 
     fn report_troubles(&mut self, node: &PlacementReports) {
         let moved = self.own.moved_kinds();
-        // A trial that fails is no cure, although its partition is back for a moment.
+        // Keep reporting a kind during a trial start. Its partition is briefly back, but the trial may fail too.
         self.troubles.retain(|kind, _| {
             moved.contains(kind) || self.published.workers.keys().any(|it| it.kind == *kind)
         });
@@ -254,7 +254,8 @@ impl StartReports {
     }
 }
 
-/// The kinds that this node lacks. The first member of this version also reports for those of older versions.
+/// Reports the kinds that this node doesn't have. The first member with this version also reports for members with
+/// older versions.
 #[derive(Default)]
 struct LackReports {
     troubles: Vec<Reported>,

@@ -63,7 +63,7 @@ fn accept_snapshot(parts: &Arc<Opaque<NodeParts>>, snapshot: Arc<Snapshot>) {
 }
 
 /// Pulls the newest snapshot from the leader or another node. Does nothing if a pull for this version or a newer one is
-/// under way.
+/// in progress.
 pub(crate) fn catch_up(parts: &Arc<Opaque<NodeParts>>, version: Version) {
     if version > parts.view.applied_version(&parts.id) && parts.view.begin_pull(version) {
         parts.lifecycle.spawn(pull_snapshot(Arc::clone(parts), version));
@@ -177,7 +177,8 @@ fn dial_members(parts: &NodeParts, snapshot: &Snapshot, dialled: &mut BTreeSet<N
         }
     }
 
-    // Membership ends the dials only of nodes that it knows, and a member may have ended before this node came.
+    // Stop dialling removed members here. Membership does that only for nodes that it knows, and a member may have
+    // exited before this node joined.
     let members = snapshot.members.iter().map(|member| member.name().clone()).collect_set();
     for former in dialled.difference(&members).filter(|former| view.node(former).is_none()) {
         parts.transport.forget(former);
@@ -186,7 +187,8 @@ fn dial_members(parts: &NodeParts, snapshot: &Snapshot, dialled: &mut BTreeSet<N
     parts.transport.set_members(members);
 }
 
-/// Passes the committed departures and the floor to this node's partitions, and the records of power cuts to its health.
+/// Passes the committed departures and the minimum write quorum to this node's partitions, and the records of power
+/// failures to its health.
 pub(crate) async fn follow_configuration(
     health: Health,
     configuration: ConfigStore,

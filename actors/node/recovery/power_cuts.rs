@@ -11,8 +11,8 @@ use tumen_core::ids::PartitionId;
 use crate::node::configuration::cluster_config::ConfigFailure;
 use crate::node::parts::NodeParts;
 
-/// Records the partitions that these updates open after a power cut. Returns the updates that may be sent. The record comes
-/// first, because nothing shows the power cut once an update is committed.
+/// Records the partitions that these updates reopen after a power failure. Returns the updates that may be sent. The
+/// record is written first, because nothing reveals the power failure once an update is committed.
 pub(crate) async fn record(
     parts: &NodeParts,
     mut updates: Vec<InSyncUpdate>,

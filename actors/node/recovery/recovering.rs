@@ -1,5 +1,5 @@
-//! Recovery: continues a cluster that has permanently lost a majority of its voters, and moves the nodes of the former
-//! generation into the new one.
+//! Recovery: continues a cluster that has permanently lost a majority of its voters, and moves the nodes of the
+//! previous generation into the new one.
 //!
 //! ```text
 //!  survivor   operator's order ─▶ no reachable node serves ─▶ a Raft store with this node as the only voter ─▶ leads
@@ -41,7 +41,7 @@ use crate::store::{self, Store};
 const WITHOUT_LEASE: Duration = Duration::from_secs(3);
 /// Time after the end of the lease at which the node's readiness error starts to mention the recovery.
 const HINT_AFTER: Duration = Duration::from_secs(10);
-/// Deadline for another node to return its holdings.
+/// Timeout for another node to list its replicas.
 pub(crate) const LIST_REPLICAS_WITHIN: Duration = Duration::from_secs(5);
 /// Deadline for this node to serve in the next generation.
 const SERVES_WITHIN: Duration = Duration::from_secs(15);
@@ -282,7 +282,7 @@ pub(crate) async fn begin_generation(
     });
     if let Err(error) = begun.await {
         let why = error.to_string();
-        // The answer must be sent first.
+        // Shut down on a separate task, because the response must be sent first.
         parts.lifecycle.spawn_fail(format!("the recovery of the cluster failed: {why}"));
         return Err(NotRecovered::Failed(why));
     }
@@ -306,15 +306,16 @@ pub(crate) async fn wait_until_serving(parts: &NodeParts, next: Lineage) -> Resu
     Ok(())
 }
 
-/// Ends all sessions, because their greetings are outdated. The nodes reconnect, and thereby learn where this one belongs.
+/// Closes all sessions, because their greetings are outdated. The nodes reconnect, and so learn which generation this
+/// node belongs to.
 pub(crate) fn greet_again(parts: &NodeParts) {
     for session in parts.transport.sessions() {
         parts.transport.disconnect(&session.peer);
     }
 }
 
-/// Copies the replicas of which another survivor has more. By them, `tumen set-aside restore` tells the keys that lack its writes
-/// from those that clients have changed since.
+/// Quarantines a copy of each replica of which another survivor has more. `tumen set-aside restore` uses these copies
+/// to distinguish the keys that are missing the other survivor's writes from the keys that clients have changed since.
 async fn set_outdated_aside(parts: &NodeParts, survey: &Survey) {
     let is_outdated = |one: &&Remains| one.better.is_some() && one.partition.group == GroupId::Users;
     let outdated = survey.remains.iter().filter(is_outdated).map(|one| one.partition).collect();
@@ -368,7 +369,7 @@ pub(crate) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) -
     succeeded
 }
 
-/// Stops serving, sets this node's data aside, and joins the later generation.
+/// Stops serving, quarantines this node's data, and joins the later generation.
 fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Version) {
     let Some(ours) = lineage(parts) else { return };
     if parts.lifecycle.is_stopping() || !parts.runtime.lease_guard.force_leaving() {
@@ -405,8 +406,8 @@ fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Versi
     });
 }
 
-/// Leaves this node's cluster on an operator's order: the node sets its data aside, and joins the other cluster that it
-/// met. Returns false, and changes nothing, if it met none or is leaving its cluster already.
+/// Leaves this node's cluster on an operator's command: the node quarantines its data, and joins the other cluster that
+/// it has met. Returns false, and changes nothing, if it has met none or is already leaving its cluster.
 pub(crate) fn join_rival(parts: &Arc<Opaque<NodeParts>>) -> bool {
     let Some(rival) = parts.admission.rival() else { return false };
     if !parts.runtime.lease_guard.force_leaving() {
@@ -456,7 +457,7 @@ pub(crate) async fn set_aside(parts: &NodeParts, aside: &Path) -> io::Result<()>
     sync_names(aside)
 }
 
-/// Waits until the disk has the names in `aside`, and those that lead to it from the data directory.
+/// Syncs the directory entries in `aside`, and those on the path to it from the data directory.
 fn sync_names(aside: &Path) -> io::Result<()> {
     aside.ancestors().take(3).try_for_each(store::set_aside::sync)
 }

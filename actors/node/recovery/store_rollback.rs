@@ -12,7 +12,8 @@
 //! knows only the replicas if it was down while the others voted. So neither store counts once one of them is known to be
 //! old.
 //!
-//! A store keeps the marks that its last boots have found, because the peer that remembers more may be away for several.
+//! A store keeps the marks that its last few boots have found, because the peer that remembers newer marks may be away
+//! for several boots.
 //!
 //! A node reads a peer's marks before the peer's first message, so no peer ever counts an old vote or an old replica. An older
 //! node may remember no marks, and then sends none.
@@ -111,7 +112,7 @@ impl RollbackDetector {
         Self { id, hub, snapshots, raft, replication, lifecycle, memory, rolled_back }
     }
 
-    /// Returns true if this node's stores were found to lack data that it announced before.
+    /// Returns true if this node's stores turned out to be missing data that the node has announced before.
     pub(crate) fn has_rolled_back(&self) -> bool {
         self.rolled_back.load(Ordering::Acquire)
     }
@@ -155,8 +156,8 @@ impl RollbackDetector {
         }
     }
 
-    /// This node begins a generation from its replicas as they are, or leaves its cluster. What former peers remember of the
-    /// replicas no longer counts.
+    /// Called when this node begins a generation from its replicas as they are, or leaves its cluster. What previous
+    /// peers remember about the replicas no longer counts.
     pub(crate) fn handle_votes_replaced(&self) {
         if self.has_rolled_back() {
             return;
@@ -189,7 +190,7 @@ impl RollbackDetector {
         let announcement = MarksAnnouncement { marks };
         match self.hub.retain(&topic(), codec::pack(&announcement)) {
             Ok(_) => *last = announcement,
-            // The next tick repeats the announcement.
+            // The next tick retries the announcement.
             Err(error) => {
                 tracing::debug!(%error, "store positions not published, retrying at the next check");
             }
@@ -267,7 +268,7 @@ impl RollbackDetector {
             }
         };
 
-        // This comes last, so that the next start can repeat all steps if this one ends before.
+        // This comes last, so that the next start repeats all steps if this process exits before finishing them.
         if let Some(store) = self.replication.storage().store()
             && let Err(error) = store.write(store.put_losses_settled(Batch::new())).await
         {

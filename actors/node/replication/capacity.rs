@@ -1,4 +1,5 @@
-//! Measures this node's room and reports a shortage, and applies the reports of all members to its primaries.
+//! Measures this node's free disk and memory, and reports any shortage. Also applies the reports of all members to this
+//! node's primaries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::overload::capacity::{Meter, Usage};
 use crate::replication::Replication;
 use crate::{task, upkeep};
 
-/// Interval between two measurements while each resource has more slack than `AMPLE`, in bytes.
+/// Interval between two measurements while every resource has more than `AMPLE` bytes to spare.
 const AMPLE_CHECK_EVERY: Duration = Duration::from_secs(1);
 const AMPLE: u64 = 2 << 30;
 /// Maximum size of a node's reports in bytes.
@@ -33,10 +34,10 @@ const TABLES_EVERY: Duration = Duration::from_millis(500);
 /// Maximum number of tables whose size a node publishes, and the length of that message in bytes.
 const TABLES_MAX: usize = 4096;
 const TABLES_LEN_MAX: usize = 32 * TABLES_MAX;
-/// Time for which a full node without slack still takes writes, while the others take over.
+/// How long a full node without any spare capacity still accepts writes, while other nodes take over.
 const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Exchanges the reports about room.
+/// Exchanges the reports about capacity.
 pub(crate) struct CapacityReports {
     view: Arc<ClusterView>,
     replication: Replication,
@@ -46,7 +47,7 @@ pub(crate) struct CapacityReports {
     tables: RetainedReport<TableLens>,
 }
 
-/// The facts by which the node's primaries act.
+/// The facts that were last applied to the node's primaries.
 struct Applied {
     snapshot: Arc<Snapshot>,
     reports: Vec<(NodeName, Report)>,
@@ -117,7 +118,8 @@ impl CapacityReports {
         self.letter_budget.set_limit(BudgetUse::limit_for(memory.limit, replicas));
     }
 
-    /// Follows the reports until the node stops. It is apart from [`Self::measure`], which a stalled disk blocks.
+    /// Follows the reports until the node stops. This is separate from [`Self::measure`], which a stalled disk can
+    /// block.
     pub(crate) async fn follow(self: Arc<Self>) {
         let mut applied = None::<Applied>;
         loop {

@@ -29,7 +29,7 @@ use crate::upkeep;
 
 /// Deadline for a successor to lead.
 const LEADERSHIP_WITHIN: Duration = Duration::from_secs(1);
-/// Pause between two attempts to transfer the leadership. Nothing is committed during an attempt.
+/// Delay between two attempts to transfer the leadership. Nothing is committed during an attempt.
 const TRANSFER_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// Maximum size of a report in bytes.
 const REPORT_LEN_MAX: usize = 64;
@@ -96,7 +96,7 @@ impl DiskStalls {
             if watch.is_slow() {
                 continue;
             }
-            // A restarted coordinator has no list, so it is repeated.
+            // Resend the list, because a restarted coordinator has none.
             self.coordinator.cast(AssignmentCoordinatorMsg::StalledDisks(nodes.clone()));
             if nodes != avoided {
                 self.replication.stalled_disks().set_nodes(&nodes);

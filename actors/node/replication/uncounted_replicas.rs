@@ -1,4 +1,4 @@
-//! Frees this node of replicas that don't count, once that loses nothing.
+//! Removes this node's replicas that are no longer counted in any quorum, once no data can be lost by that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +13,10 @@ use crate::replication::Replication;
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Number of checks from one question about the replicas that a snapshot still counts to the next. Their replacement may
-/// end without a further snapshot, but it can take long.
+/// Replicas that the snapshot still counts are queried only once in this many checks. Their replacement may complete
+/// without another snapshot, but it can take long.
 const COUNTED_EVERY: u64 = 40;
-/// Pause after a replica could not be set aside.
+/// Delay after a replica could not be quarantined.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum wait for a primary's report.
 const REPORT_WITHIN: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ async fn delete_if_replaced(parts: &NodeParts, partition: PartitionId) {
     }
 }
 
-/// Sets each replica aside that has writes which an operator gave up.
+/// Quarantines each replica that has writes whose loss an operator has accepted.
 pub(crate) async fn set_given_up_aside(replication: Replication) {
     loop {
         upkeep::pause(CHECK_EVERY).await;

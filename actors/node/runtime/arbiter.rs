@@ -11,10 +11,10 @@ use super::Runtime;
 use crate::node::arbiter::cluster_copy::CopyClient;
 use crate::node::arbiter::outage::{PAUSED, is_paused};
 
-/// Time for the store to show whether it takes parts. The doctor must not wait for an arbiter that is away.
+/// Timeout for probing whether the store accepts parts. `tumen doctor` must not hang on an unreachable arbiter.
 const PROBE_WITHIN: Duration = Duration::from_secs(2);
 
-/// The place and the time of each copy of a former cluster.
+/// The place and the time of each copy of a previous cluster.
 type FormerCopies = Vec<(usize, Option<UnixMillis>)>;
 
 impl Runtime {
@@ -23,7 +23,8 @@ impl Runtime {
         is_paused(&self.parts)
     }
 
-    /// Returns a text for people if the arbiter is the reason why this node serves nothing. It begins with the cause.
+    /// Returns a readable explanation if the arbiter is the reason why this node serves nothing. The text begins with
+    /// the cause.
     pub fn arbiter_outage(&self) -> Option<String> {
         let parts = &self.parts;
         let Some(failure) = parts.arbitration.as_ref()?.failure() else {
@@ -75,21 +76,21 @@ impl Runtime {
         Some((progress.len, self.parts.clock.now().since(progress.current_at)))
     }
 
-    /// Asks the arbiter for the places of the copy's parts, and returns its error if it refuses them.
+    /// Probes the arbiter's places for the copy's parts, and returns the error if the arbiter rejects the access.
     pub fn arbiter_parts_refusal(&self) -> BoxFuture<'_, Option<String>> {
         Box::pin(async {
             tokio::time::timeout(PROBE_WITHIN, self.copy_client()?.store.find_refusal()).await.ok()?
         })
     }
 
-    /// Asks the arbiter for the copies of former clusters. `None`: this node keeps no copy in an arbiter.
+    /// Lists the copies of previous clusters in the arbiter. Returns `None` if this node keeps no copy in an arbiter.
     pub fn former_copies(&self) -> BoxFuture<'_, Option<Result<FormerCopies, String>>> {
         Box::pin(async {
             Some(self.copy_client()?.store.former_copies().await.map_err(|why| why.to_string()))
         })
     }
 
-    /// Deletes one of them. Returns false if the place has none.
+    /// Deletes the copy of a previous cluster. Returns false if the place has none.
     pub fn delete_former_copy(&self, place: usize) -> BoxFuture<'_, Option<Result<bool, String>>> {
         Box::pin(async move {
             Some(self.copy_client()?.store.delete_former(place).await.map_err(|why| why.to_string()))

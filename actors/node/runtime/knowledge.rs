@@ -26,7 +26,7 @@ impl Runtime {
     /// Checks that this node's table has the names, children and metadata of these directories.
     ///
     /// # Errors
-    /// The reason why it may lack some.
+    /// The reason why some of them may be missing.
     pub fn check_directories(&self, directories: &[PartitionId]) -> Result<(), Uninformed> {
         let parts = &self.parts;
         let snapshot = self.joined_snapshot()?;
@@ -56,7 +56,7 @@ impl Runtime {
     /// Checks that this node has the cluster's configuration. The voters keep that current without the arbiter.
     ///
     /// # Errors
-    /// The reason why it may lack a value.
+    /// The reason why a value may be missing.
     pub fn check_configuration(&self) -> Result<(), Uninformed> {
         let snapshot = self.snapshots().newest().ok_or(Uninformed::NotJoined)?;
         if self.is_cut_off() && !outage::is_paused(&self.parts) {
@@ -83,7 +83,7 @@ impl Runtime {
         self.snapshots().newest().filter(|snapshot| snapshot.names(self.id())).ok_or(Uninformed::NotJoined)
     }
 
-    /// The periodic check notices a new lease later than the guard.
+    /// Also checks the lease guard, which notices a new lease sooner than the periodic check does.
     fn is_cut_off(&self) -> bool {
         !self.lease_guard().is_open() && self.parts.view.connectivity.borrow().cut_off
     }

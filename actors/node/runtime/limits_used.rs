@@ -14,8 +14,8 @@ use crate::replication::KEYS_LEN_MAX;
 use crate::table::{TABLE_LEN_MAX, Table};
 
 impl Runtime {
-    /// Returns the name of each limit with its used part, which is 1 at the limit. If each partition or directory has the
-    /// limit, that is the part in the fullest one on this node.
+    /// Returns the name and the utilisation of each limit, where 1 means that the limit is reached. For a limit that
+    /// applies to each partition or directory, this is the utilisation of the fullest one on this node.
     pub fn limits_used(&self) -> Vec<(&'static str, f64)> {
         let runtime = &self.parts.runtime;
         let view = self.configuration().view();

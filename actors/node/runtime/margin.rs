@@ -11,7 +11,8 @@ use super::Runtime;
 use crate::node::health::periodic_checks::with_in_sync_updates;
 
 impl Runtime {
-    /// Returns the present facts. `None`: this node is no member, or is cut off, so its snapshot may be outdated.
+    /// Returns the current facts. Returns `None` if this node is not a member or is partitioned, because its snapshot
+    /// may then be outdated.
     pub fn margin_facts(&self) -> Option<Facts> {
         let parts = &self.parts;
         self.check_directories(&[]).ok()?;
@@ -46,7 +47,7 @@ impl Runtime {
         })
     }
 
-    /// Returns what this node's stop has left behind, once it has ended.
+    /// Returns how this node's shutdown has affected its partitions, once the node has stopped.
     pub fn exit(&self) -> Exit {
         self.parts.lifecycle.exit.lock().clone()
     }

@@ -106,7 +106,7 @@ impl Runtime {
         }
 
         let Some(snapshot) = parts.view.snapshots.newest() else {
-            // A new node first sends its lease request to itself, and that refusal explains nothing.
+            // A new node first sends its lease request to itself, and that denial explains nothing.
             let is_new = recovering::lineage(parts).is_none() && parts.transport.sessions().is_empty();
             let why = || if is_new { "this node is not in a cluster yet".to_owned() } else { refusal() };
             // A node finds its cluster through the arbiter, so a failure there explains why it meets nobody.

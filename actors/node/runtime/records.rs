@@ -1,4 +1,5 @@
-//! Writes the records of power cuts, restores and held effects, which the cluster configuration keeps under reserved keys.
+//! Writes the records of power failures, restores and paused effects, which the cluster configuration keeps under
+//! reserved keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ impl Runtime {
         })
     }
 
-    /// Replaces the record with the id `former`, or its absence, by `next`. Returns the version of the change.
+    /// Replaces the record that has the id `former` with `next`. If `former` is `None`, there must be no record yet.
+    /// Returns the version of the change.
     ///
     /// # Errors
     /// As [`Runtime::configure`].

@@ -1,4 +1,5 @@
-//! The file `reserve` in a data directory. It has blocks and no data, so changing its length writes nothing.
+//! The *ballast*: a file named `reserve` in the data directory, which reserves disk space. It has allocated blocks but
+//! no data, so changing its length writes nothing.
 //! [`BallastNeeds`](tumen_core::cluster::replication::capacity::BallastNeeds) decides the length.
 
 use std::fs::{self, OpenOptions};
@@ -14,7 +15,7 @@ const FILE_NAME: &str = "reserve";
 /// A node that starts with fewer free bytes gives up its ballast, because it writes before it measures.
 const FREE_AT_START_MIN: u64 = 64 << 20;
 
-/// Makes room for the start of a node on a tight disk.
+/// Frees disk space for a node that starts on a nearly full disk.
 pub(crate) fn release_for_start(data_dir: &Path) {
     if system::directory(data_dir).and_then(|found| found.free).is_some_and(|free| free < FREE_AT_START_MIN) {
         resize(data_dir, 0);
@@ -46,7 +47,7 @@ fn set_len(path: &Path, held: u64, wanted: u64) -> io::Result<()> {
     if wanted > held
         && let Err(error) = fallocate(&file, FallocateFlags::empty(), 0, wanted)
     {
-        // It may have taken all blocks that were left.
+        // Undo the failed allocation, which may have taken all remaining blocks.
         file.set_len(held)?;
         return Err(error.into());
     }

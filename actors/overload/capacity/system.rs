@@ -8,7 +8,7 @@ use crate::store::REPLICAS_FILE_NAME;
 
 /// The space that a data directory takes and has left.
 pub(super) struct Directory {
-    /// Without its directories.
+    /// The bytes used by the files, excluding subdirectories.
     pub(super) used: u64,
     /// The part that is the store of the replicas.
     pub(super) store: u64,
@@ -20,7 +20,7 @@ pub(super) fn directory(path: &Path) -> Option<Directory> {
     let mut used = 0;
     let mut store = 0;
     for file in fs::read_dir(path).ok()?.flatten() {
-        // A store grows by holes, so its length says little.
+        // Count blocks, because a store is a sparse file whose length means little.
         let len = file.metadata().map_or(0, |found| found.blocks() * 512);
         used += len;
         store += if file.file_name() == REPLICAS_FILE_NAME { len } else { 0 };

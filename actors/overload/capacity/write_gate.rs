@@ -1,4 +1,5 @@
-//! Applies [`WriteLimits`] to the primaries of this node. While no member is short of room, a write costs two loads.
+//! Applies [`WriteLimits`] to this node's primaries. While no member is short of capacity, a write costs only two
+//! atomic loads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -20,7 +21,7 @@ pub(crate) struct WriteGate {
     limits: ArcSwap<WriteLimits>,
     /// Number of bytes that may still be written in this check.
     credit: AtomicI64,
-    /// True from [`Pressure::High`] and from [`Pressure::Critical`] on.
+    /// These two flags are set from [`Pressure::High`] and from [`Pressure::Critical`] on, respectively.
     is_pressed: AtomicBool,
     is_critical: AtomicBool,
 }
@@ -52,7 +53,7 @@ impl WriteGate {
         self.credit.fetch_add(allowance + debt, Ordering::Relaxed);
     }
 
-    /// Returns the refusal of a write that needs room, if the partition needs a replica on a full node.
+    /// Returns an error for a write that needs more space, if the partition depends on a replica on a full node.
     #[inline]
     pub(crate) fn check_room(&self, partition: PartitionId) -> Result<(), CallError> {
         if self.has_limits.load(Ordering::Relaxed)

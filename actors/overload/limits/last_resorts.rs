@@ -14,7 +14,7 @@ use tumen_core::{Moment, SortedMap};
 use super::permits::{ConcurrencyLimit, Permit};
 use super::{BUCKETS, bucket_of};
 
-/// The methods of one node whose handlers have lately ended far too late.
+/// The methods on one node whose handlers have recently finished far too late.
 pub(crate) struct LastResorts {
     origin: Instant,
     /// Number of entries, by the bucket of their method.
@@ -29,7 +29,7 @@ struct Entry {
     limit: Option<Arc<ConcurrencyLimit>>,
 }
 
-/// A call whose end has to be reported, however quick it is.
+/// A call whose completion has to be reported, however fast it is.
 #[derive(Debug)]
 pub(crate) struct Watch {
     permit: Option<Permit>,
@@ -52,7 +52,8 @@ impl LastResorts {
         self.watched[bucket_of(method)].load(Ordering::Relaxed) > 0
     }
 
-    /// Admits a call that is next at its actor, or refuses it at once. Begun work is never refused.
+    /// Admits a call that is next in its actor's queue, or sheds it immediately. Calls from work that has already begun
+    /// are never shed.
     #[cold]
     pub(crate) fn enter(
         &self,
@@ -74,7 +75,7 @@ impl LastResorts {
         Ok(Watch { permit: Some(permit) })
     }
 
-    /// A handler has ended after `took`, and `late_by` after its deadline.
+    /// Records a handler that took `took`, and finished `late_by` after its deadline.
     #[cold]
     pub(crate) fn record(
         &self,

@@ -21,7 +21,7 @@ pub struct ConcurrencyLimit {
     state: Mutex<State>,
 }
 
-/// The figures of one limit.
+/// The statistics of one limit.
 #[derive(Clone, Debug)]
 pub struct LimitReport {
     /// Its present size.
@@ -32,9 +32,9 @@ pub struct LimitReport {
     pub waiting: u32,
     /// Since the node's start.
     pub totals: Totals,
-    /// The same for the last 5 to 10 s.
+    /// The totals for the last 5 to 10 s.
     pub recent: Totals,
-    /// The length of that time.
+    /// The time that `recent` covers.
     pub span: Duration,
 }
 
@@ -119,7 +119,7 @@ impl ConcurrencyLimit {
         tenants
     }
 
-    /// Asks for a permit.
+    /// Requests a permit.
     pub(crate) fn request(self: &Arc<Self>, request: Request) -> Permit {
         let waiter = Arc::<Waiter>::default();
         let ticket = self.update(|limit, now| limit.push(now, &request, Arc::clone(&waiter)));
@@ -153,7 +153,7 @@ impl ConcurrencyLimit {
             waiter.granted_at.get_or_init(|| now);
             granted.push(waiter);
         }
-        // A waker may drop its task, and so a permit.
+        // Unlock before waking, because a waker may drop its task, and with it a permit.
         drop(state);
         granted.iter().for_each(|waiter| waiter.waker.wake());
         result

@@ -1,4 +1,5 @@
-//! Counts the handlers that compute after an `.await` on full threads, so that their waits can refuse new calls.
+//! Counts the handlers that do CPU-bound work after an `.await` while the threads are saturated. New calls are shed
+//! based on how long those handlers wait.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,13 +14,13 @@ use super::{RunQueueId, Threads};
 /// A handler that counts as [begun](tumen_core::overload::Begun) until it is dropped.
 pub(crate) struct Handler {
     threads: Arc<Threads>,
-    /// That of its later steps.
+    /// The run queue of the handler's later steps.
     line: RunQueueId,
     progress: Progress,
 }
 
 impl Threads {
-    /// Returns whether a call with this time is refused, because of the waits that would follow its first step.
+    /// Returns whether a call with this much time left is shed, because of the waits that would follow its first step.
     pub(crate) fn refuses_to_begin(&self, line: RunQueueId, within: Duration) -> bool {
         let line = line.later();
         self.is_long(line)
@@ -33,7 +34,7 @@ impl Threads {
             && self.begun.lock().get(&line.0).is_some_and(|begun| begun.longest_wait(self.now()) >= late_by)
     }
 
-    /// Counts the handler of a step in this line. `None`: the later steps of its method never wait.
+    /// Starts counting the handler of a step in this run queue. Returns `None` if the method's later steps never wait.
     pub(crate) fn count_handler(
         self: &Arc<Self>,
         line: RunQueueId,
@@ -51,14 +52,14 @@ impl Threads {
 }
 
 impl Handler {
-    /// A later step waits, or still waits.
+    /// Records that a later step is waiting.
     pub(crate) fn wait(&mut self) {
         if let Some(begun) = self.threads.begun.lock().get_mut(&self.line.0) {
             begun.wait(self.threads.now(), &mut self.progress);
         }
     }
 
-    /// A step in this line has taken this long.
+    /// Records the duration of a step in this run queue.
     pub(crate) fn record(&mut self, line: RunQueueId, took: Duration) {
         if line.0 != self.line.0 {
             return;
@@ -67,7 +68,8 @@ impl Handler {
         let Some(begun) = methods.get_mut(&line.0) else { return };
         begun.step(self.threads.now(), &mut self.progress, took);
 
-        // Handlers that began together take their short steps together. The line must still count as long afterwards.
+        // Handlers that began together take their short steps together. That must not lower the run queue's cost below
+        // the threshold for long steps.
         let micros = u32::try_from(begun.work_of_step().as_micros()).unwrap_or(u32::MAX);
         self.threads.costs[line.0].fetch_max(micros, Ordering::Relaxed);
     }

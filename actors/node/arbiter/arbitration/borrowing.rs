@@ -1,5 +1,6 @@
-//! Takes the permit from the node that has renewed the record. So a new leader has one already, and the cluster serves while
-//! any member reaches the arbiter. A permit that this node's record doesn't explain shows that the lender has another record.
+//! Borrows the permit from the node that has renewed the record. So a new leader already has a permit, and the cluster
+//! serves as long as any member reaches the arbiter. If this node's record can't account for a borrowed permit, the
+//! lender must be using another record.
 
 use std::sync::Arc;
 
@@ -32,7 +33,8 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbit
     }
 }
 
-/// A member asks the leader after each of its renewals, and all members once half of the permit is gone.
+/// Returns the nodes from which a member borrows: the leader after each of its renewals, and all members once half of
+/// the permit has elapsed.
 fn lenders_of_member(
     parts: &NodeParts,
     arbitration: &Arbitration,
@@ -56,7 +58,8 @@ fn lenders_of_member(
     lenders
 }
 
-/// A node without a snapshot asks each peer for the generation in its greeting.
+/// Returns the nodes from which a node without a snapshot borrows: each peer, for the generation in that peer's
+/// greeting.
 fn lenders_of_newcomer(parts: &NodeParts) -> Vec<(NodeName, Lineage)> {
     let mut lenders = Vec::new();
     for peer in parts.members.sessions().up() {

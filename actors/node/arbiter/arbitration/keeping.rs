@@ -6,7 +6,8 @@
 //!  ending: all hooks have run ────────┘
 //! ```
 //!
-//! The node that renews the record also stores the copy. It has a task and a store of its own for that, so it delays no renewal.
+//! The node that renews the record also writes the copy. It uses a separate task and a separate store for that, so the
+//! copy never delays a renewal.
 
 mod ending;
 mod preserving;
@@ -36,29 +37,32 @@ use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
 use crate::{task, upkeep};
 
-/// The least time between two copies.
+/// Minimum delay between two writes of the copy.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The longest one, while the copy fits.
+/// Maximum delay between two writes, as long as the copy fits into the store.
 const PAUSE_MAX: Duration = Duration::from_secs(4);
-/// Between those two, the pause limits the encoding, and any writes of the whole copy, to this many bytes a second.
+/// Within those bounds, the delay limits encoding the copy, and writing it whole, to this many bytes per second.
 const BYTES_PER_SECOND: u32 = 256 << 10;
-/// Pause after a copy that was too large.
+/// Delay after a copy that was too large.
 const PAUSE_IF_OUTGROWN: Duration = Duration::from_secs(10);
 
-/// Number of lost races in a row that are no trouble. The winner has stored a copy too, unless the store only reports conflicts.
+/// Number of consecutive lost races that don't count as a problem. The winner of a race has stored a copy too, unless
+/// the store reports nothing but conflicts.
 const OUTRUN_MAX: u32 = 3;
 
-/// Number of windows after a takeover for which the copy stays whole, so that a release that crashes at once can be rolled back.
+/// For this many windows after a takeover, the copy is written as one text, so that a version that crashes immediately
+/// can be rolled back.
 const WHOLE_FOR_WINDOWS: u32 = 2;
 
-/// Most windows between two attempts to erase the copy. A role without the rights for parts fails each of them.
+/// Maximum number of windows between two attempts to erase the copy. A role without permissions for the parts fails
+/// every attempt.
 const ERASE_PAUSE_WINDOWS_MAX: u32 = 30;
 
-/// How a node that stores the copy expects its cluster to go on.
+/// What the node that writes the copy expects to happen to its cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outlook {
     Continues,
-    /// The node stops, and may lack changes that others have.
+    /// The node is stopping, and may be missing changes that other nodes have.
     Unknown,
     /// All nodes have stopped their children, and this one has all changes.
     Ends,
@@ -252,7 +256,8 @@ async fn store_copy(
             let is_news = stored.merge(local_copy);
             (stored, is_news, Overwrite::Update)
         }
-        // The permit is checked after the read. So that copy is no successor's, and a later one makes the swap fail.
+        // Check the permit after the read. Then the copy that was read can't be a successor's, and any later copy makes
+        // the swap fail.
         None if serves_in(parts, local_copy.holder) => {
             fetched =
                 preserving::make_way(parts, arbitration, copy_client, local_copy.holder, fetched).await?;
@@ -275,7 +280,7 @@ async fn store_copy(
     copy_client.store.replace(fetched, next, time, form, reason).await
 }
 
-/// Returns what health says about the copy. A cluster with disks doesn't depend on it.
+/// Returns what health reports about the copy. A cluster with disks doesn't depend on the copy.
 pub(super) fn concern(
     parts: &NodeParts,
     copy_client: &CopyClient,
@@ -313,7 +318,7 @@ pub(super) fn concern(
     })
 }
 
-/// Lets the record say how an attempt to store the copy has ended. Returns false if it doesn't yet.
+/// Writes the outcome of an attempt to store the copy into the record. Returns false if the record doesn't show it yet.
 async fn record_outcome(
     parts: &NodeParts,
     arbitration: &Arbitration,

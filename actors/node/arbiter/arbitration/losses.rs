@@ -45,7 +45,7 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbit
     }
 }
 
-/// Returns the partitions with too few replicas that this node, as the leader, may give up.
+/// Returns the partitions with too few replicas whose loss this node, as the leader, may accept.
 fn blocked_partitions(parts: &NodeParts, may_lose_data: bool) -> BTreeSet<PartitionId> {
     let mut blocked = BTreeSet::new();
     let leads = parts.raft.consensus().leadership().borrow().is_leader && parts.runtime.lease_guard.is_open();
@@ -62,7 +62,8 @@ fn blocked_partitions(parts: &NodeParts, may_lose_data: bool) -> BTreeSet<Partit
     blocked
 }
 
-/// Lets health name those partitions that have the user's data, until an operator acknowledges it. False: try again.
+/// Records the partitions with user data, so that health lists them until an operator acknowledges the loss. Returns
+/// false if the caller must retry.
 pub(super) async fn record(
     parts: &NodeParts,
     arbitration: &Arbitration,

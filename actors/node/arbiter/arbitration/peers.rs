@@ -35,8 +35,8 @@ pub(super) fn reaches_outsider(parts: &NodeParts, snapshot: Option<&Snapshot>) -
         && parts.members.sessions().up().iter().any(|peer| is_outsider(&peer.info))
 }
 
-/// Returns whether a peer's request for a lease may count. A node without the arbiter has to wait until the record says that
-/// nobody may take over.
+/// Returns whether a peer's lease request may be considered. A node without the arbiter has to wait until the record
+/// states that nobody may take over.
 pub(crate) fn admits(parts: &NodeParts, peer: &NodeBoot) -> bool {
     let Some(arbitration) = &parts.arbitration else { return true };
     if keeping::must_wait_for_restore(parts, arbitration, peer) {

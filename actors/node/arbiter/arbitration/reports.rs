@@ -1,4 +1,4 @@
-//! What health and readiness say about the arbiter.
+//! Reports the arbiter's state to health and readiness.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::node::arbiter::record::{Arbitration, Failure};
 use crate::node::parts::NodeParts;
 use crate::transport::tls::format_minute;
 
-/// Time for which health names a past event. No operator has to acknowledge it.
+/// How long health reports a past event. No operator has to acknowledge it.
 const REPORTED_FOR: Duration = Duration::from_secs(600);
 
 /// Passes the outcome of a round to health, which logs each change.
@@ -72,7 +72,7 @@ pub(super) fn report(parts: &NodeParts, arbitration: &Arbitration, outcome: Resu
     parts.view.health.report_arbiter(reasons);
 }
 
-/// Names a loss with the time of the copy, which is old if the store was restored from a backup.
+/// Describes a loss, including the time of the copy. That time is old if the store was restored from a backup.
 pub(super) fn describe_loss(loss: Loss, copy_status: CopyStatus) -> String {
     if !matches!(loss, Loss::Partitions | Loss::Data)
         && let Some(seconds) = copy_status.copy_time.map(|time| time.0 / 1000)

@@ -1,5 +1,5 @@
-//! Keeps a node out of a cluster until it has proof that both use one record. A copy of the store would otherwise lead its
-//! nodes into the original's cluster.
+//! Keeps a node out of a cluster until there is proof that both use the same record. Otherwise, nodes that use a clone
+//! of the arbiter's store would join the original's cluster.
 
 use tumen_core::cluster::arbiter::{Obstacle, Sharing, has_outsiders, is_outsider};
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -32,7 +32,8 @@ pub(crate) fn accepts_snapshot(parts: &NodeParts, snapshot: &Snapshot) -> bool {
     !lacks_proof(parts) || has_outsiders(snapshot) || recovering::lineage(parts).is_some()
 }
 
-/// Ends a node that has come with another record, as a wrong cookie does. A member stays: its store may only be failing over.
+/// Shuts down a joining node that uses another record, as if it had a wrong cookie. An existing member keeps running,
+/// because its store may only be failing over.
 pub(super) fn end_unless_member(parts: &NodeParts) {
     let is_member = parts.view.snapshots.newest().is_some_and(|it| it.names(&parts.id));
     let has_served = parts.arbitration.as_ref().is_some_and(|it| it.state.lock().watch.has_written());

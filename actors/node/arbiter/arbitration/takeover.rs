@@ -1,4 +1,5 @@
-//! Changes of the record's holder: a node takes over, gives way, or ends its cluster.
+//! Changes of the record's holder: a node takes over, yields to another holder, or releases the record when its cluster
+//! stops.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ enum Claimant {
     Operator,
 }
 
-/// Continues the cluster from this node, or founds a new one, unless another node is first.
+/// Continues the cluster from this node, or bootstraps a new one, unless another node is first.
 pub(super) async fn take_over(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let Ok(guard) = parts.raft.recovery_lock.try_lock() else { return };
     let outcome = match recovering::lineage(&parts) {
@@ -47,7 +48,8 @@ pub(super) async fn take_over(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Ar
     }
 }
 
-/// Returns the partitions that may have gone back. That is all of them: the lost nodes may have written without this one.
+/// Recovers the cluster from this node. Returns the partitions that may have lost writes. That is all of them, because
+/// the lost nodes may have written without this node.
 async fn recover(
     parts: &Arc<Opaque<NodeParts>>,
     arbitration: &Arbitration,
@@ -83,7 +85,7 @@ async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) ->
         }
     }
 
-    // A former leader may have begun to make this node a voter.
+    // A previous leader may have begun to make this node a voter.
     let has_votes = parts.raft.consensus().metrics().borrow().running;
     if has_votes
         && let Err(error) =
@@ -165,7 +167,8 @@ async fn claim_record(
     )))
 }
 
-/// Lets an empty node found a cluster although the former one had data. Returns false if it was not waiting for that.
+/// Lets an empty node bootstrap a cluster although the previous cluster had data. Returns false if the node was not
+/// waiting for that.
 pub(crate) fn order_founding(parts: &NodeParts, arbitration: &Arbitration) -> bool {
     let is_empty = recovering::lineage(parts).is_none();
     let mut state = arbitration.state.lock();
@@ -206,7 +209,8 @@ pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitrat
     recovering::greet_again(parts);
 }
 
-/// Releases the record, if the cluster ends with this node. Call it once the node's actors and its Raft node have stopped.
+/// Releases the record, if this is the cluster's last node. Call this once the node's actors and its Raft node have
+/// stopped.
 pub(crate) async fn release(parts: &NodeParts, was_only_voter: bool) {
     let Some(arbitration) = &parts.arbitration else { return };
     keeping::store_late_changes(parts, arbitration).await;

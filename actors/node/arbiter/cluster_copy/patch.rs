@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Number of bytes by which a common range is recognised.
 const BLOCK_LEN: usize = 32;
 
-/// Turns the old bytes into the new ones. This is stored data: it never changes.
+/// Turns the old bytes into the new ones. Patches are stored, so this format must never change.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Patch(Vec<Piece>);
 
@@ -22,7 +22,8 @@ struct Piece {
 
 impl Patch {
     pub(super) fn between(old: &[u8], new: &Bytes) -> Self {
-        // Children resemble each other, so a block that repeats would lead to the wrong one.
+        // Match only unique blocks. Children resemble each other, so a block that occurs twice could match the wrong
+        // child.
         let mut unique = HashMap::new();
         for (index, block) in old.chunks_exact(BLOCK_LEN).enumerate() {
             unique.entry(block).and_modify(|from| *from = None).or_insert(Some(index * BLOCK_LEN));

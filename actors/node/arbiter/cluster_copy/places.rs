@@ -1,4 +1,5 @@
-//! The records that hold the copy's texts, with time limits and a cache. Place 0 has the head, and the others have parts.
+//! Reads and writes the arbiter's records that store the copy's texts, with timeouts and a cache. Each such record is
+//! called a *place*. Place 0 has the head, and the others have parts.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
@@ -46,14 +47,14 @@ pub(crate) enum Overwrite {
     Update,
     /// A takeover passes the copy to its generation, together with the survivor's newer data.
     Adoption,
-    /// The copy is missing, damaged or of another generation than the one that serves. If that generation began without the
-    /// copy, its claim has named the loss, and it has set the copy aside.
+    /// The copy is missing, damaged, or from a generation other than the serving one. If the serving generation began
+    /// without the copy, its claim has reported the loss, and the copy was saved as a previous copy.
     Replacement,
     /// An operator has turned the copy off on all members.
     TurnedOff,
-    /// The copy of a former cluster moves to a place that is not in use.
+    /// The copy of a previous cluster is moved to an unused place.
     SettingAside,
-    /// An operator deletes such a copy.
+    /// An operator deletes the copy of a previous cluster.
     Deletion,
 }
 

@@ -1,11 +1,12 @@
-//! Reads and replaces the copy atomically, although it has [several texts](super::text). The swap of the head commits.
+//! Reads and replaces the copy atomically, although it consists of [several texts](super::text). Swapping the head is
+//! the commit point.
 //!
 //! ```text
 //!  read the head ─ read a free place's version ─ give the head a new id ─ swap the part in ─ swap the head
 //! ```
 //!
-//! The new id fails the commit of each writer that has used that place before. A later writer changes the place's version.
-//! So no swap, however late, overwrites a part that the head names.
+//! Giving the head a new id makes the commit fail for every writer that has used the free place before. A later writer
+//! changes the place's version. So no swap, however late, overwrites a part that the head refers to.
 
 mod former;
 
@@ -26,7 +27,7 @@ const LOG_TARGET: &str = "tumen_actors::node::arbitration::keeping::store";
 
 /// A copy up to this many bytes is always written whole.
 const SMALL_LEN_MAX: usize = 2 << 10;
-/// Number of windows for which the copy is written whole after the store has refused a part.
+/// Number of windows for which the copy is written whole after the store has rejected a part.
 const REFUSED_FOR_WINDOWS: u32 = 3;
 
 /// How a copy is written.
@@ -42,7 +43,7 @@ pub(crate) enum Form {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stored {
     id: Option<u64>,
-    /// A length of zero: there is none.
+    /// Its length is zero if there is no copy.
     pub(crate) header: Header,
 }
 
@@ -64,7 +65,7 @@ impl Stored {
 pub(crate) struct FetchedCopy {
     version: Option<String>,
     head: Arc<str>,
-    /// The copy's bytes as each part leaves them.
+    /// The copy's bytes after applying each part in turn.
     stages: Vec<Vec<u8>>,
     pub(crate) stored: Stored,
     /// `None` although one [exists](Self::exists): it is unreadable.
@@ -113,7 +114,7 @@ impl Store {
             texts.extend(self.places.read_part(*link).await?);
         }
         if texts.len() < fetched.stored.header.parts.len() {
-            // The part is lost only if the head still names it.
+            // The part is really lost only if the head still refers to it.
             let is_current = self.id_at(HEAD).await? == fetched.stored.id;
             return if is_current { Ok(fetched) } else { Err(CopyFailure::Outrun) };
         }
@@ -191,7 +192,8 @@ impl Store {
         encoding.await.map_err(|_| CopyFailure::Panicked)?
     }
 
-    /// Empties all texts but former copies, if the copy `is_unwanted` after they were read. After an error some may be left.
+    /// Empties all texts except previous copies, provided that `is_unwanted` still returns true after they were read.
+    /// After an error, some texts may remain.
     pub(crate) async fn erase(&self, is_unwanted: impl Fn() -> bool) -> Result<(), CopyFailure> {
         let mut fetched = vec![(HEAD, self.places.peek(HEAD).await?)];
         let mut outcome = Ok(());
@@ -214,12 +216,12 @@ impl Store {
         outcome
     }
 
-    /// Returns whether the store has places for parts, and has not refused one lately.
+    /// Returns whether the store has places for parts, and has not rejected a part recently.
     pub(crate) fn takes_parts(&self) -> bool {
         !self.places.for_parts().is_empty() && self.recent_refusal().is_none()
     }
 
-    /// Returns the error for a part from a store that answers for the head.
+    /// Returns the error for accessing a part, if the store responds normally for the head.
     pub(crate) async fn find_refusal(&self) -> Option<String> {
         self.places.peek(HEAD).await.ok()?;
         for place in self.places.for_parts() {

@@ -1,4 +1,5 @@
-//! The texts of the copy. The *head* has all of it, or names up to three *parts* and has the latest changes.
+//! The text format of the copy. The *head* either contains the whole copy, or refers to up to three *parts* and
+//! contains the latest changes.
 //!
 //! ```text
 //!  whole   tumen-copy=1 ID,TIME FRAME
@@ -6,8 +7,8 @@
 //!  part    tumen-part=1 ID FRAME                                 the first has a whole copy, and each further one a patch
 //! ```
 //!
-//! A frame is LZ4 in Base64, and an id is random. Nodes without `Feature::CopyParts` read only the first form. They found no
-//! cluster from the second, so they never restore a stale part.
+//! A frame is LZ4 in Base64, and an id is random. Nodes without `Feature::CopyParts` can read only the first form. They
+//! never bootstrap a cluster from the second form, so they never restore a stale part.
 //!
 //! A patch that outgrows its text moves into the next larger one, as in an LSM tree. So large texts are rarely written.
 
@@ -28,7 +29,7 @@ use crate::codec;
 const WHOLE: &str = "tumen-copy=1";
 const HEAD: &str = "tumen-copy=2";
 const PART: &str = "tumen-part=1";
-/// The start of a former copy that this release cannot read. Its texts follow, each after a `|`.
+/// The prefix of a previous copy that this version cannot read. The copy's texts follow, each after a `|`.
 pub(super) const UNREADABLE: &str = "tumen-copy=?";
 /// Where each text has its id.
 const ID: Range<usize> = 13..29;
@@ -40,14 +41,14 @@ const HEAD_PATCH_LEN_MAX: usize = 1 << 10;
 /// One place stays free, so that a new part overwrites none that is in use.
 const PARTS_MAX: usize = PART_PLACES - 1;
 
-/// Names one text in one record of the store.
+/// Refers to one text in one record of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) place: usize,
     pub(super) id: u64,
 }
 
-/// What a head says about its copy.
+/// The metadata that a head has about its copy.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Header {
     /// The time of the arbiter's record when the copy was written. Earlier releases wrote none.
@@ -82,7 +83,7 @@ pub(super) fn content_of(text: &str) -> &str {
     text.splitn(3, ' ').last().unwrap_or(text)
 }
 
-/// Returns whether the text in the place of a part is the copy of a former cluster.
+/// Returns whether the text in a part's place is the copy of a previous cluster.
 pub(super) fn is_former_copy(text: &str) -> bool {
     text.starts_with(WHOLE) || text.starts_with(UNREADABLE)
 }
@@ -116,7 +117,7 @@ fn parse_link(field: &str) -> Option<Link> {
     Some(Link { place, id: u64::from_str_radix(id, 16).ok()? })
 }
 
-/// Reads the texts of the parts, followed by the head. Also returns the copy's bytes as each part leaves them.
+/// Decodes the texts of the parts, followed by the head. Also returns the copy's bytes after each part.
 pub(super) fn decode(texts: &[Arc<str>]) -> Option<(ClusterCopy, Vec<Vec<u8>>)> {
     let (first, patches) = texts.split_first()?;
     let mut plain = decompress(first)?;
@@ -140,8 +141,8 @@ impl Draft {
         format!("{WHOLE} {:016x},{} {}", self.id, self.time, self.frame)
     }
 
-    /// Keeps as many of the `stored` parts as it can. `len` is that of the whole text. `None`: only that will do.
-    /// A new part avoids the places that are `taken`.
+    /// Plans a write that keeps as many of the `stored` parts as possible. `len` is the length of the whole text.
+    /// Returns `None` if the copy has to be written whole. A new part avoids the places that are `taken`.
     pub(super) fn in_parts(
         &self,
         len: usize,

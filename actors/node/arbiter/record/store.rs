@@ -73,7 +73,7 @@ impl Store {
             .ask(Box::pin(async { self.arbiter.compare_and_swap(expected.as_deref(), &text).await }))
             .await;
 
-        // A swap whose answer was lost may have happened.
+        // A swap whose response was lost may have succeeded.
         if outcome.is_err() && self.read().await.is_ok_and(|found| found.as_ref() == Some(record)) {
             return Ok(true);
         }

@@ -1,4 +1,4 @@
-//! Finds out whether the cluster could bear another crash.
+//! Determines whether the cluster could tolerate another crash.
 
 use std::sync::Arc;
 
@@ -55,7 +55,7 @@ pub(super) fn of(parts: &NodeParts, lost_votes: &LostVotes) -> Presence {
     if is_whole { Presence::Whole } else { Presence::Rejoining }
 }
 
-/// The answer is that of the last check of health, so this asks for the next one.
+/// Uses the result of the last health check, and requests a new check for the next call.
 fn are_replicas_in_sync(parts: &NodeParts) -> bool {
     parts.view.health.request_check();
     parts.view.health.last().is_some_and(|(health, _)| {

@@ -1,4 +1,5 @@
-//! Tells a node that an operator has removed from one that is cut off. Neither has a lease, but only the latter is a problem.
+//! Distinguishes a node that an operator has removed from a node that is partitioned. Neither has a lease, but only the
+//! latter is a problem.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -34,7 +35,8 @@ impl OwnDeparture {
         }
         self.is_ordered.store(is_ordered, Ordering::Relaxed);
 
-        // The snapshot that removes the node may never reach it. Its lease ends before that, once it has no replica left.
+        // The snapshot that removes the node may never reach it. The node's lease expires before that, once it has no
+        // replica left.
         let has_replicas =
             || snapshot.partitions().any(|(_, assignment)| assignment.is_in_sync(&self.id.node));
         is_ordered && is_cut_off && !has_replicas()

@@ -1,4 +1,5 @@
-//! Reports on the topic `lagging`: the replicas of a node that count and still lack data. The leader avoids them as primaries.
+//! Reports on the topic `lagging`: a node's counted replicas that are still missing data. The leader avoids making them
+//! primaries.
 //!
 //! An empty report is retained too, because a boot without one is taken to lag everywhere.
 
@@ -32,7 +33,7 @@ impl PartitionReports {
             let is_complete = published.as_ref().is_some_and(|(lagging, _)| lagging.is_empty());
             upkeep::pause(if is_complete { CHECK_EVERY } else { CHECK_LAGGING_EVERY }).await;
             let Some(snapshot) = self.view.snapshots.newest() else { continue };
-            // The node must notice that it has caught up even if nobody asks for its readiness.
+            // The node must notice that it has caught up even if nobody checks its readiness.
             self.replication.completeness().check_caught_up(&snapshot);
             let lagging = self.replication.completeness().lagging(&snapshot);
             let is_due = published.as_ref().is_none_or(|(before, at)| {

@@ -1,11 +1,12 @@
-//! The last copy of a cluster whose nodes all stop.
+//! Writes the last copy when all nodes of a cluster stop.
 //!
 //! ```text
 //!  own hooks ─▶ wait for the hooks of the other nodes ─▶ catch up ─▶ store, as final ─▶ close ─▶ store what came later
 //!                 └ one of them keeps running: it stores the next copy
 //! ```
 //!
-//! Each node does so, because none knows which will be the last. A hook's save needs the other nodes as replicas.
+//! Every node does this, because none knows which will be the last. Each waits for the others, because a save in a hook
+//! needs the other nodes as replicas.
 
 use std::time::Duration;
 
@@ -23,21 +24,23 @@ use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::task;
 
-/// Interval at which the other nodes are asked.
+/// Interval at which the other nodes are polled.
 const ASK_EVERY: Duration = Duration::from_millis(20);
-/// Time for one answer.
+/// Timeout for one response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 /// Time for the directories to confirm that this node has all their entries.
 const CATCH_UP_WITHIN: Duration = Duration::from_secs(2);
 
-/// Stores the last copy if the cluster ends with this node. Call it once the node's hooks have run, while it still serves.
+/// Stores the last copy if the whole cluster is stopping. Call this after the node's hooks have run, while the node
+/// still serves.
 pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
     let Some(arbitration) = &parts.arbitration else { return };
     let Some(copy_client) = &arbitration.copy_client else { return };
     let Some(snapshot) = parts.view.snapshots.newest().filter(|it| !has_outsiders(it)) else { return };
     let lineage = Lineage::from(&*snapshot);
 
-    // Even a late node has to learn whether another one keeps running. Its stop then needs no copy.
+    // Even a node that is short of time has to find out whether another node keeps running, in which case no last copy
+    // is needed.
     let for_hooks = (deadline.saturating_duration_since(Instant::now()) * 3 / 4).max(ANSWER_WITHIN);
     let have_ended = match tokio::time::timeout(for_hooks, wait_for_hooks(parts)).await {
         Ok(false) => return,
@@ -50,7 +53,8 @@ pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
     let (local_copy, _) = refresh(parts, ClusterCopy::new(lineage)).await;
     *copy_client.last.lock() = Some(local_copy.clone());
 
-    // Many children may have used up the time of the stop. A late end costs less than their last saves.
+    // Extend the deadline, because many children may have used it up. Stopping late costs less than losing their last
+    // saves.
     let deadline = deadline.max(Instant::now() + arbitration.window / 2);
     let has_all = have_ended && answers.iter().all(Result::is_ok);
     let outlook = if has_all { Outlook::Ends } else { Outlook::Unknown };
@@ -73,7 +77,7 @@ pub(crate) async fn store_last_copy(parts: &NodeParts, deadline: Instant) {
     let _ = timeout_at(deadline, record_outcome(parts, arbitration, copy_client, lineage, &outcome)).await;
 }
 
-/// Adds the changes that were acknowledged after the last copy. Call it once this node answers nothing more.
+/// Adds the changes that were acknowledged after the last copy. Call this once the node no longer responds to anything.
 pub(in crate::node::arbiter::arbitration) async fn store_late_changes(
     parts: &NodeParts,
     arbitration: &Arbitration,
@@ -99,7 +103,7 @@ async fn wait_for_hooks(parts: &NodeParts) -> bool {
             if *member.id() == parts.id || !parts.view.is_connected(member.id()) {
                 continue;
             }
-            // Such a node can't answer, and its next renewal ends the copy's validity.
+            // A node without this mark can't respond to the question, and its next renewal invalidates the copy.
             if !member.info.shows(Mark::KeepsCopy) {
                 return false;
             }
@@ -138,7 +142,7 @@ async fn store_or_fail(
     outcome
 }
 
-/// Repeats the attempt for a window at most, while that can help.
+/// Retries the write for at most one window, as long as retrying can help.
 async fn store_until(
     parts: &NodeParts,
     arbitration: &Arbitration,

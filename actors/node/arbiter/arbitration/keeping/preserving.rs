@@ -1,6 +1,6 @@
-//! Saves the side that loses as a former copy, if two histories are [unrelated](Kinship).
+//! If two histories are [unrelated](Kinship), saves the one that loses as a *previous copy*.
 //!
-//! Only the times choose between such histories, so an operator may still want the other one.
+//! Only timestamps decide between such histories, so an operator may still want the losing one.
 
 use tumen_core::cluster::arbiter::{Histories, Kinship, Record};
 use tumen_core::cluster::recovery::lost_majority::Lineage;
@@ -68,7 +68,7 @@ pub(super) async fn preserve_loser(
     copy_client.store.read().await
 }
 
-/// Saves a stored copy that is not that of the `serving` lineage. Returns what the caller may then replace.
+/// Saves a stored copy that doesn't belong to the `serving` lineage. Returns what the caller may then replace.
 pub(super) async fn make_way(
     parts: &NodeParts,
     arbitration: &Arbitration,
@@ -94,7 +94,8 @@ pub(super) async fn make_way(
     if serves_in(parts, serving) && !is_own { Ok(fetched) } else { Err(CopyFailure::Outrun) }
 }
 
-/// Fails only if another attempt may succeed. A store without room must not keep the cluster down, or its copy outdated.
+/// Saves a copy as a previous copy. Fails only if a retry may succeed: a full store must not keep the cluster down, or
+/// keep its copy outdated.
 async fn preserve(copy_client: &CopyClient, copy: ClusterCopy, time: UnixMillis) -> Result<(), CopyFailure> {
     let Err(why) = copy_client.store.preserve(copy, time).await else { return Ok(()) };
     let is_lasting = match why {

@@ -32,7 +32,7 @@ use crate::{task, upkeep};
 
 /// Interval between checks for directories that await the copy, while the node waits for one.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
-/// The same otherwise. A new snapshot ends it.
+/// The interval while no directory is awaited. A new snapshot interrupts it.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Time for a directory to log one part.
 const PART_WITHIN: Duration = Duration::from_secs(2);
@@ -66,7 +66,8 @@ pub(in crate::node::arbiter::arbitration) async fn read_copy(
     Ok(Some(fetched))
 }
 
-/// Earlier releases wrote no time. Their copy is as old as the record beside it, if they kept it up.
+/// Dates a copy from an earlier version, which wrote no time. If that version kept the copy up to date, the copy is as
+/// old as the record.
 fn date_copy(arbitration: &Arbitration, fetched: &mut FetchedCopy) {
     if let Some(record) = arbitration.state.lock().watch.stored()
         && fetched.copy.as_ref().is_some_and(|it| it.holder == record.holder)
@@ -77,8 +78,8 @@ fn date_copy(arbitration: &Arbitration, fetched: &mut FetchedCopy) {
     }
 }
 
-/// Passes the copy to the generation of this node's claim. Returns the configuration with which that begins, unless the node
-/// adopts no copy, or is a survivor whose own is as new.
+/// Passes the copy to the generation of this node's claim. Returns the configuration with which that generation begins.
+/// Returns none if the node adopts no copy, or is a survivor whose own configuration is at least as new.
 pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
     parts: &NodeParts,
     arbitration: &Arbitration,
@@ -114,8 +115,9 @@ pub(in crate::node::arbiter::arbitration) async fn adopt_copy(
     Ok(inherited.configuration_after(Some(survivor), &followed.unwrap_or(committed)))
 }
 
-/// Writes into a claim whether this node will adopt the copy, so that a later takeover restores no copy that this one has
-/// rejected, and what the new lineage descends from. A founder's claim also says what was lost with the previous cluster.
+/// Adds two facts to a claim: what the new lineage descends from, and whether this node will adopt the copy. The latter
+/// keeps a later takeover from restoring a copy that this takeover has rejected. A founder's claim also states what was
+/// lost with the previous cluster.
 ///
 /// `None`: the copy has become valid since this node decided not to read it, so the takeover has to start again.
 pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
@@ -129,7 +131,8 @@ pub(in crate::node::arbiter::arbitration) fn describe_copy_in_claim(
         return None;
     }
 
-    // An operator has let this node take the record of another cookie. That cluster's children must not run here.
+    // The cookies differ if an operator has let this node take over another cluster's record. That cluster's children
+    // must not run here.
     let shares_cookie =
         |it: &Record| it.cookies.is_empty() || it.cookies.iter().any(|one| claim.cookies.contains(one));
     let may_adopt = claim.copy_status.is_valid && (!is_founder || previous_record.is_some_and(shares_cookie));
@@ -187,12 +190,12 @@ async fn adopt(
         if let Some(survivor) = histories.survivor
             && histories.kinship(inherited.holder, copy_time) == Kinship::UnrelatedEarlier
         {
-            // It keeps only the directories that the survivor lacks.
+            // Keep only the directories that the survivor doesn't have.
             adopted = adopted.adopted_by(survivor);
             inherited = ClusterCopy::new(survivor);
         }
 
-        // Checked after the read: once the permit has ended, that copy may be a successor's.
+        // Check the permit after the read. Once the permit has expired, the copy that was read may be a successor's.
         if parts.runtime.lease.permit().own_end(next) <= parts.clock.now() {
             break;
         }
@@ -213,7 +216,7 @@ async fn adopt(
             Err(why) => failure = why,
         }
 
-        // A swap whose answer was lost may have happened.
+        // A swap whose response was lost may have succeeded.
         fetched = copy_client.store.read().await?;
         if fetched.copy.as_ref().is_some_and(|it| it.holder == next) {
             return Ok(inherited);
@@ -250,7 +253,8 @@ pub(super) async fn restore_directories(parts: Arc<Opaque<NodeParts>>, arbitrati
             if *primary.id() == parts.id {
                 led.push(directory);
             } else if !primary.info.shows(Mark::KeepsCopy) {
-                // That primary restores nothing. It writes its first entry with its first request.
+                // This primary restores nothing. Send it a request, because it writes its first entry only with its
+                // first request.
                 requests.push(names.catch_up(directory, RETRY_AFTER * 4));
             }
         }
@@ -287,7 +291,8 @@ async fn restore(parts: &NodeParts, lineage: Lineage, directory: PartitionId, co
     }
 }
 
-/// Returns whether a peer that would restore nothing gets no lease yet. As a primary it would serve an empty directory.
+/// Returns whether a peer must wait for its lease because it can't restore the copy. As a primary, it would serve an
+/// empty directory.
 pub(in crate::node::arbiter::arbitration) fn must_wait_for_restore(
     parts: &NodeParts,
     arbitration: &Arbitration,

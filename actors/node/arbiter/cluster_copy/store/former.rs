@@ -1,7 +1,7 @@
-//! Keeps the copy of a former cluster until an operator deletes it.
+//! Keeps the copy of a previous cluster until an operator deletes it.
 //!
-//! It lies in the place of a part, so it needs no further record or right. Its text is that of a whole copy, so an operator
-//! restores it by putting it back into the head.
+//! Such a copy is stored in the place of a part, so it needs no additional record or permission. Its text is that of a
+//! whole copy, so an operator restores it by writing it back into the head.
 
 use std::sync::Arc;
 
@@ -26,7 +26,8 @@ impl Store {
         let fetched = self.join_parts(fetched).await?;
         let text = self.former_text(&fetched).await?;
         let Some((place, version)) = self.find_place(&fetched, &text).await? else { return Ok(fetched) };
-        // A newer head could name that place. A writer after this check changes the place's version.
+        // Check that the head is unchanged, because a newer head could refer to that place. A writer after this check
+        // changes the place's version.
         if self.places.peek(HEAD).await?.map(|it| it.version) != fetched.version {
             return Err(CopyFailure::Outrun);
         }
@@ -35,7 +36,8 @@ impl Store {
         Ok(fetched)
     }
 
-    /// Saves any copy as a former one, even while another cluster writes the head. The head's version changes.
+    /// Saves any copy as a previous copy, even while another cluster is writing the head. This changes the head's
+    /// version.
     pub(crate) async fn preserve(&self, copy: ClusterCopy, time: UnixMillis) -> Result<(), CopyFailure> {
         let fetched = Arc::new(self.read().await?);
         let text = self.encode(&fetched, &Arc::new(copy), time, Form::Whole, Vec::new()).await?.head;
@@ -50,7 +52,8 @@ impl Store {
         self.write_former(place, version.as_deref(), &text).await
     }
 
-    /// Returns a free place for a former copy, with its version. `None`: another node or an earlier attempt has saved the copy.
+    /// Returns a free place for a previous copy, with its version. Returns `None` if another node or an earlier attempt
+    /// has already saved the copy.
     async fn find_place(
         &self,
         fetched: &FetchedCopy,
@@ -87,7 +90,7 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the place and the time of each former copy. An unreadable one has no time.
+    /// Returns the place and the time of each previous copy. An unreadable copy has no time.
     pub(crate) async fn former_copies(&self) -> Result<Vec<(usize, Option<UnixMillis>)>, CopyFailure> {
         let mut copies = Vec::new();
         for place in self.places.for_parts() {
@@ -100,7 +103,7 @@ impl Store {
         Ok(copies)
     }
 
-    /// Returns false if the place has no former copy.
+    /// Deletes a previous copy. Returns false if the place has none.
     pub(crate) async fn delete_former(&self, place: usize) -> Result<bool, CopyFailure> {
         if place == HEAD {
             return Ok(false);
