@@ -9,7 +9,7 @@
 //! | Layer, from the lowest | Parts |
 //! |---|---|
 //! | what the node has | [`LocalNode`], [`ReplicaTable`], [`CapacityGuard`], [`Peers`], [`Transfers`], [`KeptCopies`], [`ReplicaStorage`] |
-//! | effects of replicas | [`PeerQueues`], [`StateSender`], [`Driver`] |
+//! | the actions of replicas | [`PeerQueues`], [`StateSender`], [`Driver`] |
 //! | disk | [`DiskWriter`], [`StateWriter`], [`Reclaimer`] |
 //! | checks | [`Repairs`], [`Comparisons`], [`Completeness`], [`TransferList`] |
 //! | primaries and quorums | [`StalledDisks`], [`Floors`], [`Leadership`], [`UncountedReplicas`] |
@@ -255,7 +255,8 @@ impl Replication {
         Self { parts: Arc::new(parts) }
     }
 
-    /// Starts the tasks that run timers, send steps to the leader, and write to disk. They end with [`Self::stop`].
+    /// Starts the tasks that run timers, send in-sync updates to the leader, and write to disk. [`Self::stop`] stops
+    /// them.
     pub fn start(&self, update_sender: InSyncUpdateSender, epoch_releaser: EpochReleaser) {
         if self.parts.replicas.kinds().is_empty() || !self.parts.driver.set_epoch_releaser(epoch_releaser) {
             return;
@@ -300,7 +301,7 @@ impl Replication {
         self.parts.local.spawn(async move { this.parts.state_writer.run_state_writer(disk).await });
     }
 
-    /// Ends all tasks.
+    /// Stops all tasks.
     pub fn stop(&self) {
         self.parts.local.stopping.cancel();
         self.parts.storage.disk().iter().for_each(|disk| disk.files.close());
@@ -336,7 +337,8 @@ impl Replication {
         }
 
         let now = self.parts.local.now();
-        // The floors come before the primaries receive the snapshot, because those may request a change at once (Q4).
+        // Update the minimum write quorums before the primaries receive the snapshot, because they may request a change
+        // immediately (Q4).
         self.parts.floors.update_floors();
 
         let urgent = self.parts.local.departures().urgent_copies(snapshot);
@@ -377,16 +379,16 @@ impl Replication {
         self.parts.uncounted.set_unneeded(unneeded);
     }
 
-    /// This node left its cluster: deletes all replicas.
+    /// Deletes all replicas, because this node has left its cluster.
     pub fn handle_left(&self) {
-        // The former cluster's nodes may still send messages. They are ignored from now on.
+        // The previous cluster's nodes may still send messages. They are ignored from now on.
         self.parts.replicas.handle_generation_left();
         self.parts.driver.handle_left();
         self.cluster_kinds().handle_left();
         *self.parts.replicas.cluster() = None;
     }
 
-    /// A snapshot names this node's cluster. Replicas of another cluster are set aside.
+    /// Records the cluster that a snapshot belongs to. Replicas from another cluster are quarantined.
     fn handle_cluster(&self, snapshot: &Snapshot) {
         let Some(disk) = self.parts.storage.disk() else { return };
         let mut known = self.parts.replicas.cluster();
@@ -406,7 +408,8 @@ impl Replication {
         }
     }
 
-    /// A snapshot sets the modes of the groups. From then on replicas that were read from disk answer requests.
+    /// Applies the groups' replication modes from a snapshot. From then on, replicas that were loaded from disk respond
+    /// to requests.
     fn handle_modes(&self, snapshot: &Snapshot) {
         self.parts.replicas.set_modes(snapshot);
         for replica in self.parts.replicas.all().iter() {
@@ -416,11 +419,11 @@ impl Replication {
                 .driver
                 .drive(replica, |out| replica.set_mode(snapshot.generation, epoch, group.spec.mode, out));
         }
-        // This comes last, because the mode decides whether an answer waits for the disk.
+        // This comes last, because the mode decides whether a response waits for the disk.
         self.parts.replicas.confirm();
     }
 
-    /// Nodes stop or leave on purpose, or have returned.
+    /// Handles nodes that are stopping or leaving on purpose, or have returned.
     pub fn handle_departures(&self, departures: Departures, snapshot: Option<&Snapshot>) {
         let leaving = snapshot.map(|snapshot| departures.leaving(snapshot)).unwrap_or_default();
         self.parts.local.set_departures(departures);
@@ -431,8 +434,8 @@ impl Replication {
         }
     }
 
-    /// Answers a message from the committed state of any replica. Also returns the replica's position, and the time
-    /// since that was certainly the newest committed state (`None`: it never was).
+    /// Runs a query on the committed state of any replica. Also returns the replica's position, and how long ago that
+    /// was certainly the newest committed state (`None` if it never was).
     pub fn query(
         &self,
         partition: PartitionId,
@@ -483,7 +486,7 @@ impl Replication {
                 let mut out = ReplicaActions::default();
                 self.parts.driver.run_replica_timers(now, replica, disk_lags, &mut out);
                 if expires {
-                    // The mark of a restore is a session.
+                    // Don't expire sessions during a restore, whose mark is stored as a session.
                     if !self.parts.local.lease_guard.restore_pause().blocks_calls() {
                         replica.expire_sessions(now, &mut out);
                     }

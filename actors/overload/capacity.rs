@@ -5,8 +5,8 @@
 //! |---|---|
 //! | `system` | reads limits and usage from the operating system |
 //! | `meter` | combines them with the sizes of the replicas |
-//! | `ballast` | keeps a part of the disk from other programs |
-//! | `write_gate` | refuses and paces the writes of this node's primaries |
+//! | `ballast` | reserves a part of the disk, so that other programs can't use it |
+//! | `write_gate` | rejects and throttles the writes of this node's primaries |
 
 pub(crate) mod ballast;
 mod meter;

@@ -5,8 +5,8 @@
 //!  RequestRelease ─▶ Reconciler ─▶ handlers, hooks ─▶ close slot ─▶ released ─▶ (leader receives the release)
 //! ```
 //!
-//! A worker whose code fails restarts inside its actor. If an actor itself fails, as it does on an unreadable log, the manager
-//! restarts its partition under the same epoch.
+//! If the application's code crashes, the worker restarts inside its actor. If the actor itself fails, for example on
+//! an unreadable log, the manager restarts the whole partition under the same epoch.
 
 mod progress;
 
@@ -76,7 +76,8 @@ pub trait ManagerListener: Send + Sync + 'static {
     fn snapshot_applied(&self, snapshot: &Arc<Snapshot>);
     /// This boot no longer serves these partitions and never will again under these epochs.
     fn released(&self, releases: Vec<Release>);
-    /// The releases that no snapshot has answered yet. They outlive the manager, because a release is final.
+    /// Returns the releases that no snapshot has acknowledged yet. They outlive the manager, because a release is
+    /// final.
     fn unanswered_releases(&self) -> Vec<Release>;
 }
 
@@ -97,7 +98,7 @@ pub struct PartitionManager {
 enum Start {
     /// The worker has started once its actor has.
     AwaitsActor,
-    /// The worker reports the end of its start hooks.
+    /// The worker reports when its start hooks have finished.
     AwaitsHooks,
     Done,
 }
@@ -115,7 +116,7 @@ struct RunningPartition {
     version: Version,
     /// Number of failures of its actors in a row.
     failures: u32,
-    /// Time at which the snapshot that named this boot arrived. `None` once the partition has been served.
+    /// When the snapshot arrived that made this boot the primary. `None` once the partition has been served.
     named_at: Option<Instant>,
     /// True if it is included in [`PartitionManagerState::complete`].
     is_counted: bool,
@@ -159,8 +160,8 @@ impl PartitionManagerState {
         }
     }
 
-    /// Updates `complete` after the workers of a partition changed. Returns the duration of the promotion if it has just
-    /// ended.
+    /// Updates `complete` after a partition's workers have changed. Returns the duration of the promotion if it has
+    /// just completed.
     fn update_complete(&mut self, partition: PartitionId) -> Option<Duration> {
         let running = self.running.get_mut(&partition)?;
         let is_complete = running.is_complete();
@@ -403,7 +404,7 @@ impl PartitionManager {
                 all_ended = stop_hooks::stop_actors(&slot).await;
             }
 
-            // Before another node may continue, all accepted changes must be committed and answered.
+            // Before another node may continue, all accepted changes must be committed and their replies sent.
             replication.leadership().release(partition, epoch).await;
             drop(handover);
             counters.handle_handover_ended();
@@ -414,7 +415,8 @@ impl PartitionManager {
         });
     }
 
-    /// Ends the handovers of the partitions that have a new epoch, because this node's lease ended before their release.
+    /// Aborts the handovers of partitions that already have a new epoch, because this node's lease expired before it
+    /// released them.
     fn close_overtaken(&self, state: &PartitionManagerState) {
         for (partition, epoch) in &state.handing_over {
             let assigned = state.snapshot.as_ref().and_then(|snapshot| {
@@ -427,7 +429,8 @@ impl PartitionManager {
         }
     }
 
-    /// An actor stopped unexpectedly: stops the partition's other workers too, and restarts all of them later.
+    /// Handles an actor that has stopped unexpectedly. Stops the partition's other workers too, and restarts all of
+    /// them later.
     fn handle_failure(
         &self,
         myself: &ActorRef<PartitionManagerMsg>,
@@ -517,7 +520,7 @@ impl PartitionManager {
         }
     }
 
-    /// A worker has started if this is what it awaited.
+    /// Marks a worker as started, if `awaited` is the event that its start was waiting for.
     fn handle_started(&self, state: &mut PartitionManagerState, actor: ActorId, awaited: Start) {
         let Some(partition) = state.by_actor.get(&actor).copied() else { return };
         let Some(running) = state.running.get_mut(&partition) else { return };
@@ -568,7 +571,7 @@ async fn report_start_failure(manager: ActorRef<PartitionManagerMsg>, actor: Act
         Ok(Err(why)) => why.to_string(),
         Err(why) => why.to_string(),
     };
-    // The manager may have ended by now.
+    // The manager may have exited by now.
     drop(manager.cast(PartitionManagerMsg::WorkerNotStarted { actor, why }));
 }
 
@@ -579,7 +582,7 @@ impl Actor for PartitionManager {
     type Arguments = ();
 
     async fn pre_start(&self, _: ActorRef<Self::Msg>, (): ()) -> Result<Self::State, ActorProcessingErr> {
-        // Workers that a former run of this actor left behind have lost their supervisor.
+        // Workers that a previous instance of this actor left behind have lost their supervisor.
         self.worker_table.close_all();
         self.progress.send_replace(Progress::default());
         let mut reconciler = Reconciler::new(self.me.clone());

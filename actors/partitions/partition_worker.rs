@@ -69,9 +69,9 @@ pub struct PartitionWorkerState {
     has_finished: bool,
     /// Messages that wait for an instance. They count as part of the mailbox.
     held: Vec<Delivery>,
-    /// Empty between batches, which share its memory.
+    /// A buffer that batches reuse. It is empty between batches.
     ready: Vec<batches::ReadyReply>,
-    /// Time of the next check of their deadlines.
+    /// When the deadlines of the `held` messages are checked next.
     review_at: Instant,
     /// No timer runs before this time.
     timers_from: Instant,
@@ -90,7 +90,7 @@ impl PartitionWorker {
         message: PartitionWorkerMsg,
         state: &mut PartitionWorkerState,
     ) -> Result<(), Failure> {
-        // A restore may have begun or ended.
+        // A restore may have begun or finished.
         if self.must_advance(state) {
             Box::pin(self.advance(state)).await?;
         }

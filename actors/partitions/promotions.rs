@@ -35,7 +35,7 @@ impl Default for Promotions {
 }
 
 impl Promotions {
-    /// Returns whether a primary of this epoch takes over from a former one. A partition's first epoch has no
+    /// Returns whether the primary of this epoch takes over from a previous one. A partition's first epoch has no
     /// predecessor.
     pub fn is_promotion(epoch: Epoch) -> bool {
         epoch > Epoch::ZERO.next()
@@ -83,7 +83,7 @@ impl Promotions {
     }
 }
 
-/// Reason why a partition has another primary, derived from the state of the former one.
+/// Returns why a partition has a new primary, based on the state of the previous primary.
 fn reason_for_promotion(former: &NodeBoot, after: &Snapshot) -> &'static str {
     match after.member(former.node.as_str()) {
         None => "the former primary left",

@@ -1,4 +1,4 @@
-//! Reads that accept slightly old data. Any replica can answer them, even while the cluster can't write.
+//! Reads that accept slightly stale data. Any replica can serve them, even while the cluster can't write.
 //!
 //! ```text
 //!  read(key, at most 200 ms old) ─┬─ replica on this node, fresh enough ─▶ its reply, with position and age

@@ -11,7 +11,7 @@
 //! it. So an outdated table never leads to a reply from the wrong worker.
 //!
 //! A message that a replicated worker must apply only once carries an identity, by which its partition recognises a
-//! repetition ([`client_session`]). [`retry`] decides for all calls when they are sent again.
+//! duplicate ([`client_session`]). [`retry`] decides when any call is retried.
 
 mod actor;
 mod attempt;
@@ -95,7 +95,7 @@ pub struct Router {
 struct RouterParts {
     me: NodeBoot,
     routing_table: ArcSwap<RoutingTable>,
-    /// A copy of the table's fact, which each call reads twice. Loading the table costs two atomic writes.
+    /// A copy of the routing table's flag, which each call reads twice. Loading the table would cost two atomic writes.
     is_without_old_nodes: AtomicBool,
     version: watch::Sender<Version>,
     worker_table: WorkerTable,
@@ -117,8 +117,8 @@ struct RouterParts {
 }
 
 impl Router {
-    /// Creates a router without a snapshot. It serves the calls of other nodes immediately.
-    /// It sends the messages of the kinds in `built_in` even if this program lacks them.
+    /// Creates a router without a snapshot. It serves the calls of other nodes immediately. It can send the messages of
+    /// the kinds in `built_in` even if this program doesn't have those kinds.
     pub fn new(
         me: NodeBoot,
         worker_table: WorkerTable,
@@ -191,7 +191,8 @@ impl Router {
 
     fn store_table(&self, table: RoutingTable) {
         let is_without_old_nodes = table.all_know_movable_ids();
-        // The copy is never true beside a table for which it is false.
+        // Clear the flag before the table is stored, and set it afterwards. That way it is never true while the table's
+        // own flag is false.
         self.shared.is_without_old_nodes.fetch_and(is_without_old_nodes, Ordering::SeqCst);
         self.shared.routing_table.store(Arc::new(table));
         self.shared.is_without_old_nodes.store(is_without_old_nodes, Ordering::SeqCst);
@@ -199,8 +200,9 @@ impl Router {
 
     fn clear(&self) {
         self.store_table(RoutingTable::default());
-        // Session ids belong to one cluster, and the next cluster starts its own. Because the table is empty now, no later
-        // call opens a session in the former cluster. A session that is still opening there ends before it has its id.
+        // Session ids belong to one cluster, and the next cluster starts its own. Because the table is empty now, no
+        // later call opens a session in the previous cluster. A session that is still opening there is closed before it
+        // gets its id.
         self.shared.client_sessions.end_all();
         self.shared.version.send_replace(Version::ZERO);
     }
@@ -208,7 +210,7 @@ impl Router {
     /// Calls the worker that serves `key` in the users' group.
     ///
     /// # Errors
-    /// See [`CallError`]: each variant says what to do next, and whether anything may have changed.
+    /// See [`CallError`]: each variant states what to do next, and whether anything may have changed.
     #[inline]
     pub fn call<'a>(
         &'a self,
@@ -313,7 +315,7 @@ impl Router {
         &self.shared.outcomes
     }
 
-    /// Asks a partition's primary for its running workers. Returns their epoch and kinds.
+    /// Requests the list of running workers from a partition's primary. Returns their epoch and kinds.
     ///
     /// # Errors
     /// [`CallError::NotReady`]: no worker ran within this time. Otherwise as [`Self::call`].

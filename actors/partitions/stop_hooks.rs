@@ -1,11 +1,11 @@
-//! The orderly stop of a partition's workers, before a planned move or with their node.
+//! Gracefully stops a partition's workers, before a planned move or when their node shuts down.
 //!
 //! ```text
 //!  tasks finish ─▶ busy actors finish ─▶ calls wait, the rest finishes ─▶ the slot admits nothing ─▶ hooks ─▶ the actors end
 //!  └───── all other actors serve ─────┘ ◀─ that takes long ─┘
 //! ```
 //!
-//! The overseer limits each handler and hook. The limits here only end an actor that is stuck elsewhere.
+//! The watchdog limits each handler and hook. The timeouts here only stop an actor that is stuck elsewhere.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -24,11 +24,12 @@ use crate::task;
 
 /// Maximum wait until other replicas have the changes of the hooks. Their nodes may be stopping too.
 const REPLICATE_WITHIN: Duration = Duration::from_millis(250);
-/// Time for an actor's own work in each step, beside the application's code.
+/// Time for an actor's own work in each step, in addition to the application's code.
 const MARGIN: Duration = Duration::from_secs(1);
 /// A stopping node that had no lease for this long expects none.
 const LEASE_RETURNS_WITHIN: Duration = Duration::from_secs(1);
-/// Longest time for which calls wait for the work of other actors. It is well below the default deadline of calls.
+/// Longest time for which calls are held back while other actors finish their work. It is well below the default call
+/// timeout.
 const HOLD_FOR: Duration = Duration::from_secs(2);
 /// Number of times that a stopping partition serves again after that time.
 const RESUMPTIONS_MAX: u32 = 4;
@@ -40,8 +41,8 @@ pub(super) async fn hand_over(slot: &Arc<WorkerSlot>) {
     run_hooks(slot).await;
 }
 
-/// Waits until no task, handler or effect runs. The slots serve while slow ones finish, and each call may begin further
-/// ones. So the wait can end only at a time when calls are held.
+/// Waits until no task, handler or effect is running. The slots keep serving while slow work finishes, and each call
+/// may start more work. So the wait can complete only while calls are held back.
 async fn finish_work(slots: &[Arc<WorkerSlot>]) {
     let hold_calls = |holds| slots.iter().for_each(|slot| slot.hold_calls(holds));
     finish_tasks(slots).await;
@@ -74,7 +75,7 @@ async fn finish_tasks(slots: &[Arc<WorkerSlot>]) {
     task::join_all(slots.iter().map(|slot| slot.tasks().finish())).await;
 }
 
-/// Ends the actors of a closed slot. Returns whether all of them have surely ended.
+/// Stops the actors of a closed slot. Returns whether all of them have certainly exited.
 pub(super) async fn stop_actors(slot: &WorkerSlot) -> bool {
     let stops = slot.workers().iter().map(|worker| async move {
         let hooks = if slot.waits_for_log(worker) { Duration::ZERO } else { stop_limit(worker) };
@@ -110,7 +111,7 @@ pub(crate) fn end_handlers(table: &WorkerTable) {
 }
 
 async fn stop_open_slots(table: &WorkerTable, lease_guard: &LeaseGuard, deadline: Instant) {
-    // Another node that stops may hand a partition over to this one meanwhile.
+    // Loop, because another stopping node may hand a partition over to this node in the meantime.
     loop {
         let mut slots = table.slots();
         slots.retain(|slot| slot.fence().partition.group == GroupId::Users && slot.begin_stopping());
@@ -136,7 +137,8 @@ async fn run_last_hooks(slot: &WorkerSlot) {
     }
 }
 
-/// No handler continues without a lease, so the stop would wait for them in vain. Never returns.
+/// Aborts the handlers once the node has no lease. No handler can continue without one, so the stop would wait in vain.
+/// Never returns.
 async fn drop_handlers_without_lease(table: &WorkerTable, lease_guard: &LeaseGuard) {
     wait_without_lease(lease_guard, LEASE_RETURNS_WITHIN).await;
     for slot in table.slots() {
@@ -167,7 +169,7 @@ async fn finish(worker: &Mailbox) {
 
 async fn run_hooks(slot: &WorkerSlot) {
     slot.stop_admitting();
-    // A last handler, the handover and the stop have the limit each.
+    // The last handler, the handover and the stop each get the full stop timeout.
     task::join_all(
         reachable(slot).map(|worker| take_step(worker, PartitionWorkerMsg::HandOver, 3 * stop_limit(worker))),
     )

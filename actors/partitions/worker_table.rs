@@ -41,7 +41,7 @@ use crate::tasks::TaskGroup;
 /// Number of messages that can wait for one worker. Further ones return `Overloaded`.
 pub const MAILBOX_LEN_MAX: usize = 16_384;
 
-/// After a partition's workers have ended, replies that were already released may take this long to be counted.
+/// After a partition's workers have exited, replies that were already released may take this long to be counted.
 const REPLIES_WITHIN: Duration = Duration::from_secs(2);
 
 /// A stopping worker begins a call from outside only if the handler has at least this long.
@@ -57,14 +57,15 @@ pub(crate) struct ReleaseRequest {
 /// Messages of a worker's actor.
 #[derive(Debug)]
 pub enum PartitionWorkerMsg {
-    /// The next batch of messages. Each receives exactly one answer.
+    /// The next batch of messages. Each gets exactly one response.
     Deliver(Ticket<Delivery>),
     /// The worker slot under which the worker replies. This is always the first message.
     AssignSlot(Arc<WorkerSlot>),
-    /// The partition is about to stop, and the stop signal is raised. The worker drops the channel once its running handlers
-    /// have ended. From then on its slot decides which calls begin. The message may be repeated.
+    /// The partition is about to stop, and the stop signal is raised. The worker drops the channel once its running
+    /// handlers have finished. From then on, its slot decides which calls start. This message may be sent more than
+    /// once.
     Finish(oneshot::Sender<()>),
-    /// The slot admits no further message. The worker drops the channel once its hooks have ended.
+    /// The slot admits no further messages. The worker drops the channel once its hooks have finished.
     HandOver(oneshot::Sender<()>),
     /// The node stops, and no other node takes the partition over. The worker drops the channel once its active entities
     /// have been deactivated.
@@ -75,7 +76,8 @@ pub enum PartitionWorkerMsg {
 
 impl ractor::Message for PartitionWorkerMsg {}
 
-/// The worker slot: the place of a partition's workers on this node under one epoch, with one worker of each kind.
+/// The worker slot: the dispatch table's entry for a partition on this node under one epoch, with one worker of each
+/// kind.
 #[derive(Debug)]
 pub struct WorkerSlot {
     fence: Fence,
@@ -106,7 +108,7 @@ pub struct Mailbox {
     pub(super) inbox: Inbox<Delivery, PartitionWorkerMsg>,
     /// Shared with the worker, which subtracts the messages that it takes out.
     pub(super) waiting: Arc<AtomicUsize>,
-    /// `None` for a name directory, whose messages need no room.
+    /// `None` for a name directory, whose messages aren't charged to the budget.
     pub(super) load: Option<Arc<QueueLoad>>,
     pub(super) watched: Watched,
     pub(super) needs_log: bool,
@@ -115,7 +117,7 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
-    /// The overseer's record of the worker.
+    /// The watchdog's record of the worker.
     pub(super) const fn watched(&self) -> &Watched {
         &self.watched
     }
@@ -130,11 +132,11 @@ impl Mailbox {
         &self.actor
     }
 
-    /// Sends one delivery to the worker, or refuses it.
+    /// Sends one delivery to the worker, or rejects it.
     #[inline(always)]
     pub(super) fn deliver_one(&self, mut delivery: Delivery) {
         let ahead = self.waiting();
-        // A cast of this node counts in its line.
+        // A local cast is already charged in its cast queue.
         let needs_room = delivery.needs_room(ahead) && !delivery.is_cast();
         if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(&mut delivery)) {
             self.watched.record_overload();
@@ -149,7 +151,8 @@ impl Mailbox {
         drop(self.inbox.put_one(delivery));
     }
 
-    /// Sends deliveries that arrived together to the worker. Returns those for which it has no room or no time.
+    /// Sends deliveries that arrived together to the worker. Returns those that it rejects for lack of capacity or
+    /// time.
     pub fn deliver(&self, mut batch: Vec<Delivery>) -> Vec<Delivery> {
         let ahead = self.waiting();
         let room = MAILBOX_LEN_MAX.saturating_sub(ahead);
@@ -164,21 +167,21 @@ impl Mailbox {
         }
         if !batch.is_empty() {
             self.waiting.fetch_add(batch.len(), Ordering::Relaxed);
-            // A worker that just stopped drops the batch, and each dropped delivery answers its caller.
+            // A worker that has just stopped drops the batch, and each dropped delivery responds to its caller.
             drop(self.inbox.put(batch));
         }
         refused.iter().for_each(|delivery| delivery.count_refusal(&self.watched));
         refused
     }
 
-    /// Counts an application's message against the node's budget. `false`: there is no room.
+    /// Charges an application message to the node's budget. Returns `false` if there is no capacity.
     #[cold]
     fn find_room(&self, delivery: &mut Delivery) -> bool {
         let Some(load) = &self.load else { return true };
         self.is_from_runtime(delivery) || delivery.take_room(load, self.watched.overseer().queue_budget())
     }
 
-    /// The runtime limits its own messages where it sends them.
+    /// Returns whether tumen itself has sent this message. Such messages are limited where they are sent.
     fn is_from_runtime(&self, delivery: &Delivery) -> bool {
         if self.kind.as_str() == WORKER_KIND {
             return ![CALL, QUERY, SEND].contains(&delivery.message);
@@ -188,7 +191,7 @@ impl Mailbox {
             || [merging::message_id(), restore::write_id(self.kind.as_str())].contains(&delivery.message)
     }
 
-    /// Returns whether a worker with slow handlers can answer this message in time.
+    /// Returns whether a worker with slow handlers can handle this message in time.
     #[cold]
     fn admits(&self, delivery: &mut Delivery) -> bool {
         let backlog = self.watched.backlog();
@@ -199,7 +202,8 @@ impl Mailbox {
                 .inspect_err(|_| self.watched.record_overload())
                 .is_ok();
         }
-        // The worker of entities waits for no permit, so a holder's call counts only in the queue of its entity.
+        // The entity worker itself never waits for a permit, so a permit holder's call counts only in its entity's
+        // queue.
         if delivery.message != CALL || !backlog.is_measured() {
             return true;
         }
@@ -230,7 +234,7 @@ impl WorkerSlot {
         }
     }
 
-    /// One of the workers has started. A replicated one passes its log.
+    /// Records that one of the workers has started. A replicated worker passes its log.
     pub(crate) fn handle_started(&self, log: Option<&WorkerLog>) {
         self.started.fetch_add(1, Ordering::Relaxed);
         self.set_log(log);
@@ -248,7 +252,7 @@ impl WorkerSlot {
         worker.needs_log && self.log().is_none()
     }
 
-    /// The overseer's record of the worker that runs entities.
+    /// The watchdog's record of the worker that runs entities.
     pub fn entity_watched(&self) -> Option<&Watched> {
         self.entity_worker().map(Mailbox::watched)
     }
@@ -284,7 +288,8 @@ impl WorkerSlot {
         self.log.get()
     }
 
-    /// Returns an error if a worker must not handle this message now. The time is that of deadlines and that of leases.
+    /// Returns an error if a worker must not handle this message now. Takes the current time on both the deadline clock
+    /// and the lease clock.
     #[inline]
     pub(crate) fn admit(
         &self,
@@ -309,7 +314,8 @@ impl WorkerSlot {
             return Err(CallError::NotReady);
         }
         if lease_guard.restore_pause().blocks_calls() && !self.admits_during_restore(delivery) {
-            // A rejection would be wrong for a repetition of a call that was carried out before the restore began.
+            // Return `NotReady`, because a rejection would be wrong for a retry of a call that was carried out before
+            // the restore began.
             return Err(CallError::NotReady);
         }
         Ok(())
@@ -425,7 +431,7 @@ impl WorkerTable {
         }
     }
 
-    /// The workers of a partition are about to start under this fence.
+    /// Records the fencing token for a partition whose workers are about to start under this fence.
     pub(crate) fn set_fencing_token(&self, fence: Fence, token: FencingToken) {
         self.tokens.insert(fence.partition, (fence, token));
     }
@@ -506,7 +512,7 @@ impl WorkerTable {
         entries
     }
 
-    /// Inserts an open slot and closes the partition's former one.
+    /// Inserts an open slot, and closes the partition's previous slot.
     pub(super) fn open(&self, slot: Arc<WorkerSlot>) {
         self.serving_log.log_serving(slot.fence);
         self.invariant_monitor.record_local_serving(slot.fence);
@@ -524,8 +530,8 @@ impl WorkerTable {
         Some(slot)
     }
 
-    /// Reports the final counts of a partition whose workers have all ended. If requests are open, it first waits for
-    /// replies that the log released just before.
+    /// Reports the final counts of a partition whose workers have all exited. If requests are still open, it first
+    /// waits for the replies that the log has just released.
     pub(super) async fn report_final_counts(&self, partition: PartitionId, counters: &PartitionCounters) {
         let counts = counters.counts();
         if counts.open() > 0 {

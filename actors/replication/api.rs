@@ -1,4 +1,4 @@
-//! The methods of replication for other crates. The parts that answer are private to this one.
+//! The methods of replication for other crates. The parts that implement them are private to this crate.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -36,7 +36,8 @@ impl Replication {
         self.parts.comparisons.full_sync(only).await
     }
 
-    /// Runs [`Self::full_sync`] on all these nodes, each for the partitions that it leads. Also returns the silent nodes.
+    /// Runs [`Self::full_sync`] on all these nodes, each for the partitions that it leads. Also returns the nodes that
+    /// did not respond.
     pub async fn full_sync_on(
         &self,
         nodes: &[NodeName],
@@ -56,23 +57,24 @@ impl Replication {
         self.parts.replicas.all().iter().map(|replica| replica.partition).collect()
     }
 
-    /// Removes from this node's files what these partitions have deleted or replaced up to these positions. Returns what may
-    /// be left, for people. It must not be cancelled, and ends soon after the node stops.
+    /// Removes from this node's files whatever these partitions have deleted or replaced up to these positions. Returns
+    /// readable descriptions of what may remain. The future must not be cancelled, and completes soon after the node
+    /// stops.
     pub async fn purge_files(&self, through: &BTreeMap<PartitionId, LogPosition>) -> Vec<String> {
         purging::run(&self.parts, through).await
     }
 
-    /// Figures about damage. `None`: the node has no disk.
+    /// Statistics about damage. Returns `None` if the node has no disk.
     pub fn repair_stats(&self) -> Option<RepairStats> {
         self.parts.repairs.repair_stats()
     }
 
-    /// The ranges of a partition that no replica can read, for people.
+    /// Returns readable descriptions of the ranges in a partition that no replica can read.
     pub async fn lost_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
         self.parts.repairs.lost_rows(partition).await
     }
 
-    /// Gives up the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
+    /// Discards the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
     pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
         self.parts.repairs.give_up_rows(partition).await
     }
@@ -103,7 +105,7 @@ impl Replication {
         self.parts.storage.data_dir()
     }
 
-    /// Age of the oldest change of a replica that the disk lacks.
+    /// Age of the oldest change to a replica that is not on disk yet.
     pub fn unsynced_age(&self) -> Duration {
         self.parts.storage.unsynced_age()
     }
@@ -113,7 +115,7 @@ impl Replication {
         self.parts.transfer_list.local_transfers()
     }
 
-    /// Transfers between these nodes, each listed once, and the nodes that did not answer.
+    /// Returns the transfers between these nodes, each listed once, and the nodes that did not respond.
     pub async fn transfers_of(&self, nodes: &[NodeName]) -> (Vec<Shown>, Vec<NodeName>) {
         self.parts.transfer_list.transfers_of(nodes).await
     }
@@ -162,13 +164,13 @@ impl Replication {
         }
     }
 
-    /// Figures of the replicas here, by mode, in the order of [`MODES`].
+    /// Statistics of the local replicas, by mode, in the order of [`MODES`].
     pub fn stats(&self) -> [ReplicationStats; MODES.len()] {
         self.parts.driver.stats()
     }
 
-    /// Maximum number of a partition's entries that may wait for W replicas. Further writes are refused as overloaded.
-    /// In `async` a crash of this node loses at most this many entries of each partition that it leads.
+    /// Maximum number of a partition's entries that may wait for a write quorum. Further writes fail as overloaded. In
+    /// `async` mode, a crash of this node loses at most this many entries of each partition that it leads.
     pub fn lag_max(&self) -> u64 {
         self.parts.replicas.config().pending_entries_max
     }

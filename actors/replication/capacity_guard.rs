@@ -1,4 +1,4 @@
-//! Says what this node has room for, by its last measurement.
+//! Decides what this node has capacity for, based on its last measurement.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::overload::capacity::{Usage, WriteGate};
 const BUFFER_LEN_MIN: u64 = 256 << 10;
 const BUFFER_LEN_MAX: u64 = 16 << 20;
 
-/// The room on this node's disk and in its memory.
+/// The free capacity of this node's disk and memory.
 pub(crate) struct CapacityGuard {
     budget: MemoryBudget,
     usage: ArcSwap<Usage>,
-    /// Signals a measurement that shows too little room.
+    /// Notified when a measurement shows too little capacity.
     shortage: Notify,
     write_gate: WriteGate,
 }
@@ -62,10 +62,10 @@ impl CapacityGuard {
         self.usage.load().budgets.iter().any(|budget| budget.level == Level::Full)
     }
 
-    /// Returns whether a request has entries that must wait, for the checkpoints or for room.
+    /// Returns whether a request has entries that must wait, either for checkpoints or for capacity.
     pub(super) fn lacks_room_for(&self, request: &Request<Bytes>) -> bool {
         let Request::Append { fence, entries, in_sync_store_id, .. } = request else { return false };
-        // Nothing paces the writes for a replica that doesn't count.
+        // Nothing throttles the writes for an uncounted replica, so check the capacity here.
         let would_overflow = || in_sync_store_id.is_none() && !self.has_room_for_copy();
         !entries.is_empty()
             && fence.partition.group == GroupId::Users
@@ -77,7 +77,8 @@ impl CapacityGuard {
         self.budget.small_table_len(replica_count)..=self.room_for_files()
     }
 
-    /// Returns whether a table may continue to arrive. It may take the reserve, because it can replace a larger one.
+    /// Returns whether the transfer of a table may continue. It may use the reserve, because it can replace a larger
+    /// table.
     pub(super) fn has_room_for_copy(&self) -> bool {
         self.usage
             .load()

@@ -5,7 +5,7 @@
 //!                 └ not in time: behind                   └ one was further: repeat
 //! ```
 //!
-//! Writes continue meanwhile. The replicas only pause for a moment when they apply their logs.
+//! Writes continue during a comparison. The replicas only pause applying their logs for a moment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -32,15 +32,15 @@ use crate::task;
 
 /// Maximum wait for the replicas of a partition whose nodes are reachable.
 const UP_TO_DATE_WITHIN: Duration = Duration::from_secs(30);
-/// Interval at which they are checked meanwhile.
+/// Interval at which the replicas are checked during that wait.
 const UP_TO_DATE_POLL_EVERY: Duration = Duration::from_millis(20);
-/// Time for which a replica holds its state.
+/// How long a replica freezes its state.
 const HOLD_FOR: Duration = Duration::from_secs(4);
 /// Maximum time until a replica reaches the position of the comparison. It is less than [`HOLD_FOR`].
 const HASH_WITHIN: Duration = Duration::from_secs(2);
 /// Interval at which a replica that hasn't reached the position yet is checked again.
 const POLL_EVERY: Duration = Duration::from_millis(5);
-/// Maximum wait for another node's answer.
+/// Timeout for another node's response.
 const REQUEST_WITHIN: Duration = Duration::from_secs(3);
 /// Maximum wait for another node's report about all partitions that it leads.
 const REPORT_WITHIN: Duration = Duration::from_secs(600);
@@ -48,7 +48,7 @@ const REPORT_WITHIN: Duration = Duration::from_secs(600);
 const HASHED_PER_SECOND: u64 = 4 << 20;
 /// Number of times that a partition is compared if a replica was past the position.
 const TRIES_MAX: u32 = 3;
-/// Number of comparisons that may run or wait. Further ones are refused.
+/// Number of comparisons that may run or wait. Further ones are rejected.
 const COMPARISONS_MAX: u32 = 4;
 
 /// Comparisons of replicas that run or wait.
@@ -59,7 +59,7 @@ pub(super) struct Comparisons {
     peers: Arc<Peers>,
     storage: Arc<ReplicaStorage>,
     driver: Arc<Driver>,
-    /// Held while replicas are compared, because a state can be held at only one position.
+    /// Held while replicas are compared, because a state can be frozen at only one position.
     lock: tokio::sync::Mutex<()>,
     /// Number of comparisons that run or wait.
     count: AtomicU32,
@@ -106,7 +106,7 @@ impl Comparisons {
     }
 
     /// Runs [`Self::full_sync`] on all these nodes, each for the partitions that it leads. Also returns the nodes that
-    /// did not answer.
+    /// did not respond.
     pub(crate) async fn full_sync_on(
         &self,
         nodes: &[NodeName],
@@ -220,13 +220,13 @@ impl Comparisons {
         Some(Compared { report, passed })
     }
 
-    /// Holds a replica's state for a moment and returns its position.
+    /// Briefly freezes a replica's state, and returns its position.
     pub(super) fn hold_local_state(&self, partition: PartitionId) -> Option<LogPosition> {
         let replica = self.replicas.get(partition)?;
         self.driver.drive(&replica, |out| replica.hold_state(self.local.now(), HOLD_FOR, out))
     }
 
-    /// Hash of a replica's state at a position for which it was held.
+    /// Returns the hash of a replica's state at the position at which it was frozen.
     pub(super) async fn hash_local_state(&self, partition: PartitionId, at: LogPosition) -> Found {
         let Some(replica) = self.replicas.get(partition) else { return Found::Missing };
         let deadline = self.local.now() + HASH_WITHIN;
@@ -238,7 +238,8 @@ impl Comparisons {
             match found {
                 Found::Behind(_) if self.local.now() < deadline => tokio::time::sleep(POLL_EVERY).await,
                 Found::Hash(_) | Found::Missing => {
-                    // A hash reads neither indexes nor filters, and ends at the first damage.
+                    // Check the files too, because hashing reads neither indexes nor filters, and stops at the first
+                    // damage.
                     let table = replica.table();
                     let is_intact =
                         on_thread(&table, Table::check_files).await.is_ok() && table.damage().is_none();
@@ -252,7 +253,7 @@ impl Comparisons {
     /// `None`: too many wait already.
     fn take_permit(&self) -> Option<ComparisonPermit<'_>> {
         let before = self.count.fetch_add(1, Ordering::SeqCst);
-        // A refusal drops the permit, which takes the count back.
+        // If there are too many, dropping the permit undoes the increment.
         let permit = ComparisonPermit(&self.count);
         (before < COMPARISONS_MAX).then_some(permit)
     }

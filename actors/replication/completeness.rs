@@ -1,10 +1,12 @@
-//! Checks that this node's replicas count and have caught up. Readiness and the leader's choice of primaries use that.
+//! Checks that this node's replicas are counted in their quorums and have caught up. Readiness, and the leader's choice
+//! of primaries, depend on that.
 //!
 //! ```text
 //!  start, or lost and back ─▶ catching up: not ready ─ all its replicas are complete ─▶ ready, also while it gets further ones
 //! ```
 //!
-//! If a node is drained or lost, all others receive replicas at the same time. They must stay ready meanwhile.
+//! If a node is drained or lost, all other nodes receive replicas at the same time. They must stay ready during those
+//! transfers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

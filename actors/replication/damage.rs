@@ -1,4 +1,5 @@
-//! Repairs the tables whose files have a fault. Their replicas stay, count, and serve what they can read.
+//! Repairs tables whose files are damaged. A damaged replica stays in place, still counts in its quorum, and serves
+//! what it can read.
 //!
 //! ```text
 //!  a read or the scrub fails ─▶ check ─▶ fetch the gaps from other replicas ─▶ write the table into new files
@@ -38,14 +39,14 @@ use crate::table::{Outlook, Rewrite, Table, TableError};
 use crate::{task, upkeep};
 
 const CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Bounds of the pause between two attempts. Within them, attempts take a tenth of the time.
+/// Bounds of the delay between two attempts. Within these bounds, attempts take a tenth of the time.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(500);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-/// Time after which blocks that the disk refuses to read are fetched like damaged ones.
+/// After this time, blocks that the disk fails to read are fetched like damaged blocks.
 const ERRORS_LAST_AFTER: Duration = Duration::from_secs(3);
 /// Time after which requests no longer wait for rows that only an absent node may have.
 const WAITING_MAX: Duration = Duration::from_secs(10);
-/// Interval and number of the looks for a moment without a checkpoint.
+/// Interval and number of polls for a moment when no checkpoint is running.
 const POLL_EVERY: Duration = Duration::from_millis(20);
 const POLLS_MAX: usize = 3000;
 /// Number of ranges in one report.
@@ -56,12 +57,12 @@ struct Attempts {
     first_at: Moment,
     next_at: Moment,
     laggards: Laggards,
-    /// True once an operator has asked for rows that it could not fetch. A node without `Feature::Supervision` may then
-    /// give them up without notice.
+    /// True once an operator has queried rows that this replica could not fetch. A node without `Feature::Supervision`
+    /// may then discard them without notice.
     may_follow_loss: bool,
 }
 
-/// Figures about the damage on one node.
+/// Statistics about the damage on one node.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct RepairStats {
@@ -71,7 +72,7 @@ pub struct RepairStats {
     pub repaired: u64,
     /// Number of complete passes of the scrub.
     pub scrubs: u64,
-    /// Time since the last of them began, or else since the node started.
+    /// Time since the last complete pass began, or else since the node started.
     pub scrub_age: Duration,
 }
 
@@ -239,7 +240,8 @@ impl Repairs {
         if gaps.missing.is_empty() {
             table.set_outlook(Outlook::Lasting);
             if attempts.may_follow_loss {
-                // Its older files may have rows that the files of that replica lack.
+                // Quarantine a copy first, because this replica's older files may have rows that the other replica's
+                // files don't.
                 let kept = self
                     .storage
                     .set_aside(replica, "another replica may have given up its damaged rows")
@@ -260,7 +262,7 @@ impl Repairs {
             }
         };
 
-        // A read on another replica than the primary may still be answered there.
+        // A read on a replica other than the primary may still succeed on the primary.
         let is_primary = replica.primary_status().borrow().phase.is_some();
         let is_final = report.stage == Stage::Lost || is_primary && age >= WAITING_MAX;
         table.set_outlook(if is_final { Outlook::Unrepairable } else { Outlook::Lasting });
@@ -298,7 +300,7 @@ impl Repairs {
         self.save(disk, replica).await
     }
 
-    /// Writes a checkpoint and its state snapshot. Only the end of the node may cancel it.
+    /// Writes a checkpoint and its state snapshot. Only the node's shutdown may cancel this.
     async fn save(&self, disk: &Disk, replica: &Arc<LocalReplica>) -> Result<(), TableError> {
         let table = replica.table();
         for _ in 0..POLLS_MAX {
@@ -318,7 +320,7 @@ impl Repairs {
     }
 }
 
-/// Runs a job that reads much. It leaves the reader threads to the requests.
+/// Runs a read-heavy job on its own thread, which leaves the reader threads free for requests.
 pub(super) async fn on_thread<T: Send + 'static>(
     table: &Table,
     job: impl FnOnce(&Table) -> Result<T, TableError> + Send + 'static,

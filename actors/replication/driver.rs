@@ -1,4 +1,5 @@
-//! Carries out the effects of an event on a replica.
+//! Performs the actions that a replica produces for an event: sending messages and replies, writing to disk, and
+//! releasing epochs. The replica only collects them, so that they run outside its lock.
 //!
 //! ```text
 //!  event ─▶ LocalReplica ─ ReplicaActions ─▶ perform ─┬─▶ store: changes, states
@@ -32,19 +33,19 @@ use super::transfer::peer_queue::PeerQueues;
 use crate::calls::delivery::AttemptOutcome;
 use crate::calls::invariant_monitor::InvariantMonitor;
 
-/// Maximum wait for the leader's answer.
+/// Timeout for the leader's response.
 const UPDATES_WITHIN: Duration = Duration::from_secs(5);
-/// Pause after a replica could not be set aside.
+/// Delay after a replica could not be quarantined.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Asks the leader to change which replicas count. Returns the counted replicas after that.
+/// Requests a change to the counted replicas from the leader. Returns the counted replicas after the change.
 pub type InSyncUpdateSender =
     Arc<dyn Fn(Vec<InSyncUpdate>, Duration) -> BoxFuture<'static, Vec<(PartitionId, Record)>> + Send + Sync>;
 
-/// Asks the partition manager to release an epoch under which no worker will serve here.
+/// Tells the partition manager to release an epoch under which no worker will serve here.
 pub type EpochReleaser = Arc<dyn Fn(PartitionId, Epoch) + Send + Sync>;
 
-/// Passes the effects of replicas to the disk, other nodes, the leader and callers, and ends replicas.
+/// Passes the actions of replicas to the disk, other nodes, the leader and callers. Also deletes replicas.
 pub(super) struct Driver {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
@@ -84,7 +85,7 @@ impl Driver {
         self.epoch_releaser.set(releaser).is_ok()
     }
 
-    /// Runs a replica's timers. They repeat nothing whose answer can still arrive.
+    /// Runs a replica's timers. They resend nothing whose response can still arrive.
     pub(super) fn run_replica_timers(
         self: &Arc<Self>,
         now: Moment,
@@ -98,7 +99,7 @@ impl Driver {
         replica.handle_timer(now, disk_lags, can_arrive, out);
     }
 
-    /// The timers of all replicas have run.
+    /// Sends the collected heartbeats. Call this after the timers of all replicas have run.
     pub(super) fn send_heartbeats(&self) {
         self.peer_queues.send_heartbeats();
     }
@@ -109,7 +110,7 @@ impl Driver {
         self.in_sync_updates.handle_left();
     }
 
-    /// Figures of the present and former replicas, by mode.
+    /// Statistics of the current and past replicas, by mode.
     pub(super) fn stats(&self) -> [ReplicationStats; MODES.len()] {
         let mut stats = [ReplicationStats::default(); MODES.len()];
         for replica in self.replicas.all().iter() {
@@ -168,8 +169,8 @@ impl Driver {
         });
     }
 
-    /// Sets a replica aside that has entries that were given up, and releases its epoch. The next request finds an empty
-    /// replica with a new store id.
+    /// Quarantines a replica that has entries whose loss an operator has accepted, and releases its epoch. The next
+    /// request finds an empty replica with a new store id.
     fn discard(self: &Arc<Self>, replica: &Arc<LocalReplica>, fence: &Fence) {
         let partition = replica.partition;
         tracing::warn!(
@@ -179,7 +180,7 @@ impl Driver {
         self.set_aside_and_renew(replica, *fence, "its entries were given up in an accepted loss");
     }
 
-    /// Sets a primary's replica aside. Then it deletes the replica, and releases the epoch.
+    /// Quarantines a primary's replica. Then deletes the replica, and releases the epoch.
     fn set_aside_and_renew(self: &Arc<Self>, replica: &Arc<LocalReplica>, fence: Fence, why: &'static str) {
         if !self.storage.disk().is_some_and(|disk| disk.is_real()) {
             return self.renew_replica(replica, Some(fence));
@@ -206,7 +207,7 @@ impl Driver {
     pub(super) fn renew_replica(&self, replica: &Arc<LocalReplica>, fence: Option<Fence>) {
         let partition = replica.partition;
         fence.iter().for_each(|fence| replica.step_down(fence, &mut ReplicaActions::default()));
-        // A new replica may have taken its place while it was set aside, and that one must stay.
+        // A new replica may have taken its place during the quarantine, and that replica must stay.
         if self.replicas.get(partition).is_some_and(|present| Arc::ptr_eq(&present, replica)) {
             self.delete_replica(partition);
         }
@@ -219,7 +220,7 @@ impl Driver {
         }
     }
 
-    /// Repeats a release that the manager may have missed, for example because it failed just then.
+    /// Retries a release that the manager may have missed, for example because it crashed just then.
     pub(super) fn repeat_release(&self, replica: &LocalReplica) {
         let status = *replica.primary_status().borrow();
         if let (Some(fence), Some(Phase::Released)) = (status.fence, status.phase) {
@@ -273,7 +274,8 @@ impl Perform for Arc<Driver> {
             && state_snapshots.is_empty()
             && in_sync_updates.is_empty()
             && committed_waiters.is_empty());
-        // Replies need no later entries in the journal. They still wait for a write that is under way, and fail with it.
+        // Replies need no later entries in the journal. They still wait for a write that is in progress, and fail if it
+        // fails.
         let unwritten = (sends_messages || !are_replies_written).then_some(replica);
         if (sends_messages || !replies.is_empty()) && !self.storage.write_journal(unwritten) {
             for held_reply in replies {

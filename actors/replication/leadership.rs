@@ -1,5 +1,5 @@
-//! This node's work as primary: it opens partitions for their workers, asks the leader to change which
-//! replicas count, and releases the epochs that another node continues.
+//! This node's work as a primary. It opens partitions for their workers, requests changes to the counted replicas from
+//! the leader, and releases the epochs that another node continues.
 //!
 //! ```text
 //!  snapshot ─▶ become_primary ─▶ sealed, newest log fetched ─▶ open ─▶ WorkerLog ─▶ release
@@ -42,7 +42,7 @@ use crate::opaque::Opaque;
 /// anyway.
 const RELEASE_WITHIN: Duration = Duration::from_millis(1500);
 
-/// Begins and ends the epochs in which this node is primary.
+/// Begins and releases the epochs in which this node is the primary.
 pub(crate) struct Leadership {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
@@ -74,7 +74,7 @@ impl Leadership {
         }
     }
 
-    /// This boot becomes primary of a partition, as this snapshot says.
+    /// Makes this boot the primary of a partition, as the snapshot specifies.
     pub(crate) fn become_primary(&self, snapshot: &Snapshot, fence: Fence) {
         if !self.replicas.has_log(snapshot, fence.partition) {
             return;
@@ -82,17 +82,17 @@ impl Leadership {
         let Some(assignment) = snapshot.assignment(fence.partition) else { return };
         let replica = self.replicas.get_or_create(fence.partition);
         if uncounted::is_given_up(snapshot, &replica) {
-            // The epoch is released once the replica is set aside.
+            // The epoch is released once the replica is quarantined.
             return;
         }
-        // A replica that was just created has no floor yet, and its primary starts with the replica's.
+        // A new replica has no minimum write quorum yet, and its primary starts with the replica's value.
         self.floors.apply_to(&replica);
         let Placement { wanted, gone } = self.stalled_disks.placement(snapshot, fence.partition, assignment);
         let mut out = ReplicaActions::default();
         let mode = snapshot.group(fence.partition.group).map(|group| group.spec.mode).unwrap_or_default();
         let appointment = Appointment { fence, mode, record: assignment.record() };
         replica.become_primary(self.local.now(), appointment, wanted, gone, &mut out);
-        // The departures stay locked meanwhile, so that newer ones reach the primary afterwards.
+        // Keep the departures locked during this call, so that newer departures reach the primary afterwards.
         replica.handle_leaving(self.local.now(), &self.local.departures().leaving(snapshot), &mut out);
         replica.handle_replication(self.local.now(), snapshot, &mut out);
         self.driver.perform(&replica, out);
@@ -166,7 +166,7 @@ impl Leadership {
         });
     }
 
-    /// These nodes may have a replica of a lost partition that this node leads.
+    /// Tells a lost partition's primary on this node which nodes may have a replica.
     pub(crate) fn handle_holders(&self, partition: PartitionId, holders: Vec<NodeName>) {
         let Some(replica) = self.replicas.get(partition) else { return };
         let now = self.local.now();

@@ -41,7 +41,7 @@ impl LocalNode {
         self.clock.now()
     }
 
-    /// Runs a task until it ends or the node stops.
+    /// Runs a task until it finishes or the node stops.
     pub(super) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         task::spawn(self.stopping.clone().run_until_cancelled_owned(work));
     }

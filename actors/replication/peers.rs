@@ -1,4 +1,4 @@
-//! Asks other nodes about their replicas, and measures the link between the bursts of a copy.
+//! Queries other nodes about their replicas, and measures the link between the bursts of a transfer.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use tumen_core::partitions::transfers::window::BurstWindow;
 use crate::codec;
 use crate::transport::{DATA_LEN_MAX, LaneError, Service, Transport};
 
-/// Maximum wait for a round trip. A longer one does not end the copy.
+/// Maximum wait for a round trip. A longer round trip doesn't abort the transfer.
 const ROUND_TRIP_WITHIN: Duration = Duration::from_secs(5);
-/// Pause after a round trip that failed.
+/// Delay after a round trip that failed.
 const FAILURE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The other nodes, as far as this one can reach them.
@@ -85,7 +85,8 @@ impl Peers {
         tokio::time::sleep(FAILURE_PAUSE).await;
     }
 
-    /// Measures the delay that requests to a node have now, with an empty frame. Every version answers that immediately.
+    /// Measures the current latency of requests to a node, with an empty frame. Every version responds to that
+    /// immediately.
     async fn round_trip(&self, to: &NodeName) -> Option<Duration> {
         let sent_at = Instant::now();
         self.transport.call(to, Service::Replication, ROUND_TRIP_WITHIN, |_| {}).await.ok()?;

@@ -1,4 +1,4 @@
-//! How a part passes an event to a replica, without knowing the parts that its effects reach.
+//! Lets a part pass an event to a replica without knowing the parts that the resulting actions reach.
 
 use std::sync::Arc;
 
@@ -8,13 +8,13 @@ use super::leadership::state::StateError;
 use super::replica::{LocalReplica, ReplicaActions};
 use crate::task;
 
-/// Carries out [`ReplicaActions`]. [`Driver`](super::driver::Driver) implements it. The senders that it starts know only this
-/// trait, through which they pass the answers back.
+/// Performs [`ReplicaActions`]. [`Driver`](super::driver::Driver) implements this trait. The senders that it starts
+/// know only the trait, through which they pass the responses back.
 pub(super) trait Perform: Clone + Send + Sync + 'static {
-    /// Carries out the effects of an event. The replica must be unlocked, because writing the journal locks it.
+    /// Performs the actions of an event. The replica must be unlocked, because writing the journal locks it.
     fn perform(&self, replica: &Arc<LocalReplica>, out: ReplicaActions);
 
-    /// Passes an event to a replica, and carries out its effects.
+    /// Passes an event to a replica, and performs the resulting actions.
     #[inline]
     fn drive<T>(&self, replica: &Arc<LocalReplica>, event: impl FnOnce(&mut ReplicaActions) -> T) -> T {
         let mut out = ReplicaActions::default();

@@ -66,7 +66,7 @@ impl PhaseProgress {
         Self { prepared: opening, pre_committed: opening, committed: opening, measured: None }
     }
 
-    /// An entry was appended: measures its duration, unless another measurement runs.
+    /// Starts timing an appended entry, unless another measurement is running.
     pub(super) fn handle_appended(&mut self, now: Moment, sequence: u64) {
         self.measured.get_or_insert(Measured { sequence, since: now });
     }
@@ -108,7 +108,7 @@ impl PhaseProgress {
     }
 }
 
-/// Figures of this node's replicas with the same mode.
+/// Statistics of this node's replicas with the same mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicationStats {
     /// Number of entries that went through each phase since the node started.
@@ -132,7 +132,7 @@ pub struct ReplicationStats {
 /// All modes, in display order.
 pub const MODES: [Mode; 3] = [Mode::Async, Mode::Sync, Mode::Strong];
 
-/// The part of these figures that no present replica has.
+/// The part of the statistics that isn't stored in any current replica.
 pub(super) struct PhaseStats {
     /// Phase counts of deleted replicas, and of replicas from before a change of their mode.
     past_phases: Mutex<SortedMap<Mode, Phases>>,
@@ -156,7 +156,7 @@ impl PhaseStats {
         past_phases.entry(mode).or_default().add(phases);
     }
 
-    /// Completes the figures of the present replicas.
+    /// Adds these counts to the statistics of the current replicas.
     pub(super) fn add_to(&self, stats: &mut [ReplicationStats; MODES.len()]) {
         let past_phases = self.past_phases.lock();
         for (mode, phases) in &*past_phases {

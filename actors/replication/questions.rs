@@ -1,4 +1,4 @@
-//! Answers the questions that other nodes ask through [`Peers`](super::peers::Peers).
+//! Responds to the requests that other nodes send through [`Peers`](super::peers::Peers).
 
 use std::sync::Arc;
 
@@ -14,10 +14,10 @@ use super::transfer::receiving::StateReceiver;
 use crate::codec;
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, Serve, ServeError};
 
-/// Number of questions from other nodes that are answered at the same time. Further ones fail as overloaded.
+/// Number of requests from other nodes that are handled concurrently. Further ones fail as overloaded.
 const REQUESTS_MAX: usize = 64;
 
-/// Answers other nodes' questions about replicas.
+/// Responds to other nodes' requests about replicas.
 #[derive(Clone)]
 pub(super) struct ReplicaRequestHandler {
     local: Arc<LocalNode>,

@@ -20,7 +20,7 @@ use super::store::states::StateWriter;
 use super::store::storage::ReplicaStorage;
 use crate::store::StoreError;
 
-/// Minimum pause between two rounds that only look for the room that deletions have made.
+/// Minimum delay between two rounds that only reclaim the space that deletions have freed.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// The task that frees logs.
@@ -74,11 +74,11 @@ impl Reclaimer {
         }
     }
 
-    /// Cuts the logs of all replicas, or only of those whose tables have shrunk.
+    /// Trims the logs of all replicas, or only of those whose tables have shrunk.
     async fn reclaim(&self, cuts_all: bool) -> Result<(), StoreError> {
         let mut replicas = self.replicas.all().to_vec();
         replicas.retain(|replica| cuts_all || replica.has_shrunk());
-        // Replicas that have shrunk make room for the others.
+        // Replicas that have shrunk go first, because they free space for the others.
         replicas.shared_sort_by_cached_key(|replica| !replica.has_shrunk());
 
         let disk = self.storage.disk();

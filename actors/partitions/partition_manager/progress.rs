@@ -27,7 +27,7 @@ impl Progress {
         self.wanted == self.running
     }
 
-    /// All workers of a partition have started under this snapshot. Returns whether that is news.
+    /// Records that all workers of a partition have started under this snapshot. Returns whether that is new.
     pub(super) fn record_start(&mut self, partition: PartitionId, version: Version) -> bool {
         let is_newer = partition.group == GroupId::Users && self.started < version;
         if is_newer {

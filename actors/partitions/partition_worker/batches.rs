@@ -1,4 +1,4 @@
-//! Runs the handlers of the messages that arrived together, and replies only while the worker may.
+//! Runs the handlers for a batch of messages that arrived together, and replies only while the worker is allowed to.
 //!
 //! ```text
 //!  slot open? ─▶ in time? ─▶ leased? ─▶ handle ─▶ not replaced? still leased? ─▶ reply
@@ -33,17 +33,17 @@ use crate::replication::{RunningRequest, WorkerLog};
 use crate::supervision::Interrupted;
 use crate::task::boxed_in_place;
 
-/// Number of replies that may leave together if their handlers don't wait. The first reply waits for the last.
+/// Maximum number of replies that are sent together if their handlers don't wait. The first reply waits for the last.
 const REPLIES_TOGETHER_MAX: usize = 8;
 
-/// A reply that has not left yet, with the place of its message in the group.
+/// A reply that is not sent yet, with the index of its message in the group.
 pub(super) struct ReadyReply {
     at: usize,
     reply: Reply,
 }
 
 impl PartitionWorker {
-    /// Handles messages that arrived together. An error ends the instance.
+    /// Handles messages that arrived together. An error terminates the instance.
     pub(super) async fn serve(
         &self,
         state: &mut PartitionWorkerState,
@@ -84,7 +84,7 @@ impl PartitionWorker {
         ready: &mut Vec<ReadyReply>,
         context: &mut BatchContext,
     ) -> Result<(), Interrupted> {
-        // The places of an abandoned batch would name other callers.
+        // Indexes left over from an abandoned batch would refer to the wrong callers.
         ready.clear();
         for (number, group) in batch.chunks_mut(REPLIES_TOGETHER_MAX).enumerate() {
             if number > 0 {
@@ -105,11 +105,12 @@ impl PartitionWorker {
         context.failure.take().map_or(Ok(()), Err)
     }
 
-    /// Handles a few of these messages.
+    /// Handles one small group of messages.
     ///
-    /// The worker takes the value first and checks slot and lease afterwards. So a process that froze in the handler,
-    /// or lost the partition meanwhile, sends no reply that contradicts one of the next primary. Replies that are ready
-    /// immediately leave together after one reading of the clock. None of them waits for a handler that waits.
+    /// The worker gets the handler's result first, and checks the slot and the lease afterwards. So a process that
+    /// froze in the handler, or has lost the partition in the meantime, sends no reply that contradicts the next
+    /// primary. Replies that are ready immediately are sent together after one clock reading. They are never delayed by
+    /// a handler that has to wait.
     async fn handle_group(
         &self,
         worker: &mut Box<dyn RunningWorker>,
@@ -132,7 +133,7 @@ impl PartitionWorker {
                 context.reply(delivery, Err(refusal));
                 continue;
             }
-            // The sender takes this kind for a replicated one. It then sends the cast again, alone.
+            // The sender has mistaken this kind for a replicated one. After this error, it resends the cast on its own.
             if delivery.batch_place.is_some() {
                 context.reply(delivery, Err(CallError::NotReady));
                 continue;
@@ -169,8 +170,8 @@ impl PartitionWorker {
         }
     }
 
-    /// Handles the casts of a run, until one doesn't succeed or the run has had its time. One reading of the clock ends a cast
-    /// and admits the next.
+    /// Handles the casts of a run, until one doesn't succeed or the run's time is up. One clock reading serves both to
+    /// complete a cast and to admit the next.
     async fn handle_run(
         &self,
         worker: &mut Box<dyn RunningWorker>,
@@ -228,14 +229,14 @@ impl PartitionWorker {
         if context.failure.is_some() {
             return Err(CallError::NotReady);
         }
-        // The backlog returns to its callers, so that the stop need not wait for it.
+        // Return the queued calls to their callers, so that the stop doesn't have to wait for them.
         if self.stop_signal.is_stopping()
             && (!context.has_finished || !slot.admits_during_stop(&self.watched, delivery))
         {
             return Err(CallError::Fenced { changed: false });
         }
 
-        // The restore may have ended since this batch began.
+        // The restore may have finished since this batch began.
         if context.is_started || slot.admits_during_restore(delivery) {
             Ok(())
         } else {
@@ -274,11 +275,11 @@ impl PartitionWorker {
         }
     }
 
-    /// Handles the messages of one read for a replicated worker. An error ends the worker, which then restarts from the
-    /// state in the log.
+    /// Handles the messages of one read from the connection, for a replicated worker. An error terminates the instance,
+    /// which then restarts from the state in the log.
     ///
-    /// The entries of a batch are normally sent to the replicas together. If a handler waits, those before it are sent
-    /// first. Each further `async fn` would copy the message twice, so this is a single one.
+    /// A batch's entries are normally sent to the replicas together. If a handler has to wait, the entries before it
+    /// are sent first. This is one long function, because each additional `async fn` would copy the message twice.
     async fn handle_replicated(
         &self,
         worker: &mut Box<dyn RunningWorker>,
@@ -304,10 +305,10 @@ impl PartitionWorker {
                 continue;
             }
 
-            // The answer may leave long after this batch has ended.
+            // Count the request separately, because its response may be sent long after this batch has finished.
             delivery.count_with(context.counters.detach_request());
             if delivery.is_session_request() || delivery.message == self.merge_message {
-                // These run no handler, and their answers may leave much later.
+                // These messages run no handler, and their responses may be sent much later.
                 delivery.turn = None;
             }
             if delivery.is_session_request() {
@@ -405,7 +406,8 @@ fn finish_replicated(
             delivery.reply(Err(context.handle_interrupted(why)));
             return false;
         }
-        // The changes that it made until then stay. A retry receives the same failure and doesn't run the handler again.
+        // The changes that the handler made before it failed are kept. A retry gets the same failure, and doesn't run
+        // the handler again.
         Err(why) => Err(context.handle_interrupted(why)),
     };
 
@@ -413,7 +415,7 @@ fn finish_replicated(
     let is_ok = reply.is_ok();
     let Err(why) = request.finish_at(context.now, delivery, changes, reply) else { return is_ok };
     if changed {
-        // The worker's state has changes that the log lacks.
+        // The worker's state has changes that are not in the log.
         context.failure = Some(Interrupted::Failed(why.to_string()));
     }
     false
@@ -425,7 +427,7 @@ struct BatchContext {
     counters: BatchCounters,
     /// True if the worker's start hooks have run.
     is_started: bool,
-    /// True if the handlers that ran when a stop began have ended.
+    /// True if the handlers that were running when a stop began have finished.
     has_finished: bool,
     /// The reason why the instance can't continue. The callers of the remaining messages send them again.
     failure: Option<Interrupted>,
@@ -457,7 +459,7 @@ impl BatchContext {
         }
     }
 
-    /// Returns the caller's error. The instance ends, unless the handler never began.
+    /// Returns the error for the caller. The instance terminates, unless the handler never started.
     #[cold]
     fn handle_interrupted(&mut self, why: Interrupted) -> CallError {
         let error = why.call_error();

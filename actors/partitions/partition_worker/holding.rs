@@ -1,5 +1,5 @@
-//! The messages of a worker that has no running instance. They wait in order for a start that may succeed. If it doesn't
-//! come, their callers receive the reason and not a timeout.
+//! Buffers the messages for a worker that has no running instance. They wait in order while a start may still succeed.
+//! If none does, their callers get the reason instead of a timeout.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,14 +13,15 @@ use super::{PartitionWorker, PartitionWorkerState};
 use crate::calls::delivery::Delivery;
 use crate::calls::request_counters::BatchCounters;
 
-/// No message waits for starts that have failed this long. In less time the partition moves to a node where they succeed.
+/// Once starts have been failing for this long, messages no longer wait. By then, the partition would have moved to a
+/// node where starts succeed.
 const REFUSE_AFTER: Duration = Duration::from_secs(4);
 /// Interval at which the deadlines of waiting messages are checked.
 const REVIEW_EVERY: Duration = Duration::from_millis(50);
 
 impl PartitionWorker {
     pub(super) fn hold(&self, state: &mut PartitionWorkerState, mut batch: Vec<Delivery>) {
-        // The sessions belong to all kinds of the partition.
+        // Handle session requests right away, because the client sessions belong to all kinds in the partition.
         let about_sessions = batch.extract_if(.., |delivery| delivery.is_session_request()).collect();
         self.answer_without_instance(state, about_sessions);
         if state.held.is_empty() {
@@ -29,7 +30,7 @@ impl PartitionWorker {
         state.held.append(&mut batch);
     }
 
-    /// Answers the messages that should wait no longer.
+    /// Responds to the messages that should not wait any longer.
     pub(super) fn review_held(&self, state: &mut PartitionWorkerState) {
         let is_lasting =
             state.failures.starts_fail_since.is_some_and(|since| since.elapsed() >= REFUSE_AFTER);
@@ -42,7 +43,7 @@ impl PartitionWorker {
         let now = Instant::now();
         if now >= state.review_at {
             state.review_at = now + REVIEW_EVERY;
-            // The answer needs time to reach the caller.
+            // Respond a little early, because the response needs time to reach the caller.
             let soon = now + 3 * REVIEW_EVERY;
             let due = state.held.extract_if(.., |delivery| delivery.deadline <= soon).collect::<Vec<_>>();
             if !due.is_empty() && self.lease_guard.is_open() {
@@ -53,7 +54,7 @@ impl PartitionWorker {
         state.alarm.set(Some(state.review_at));
     }
 
-    /// Answers all messages that wait.
+    /// Responds to all waiting messages.
     pub(super) fn return_held(&self, state: &mut PartitionWorkerState) {
         let held = std::mem::take(&mut state.held);
         self.answer_without_instance(state, held);
@@ -77,13 +78,13 @@ impl PartitionWorker {
 
         for mut delivery in batch {
             delivery.count_with(counters.detach_request());
-            // A state that is refused for good would never be merged.
+            // A state that is rejected permanently would never be merged, so let its sender retry.
             let may_retry = self.stop_signal.is_stopping() || delivery.message == self.merge_message;
             match (slot.admit(&self.lease_guard, &delivery, Instant::now(), now), &state.log) {
                 (Err(why), _) => delivery.reply(Err(why)),
                 (Ok(()), _) if may_retry => delivery.reply(Err(CallError::NotReady)),
                 (Ok(()), Some(log)) if delivery.is_session_request() => log.handle_session_request(delivery),
-                // A repetition of a call that was carried out receives its reply.
+                // A retry of a call that was already carried out gets the stored reply.
                 (Ok(()), Some(log)) => {
                     let begun = log.begin_request(now, Some(&mut delivery)).map(drop);
                     match begun {

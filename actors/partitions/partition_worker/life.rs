@@ -1,5 +1,5 @@
-//! Starts, restarts and ends the instances of a worker. Its actor and mailbox stay, so the partition's other workers notice
-//! nothing.
+//! Starts, restarts and stops the instances of a worker. The worker's actor and mailbox stay, so the partition's other
+//! workers notice nothing.
 //!
 //! ```text
 //!  pausing ─▶ starting ─▶ running ─ the partition moves ─▶ ended
@@ -26,9 +26,9 @@ use crate::partitions::manager_messages::PartitionManagerMsg;
 use crate::replication::WorkerLog;
 use crate::supervision::{Count, Failure, Interrupted, Reported};
 
-/// A trouble that is over within this time is not shown in health, and moves no partition.
+/// A problem that clears within this time is not shown in health, and moves no partition.
 const BRIEF: Duration = Duration::from_secs(1);
-/// Number of times that the default limit of a start doubles.
+/// Maximum number of times that the default start timeout doubles.
 const DOUBLINGS_MAX: u32 = 8;
 
 type Started = Result<Box<dyn RunningWorker>, Interrupted>;
@@ -38,7 +38,7 @@ pub(super) enum Life {
     Pausing {
         until: Instant,
     },
-    /// The actor polls the start between its messages, so that it can answer them and stop meanwhile.
+    /// The actor polls the start between its messages, so that it can respond to them, or stop, during the start.
     Starting {
         start: BoxFuture<'static, Started>,
         since: Instant,
@@ -55,17 +55,17 @@ pub(super) enum Life {
 #[derive(Default)]
 pub(super) struct Failures {
     in_a_row: u32,
-    /// Number of starts that reached their limit.
+    /// Number of starts that timed out.
     slow_starts: u32,
     /// Beginning of the first start that failed since the worker last ran.
     pub(super) starts_fail_since: Option<Instant>,
     /// The last failure since the worker last ran.
     pub(super) last: Option<String>,
-    /// Keeps the trouble in the cluster's health.
+    /// Keeps the problem listed in the cluster's health.
     reported: Option<Reported>,
 }
 
-/// Takes the place of an instance while there is none.
+/// A placeholder for while there is no instance.
 pub(super) struct AbsentWorker;
 
 impl RunningWorker for AbsentWorker {
@@ -158,7 +158,8 @@ impl PartitionWorker {
         Ok(())
     }
 
-    /// The default limit grows with each start that reached it, so that a worker that sets none starts however long it takes.
+    /// Returns the start timeout. The default doubles with each start that timed out, so a worker that sets no timeout
+    /// eventually starts however long it takes.
     fn start_limit(&self, failures: &Failures) -> Duration {
         let limit = self.kind.supervision.start_limit();
         let is_default = limit == Supervision::new().start_limit();
@@ -206,7 +207,7 @@ impl PartitionWorker {
             self.report(state, Trouble::FailsToStart, &why);
             let actor = state.actor;
             let kind = self.kind.name.clone();
-            // The manager may have ended by now.
+            // The manager may have exited by now.
             drop(self.manager.cast(PartitionManagerMsg::WorkerFailsToStart { actor, kind, why }));
         }
     }
@@ -221,7 +222,8 @@ impl PartitionWorker {
         drop(self.manager.cast(PartitionManagerMsg::WorkerStarted { actor, kind: self.kind.name.clone() }));
     }
 
-    /// The instance can't continue. The next one of a replicated worker begins with the state at the end of the log.
+    /// Handles an instance that can't continue. The next instance of a replicated worker begins with the state at the
+    /// end of the log.
     pub(super) fn handle_failure(&self, state: &mut PartitionWorkerState, why: &Interrupted) {
         if let Life::Running { since } = state.life {
             if *why == Interrupted::Replaced {
@@ -261,7 +263,7 @@ impl PartitionWorker {
     fn pause(&self, state: &mut PartitionWorkerState, why: &str) -> Duration {
         state.failures.in_a_row = state.failures.in_a_row.saturating_add(1);
         state.failures.last = Some(why.to_owned());
-        // Without any pause a start that fails immediately would never leave its thread.
+        // Without any delay, a start that fails immediately would never yield its thread.
         let pause =
             self.kind.supervision.pause(state.failures.in_a_row, random_u64()).max(Duration::from_millis(1));
         tracing::debug!(worker = &*state.label, error = why, retry_in = ?pause, "worker failed, restarting it");
@@ -274,7 +276,7 @@ impl PartitionWorker {
         state.failures.reported.replace(reported);
     }
 
-    /// Calls fail because a start takes long, which health has to show.
+    /// Reports to health that calls are failing because a start is slow.
     pub(super) fn report_delay(&self, state: &mut PartitionWorkerState) {
         if let Life::Starting { since, .. } = state.life
             && since.elapsed() >= BRIEF
@@ -292,7 +294,8 @@ impl PartitionWorker {
         Ok(())
     }
 
-    /// The partition is about to stop. A start that may be nearly done gets a brief time, and no further one begins.
+    /// Called when the partition is about to stop. A start that may be nearly done gets a little time, and no new start
+    /// begins.
     pub(super) async fn finish_start(&self, state: &mut PartitionWorkerState) {
         if let Life::Starting { start, since } = &mut state.life
             && state.failures.last.is_none()
@@ -307,12 +310,12 @@ impl PartitionWorker {
         self.return_held(state);
     }
 
-    /// Runs the `hand_over` hook, logs what it commits, and ends the instance. The partition moves even if this fails.
+    /// Runs the `hand_over` hook, logs what it commits, and stops the instance. The partition moves even if this fails.
     pub(super) async fn hand_over(&self, state: &mut PartitionWorkerState) {
         let is_writable = state.log.is_some() && !self.lease_guard.restore_pause().blocks_calls();
         if is_writable && matches!(state.life, Life::Running { .. }) && !self.watched.is_replaced() {
             let worker = &mut state.worker;
-            // The overseer logs an interruption.
+            // The watchdog logs an interruption.
             drop(self.watched.run(Activity::HandOver, pin!(async { worker.hand_over().await })).await);
             if let Err(error) = log_changes(&mut **worker, state.log.as_ref()) {
                 tracing::warn!(

@@ -5,9 +5,9 @@
 //!             └ unreadable, panics: dropped                        └ the answer waits for the last one
 //! ```
 //!
-//! A merge is one message in the worker's mailbox, so no handler runs in between. Its changes are logged like all
-//! others. If the primary dies during a merge, the log has a part of the changes. The sender then repeats the merge,
-//! which makes only the rest.
+//! A merge is one message in the worker's mailbox, so no handler runs during it. Its changes are logged like any
+//! others. If the primary dies during a merge, the log has only some of the changes. The sender then retries the merge,
+//! which makes only the remaining changes.
 
 use std::iter::Peekable;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -37,14 +37,14 @@ const ENTRY_CHANGES_MAX: usize = 4096;
 const ENTRY_LEN_MAX: usize = 1 << 20;
 /// A state of at least this many bytes is read on a blocking thread, so that it doesn't delay other tasks.
 const BLOCKING_LEN_MIN: usize = 256 << 10;
-/// Maximum wait for room in the log. After that the sender has to repeat the merge.
+/// Maximum wait for capacity in the log. After that, the sender has to retry the merge.
 const ROOM_WITHIN: Duration = Duration::from_secs(5);
-/// Interval at which the log is checked for room.
+/// Interval at which the log is checked for capacity.
 const POLL_EVERY: Duration = Duration::from_millis(5);
 
 impl PartitionWorker {
-    /// Merges a state and answers with the number of changes. An error ends the worker, which then restarts from the
-    /// state in the log.
+    /// Merges a state, and responds with the number of changes. An error terminates the instance, which then restarts
+    /// from the state in the log.
     pub(super) async fn merge(
         &self,
         worker: &mut Box<dyn RunningWorker>,
@@ -77,7 +77,7 @@ impl PartitionWorker {
             };
 
             if let Err(why) = apply_changes(worker, &mut changes) {
-                // The log lacks the changes that were made for the last entry.
+                // The changes that were made for the last entry are not in the log.
                 self.drop_state(slot, delivery, CallError::WorkerFailed, &why);
                 return Err(Interrupted::Failed(why));
             }
@@ -107,8 +107,8 @@ impl PartitionWorker {
             }
 
             if self.stop_signal.is_stopping() {
-                // The partition is moving. The sender repeats the merge with the next primary, which makes the
-                // remaining changes.
+                // The partition is moving. The sender retries the merge on the next primary, which makes the remaining
+                // changes.
                 delivery.reply(Err(CallError::Fenced { changed: true }));
                 return Ok(());
             }
@@ -117,7 +117,8 @@ impl PartitionWorker {
         }
     }
 
-    /// Waits until the log has room. The entries that wait there for other replicas become fewer without this worker.
+    /// Waits until the log has capacity. The entries that are waiting for other replicas drain without this worker's
+    /// help.
     async fn wait_for_room<'a>(&self, log: &'a WorkerLog) -> Result<RunningRequest<'a>, AttemptOutcome> {
         let until = Instant::now() + ROOM_WITHIN;
         loop {
@@ -152,9 +153,9 @@ fn encode_count(count: u64) -> Reply {
     Ok(bytes.freeze())
 }
 
-/// Computes the changes of a merge. The inner error says why the state can't be merged. A large state takes long, so
-/// the worker moves to a blocking thread meanwhile. The outer error means that it doesn't return, because the process
-/// is ending.
+/// Computes the changes of a merge. The inner error explains why the state can't be merged. A large state takes long,
+/// so the worker is moved to a blocking thread for the computation. The outer error means that the worker didn't come
+/// back, because the process is exiting.
 async fn compute_changes(
     worker: &mut Box<dyn RunningWorker>,
     state: Bytes,

@@ -21,7 +21,7 @@ impl PartitionWorker {
         tasks
     }
 
-    /// Handles some messages of the tasks. An error ends the instance.
+    /// Handles some messages from the tasks. An error terminates the instance.
     pub(super) async fn serve_tasks(&self, state: &mut PartitionWorkerState) -> Result<(), Interrupted> {
         if !matches!(state.life, Life::Running { .. })
             || (self.stop_signal.is_stopping() && !state.has_finished)

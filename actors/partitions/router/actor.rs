@@ -45,7 +45,7 @@ impl Actor for RouterActor {
     type Arguments = ();
 
     async fn pre_start(&self, myself: ActorRef<Self::Msg>, (): ()) -> Result<(), ActorProcessingErr> {
-        // The timer ends with this actor.
+        // The timer stops when this actor exits.
         upkeep::send_every(myself, TICK_EVERY, || RouterMsg::Tick);
         Ok(())
     }

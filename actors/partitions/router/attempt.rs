@@ -76,7 +76,7 @@ impl Router {
             return (table.version(), Err(cycle));
         }
 
-        // The count includes this call.
+        // Check whether the calling handler has already made changes. The count includes this call itself.
         if !callers.is_empty() && changes::count() > u32::from(self.may_change(call)) {
             callers.set_begun();
         }
@@ -98,7 +98,8 @@ impl Router {
         (table.version(), Ok(pending))
     }
 
-    /// Adds a chain to a message for a child or a hosted actor, if there is one, all nodes read it, and it has room.
+    /// Adds a call chain to a message for a child or a hosted actor, if there is a chain, all nodes can read it, and it
+    /// fits into the message.
     #[inline]
     pub fn with_chain(&self, chain: &CallChain, message: MessageId, body: Bytes) -> (MessageId, Bytes) {
         if chain.is_empty() || !self.routing_table().all_read_call_chains() {
@@ -108,7 +109,8 @@ impl Router {
         if chained.len() <= BODY_LEN_MAX { (WITH_HEADER, chained) } else { (message, body) }
     }
 
-    /// Rejects a call to a worker that waits for it. The entity worker checks the calls to its entities itself.
+    /// Rejects a call to a worker that is itself waiting for this call. The entity worker does this check for its own
+    /// entities.
     fn check_cycle(&self, callers: &CallChain, header: &Header) -> Result<(), CallError> {
         if callers.is_empty() || header.message == SessionControl::message() {
             return Ok(());

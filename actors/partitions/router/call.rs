@@ -71,7 +71,8 @@ impl Call<'_> {
         }
     }
 
-    /// Requests to a directory, such as the start of a child, name their result.
+    /// Returns whether making this call again changes nothing further. That holds for requests to a directory, such as
+    /// starting a child, because they specify the desired result.
     fn is_repeatable(&self) -> bool {
         self.options.is_repeatable() || self.group() == GroupId::Names
     }
@@ -102,19 +103,19 @@ pub enum Target<'a> {
     Cast(&'a Cast),
 }
 
-/// Progress of a call. Most calls end with their first try, which needs no future of its own.
+/// The progress of a call. Most calls complete with their first attempt, which needs no separate future.
 enum CallProgress<'a> {
     FirstTry { version: Version, pending: PendingReply, numbered: Option<NumberedSlot<'a>> },
     Other(BoxFuture<'a, Reply>),
 }
 
-/// A call that has begun. If it is dropped before its end, the primary learns that its caller has gone.
+/// A call that has begun. If this is dropped before the call completes, the primary is told that the caller is gone.
 struct RunningCall<'a> {
     router: &'a Router,
     call: &'a Call<'a>,
     deadline: Deadline,
     progress: CallProgress<'a>,
-    /// Set until a call of the application ends.
+    /// Set until an application call completes.
     counted: Option<CallEntry>,
     /// True if it counts among the [`changes`] of the handler that makes it.
     is_change: bool,
@@ -172,7 +173,7 @@ fn note_fault(call: &Call<'_>, counted: &CountedCall<'_>, error: &CallError) -> 
     true
 }
 
-/// Outcome of a try, and the version of the routing table that it used.
+/// The outcome of an attempt, and the version of the routing table that it used.
 pub(super) type EndedAttempt = (Version, AttemptOutcome);
 
 impl Router {
@@ -197,8 +198,9 @@ impl Router {
         call_chain::traced(Step::Call, &partition, None, self.run_call(call, false), outcome)
     }
 
-    /// Sends a call until it ends. A thousand concurrent calls must fit into a core's cache, so their future is kept
-    /// small: this is no `async fn`, which would store its arguments twice, and the rare paths are boxed.
+    /// Sends a call, with retries, until it completes. A thousand concurrent calls must fit into a core's cache, so the
+    /// future is kept small: this is not an `async fn`, which would store its arguments twice, and the rare paths are
+    /// boxed.
     #[expect(clippy::manual_async_fn, reason = "see above: it makes the future smaller")]
     #[inline(always)]
     fn run_call<'a>(
@@ -281,7 +283,7 @@ impl Router {
         }
     }
 
-    /// Sends the first try, unless the call has to wait for something.
+    /// Sends the first attempt, unless the call has to wait for something.
     fn begin_call<'a>(
         &'a self,
         call: &'a Call<'a>,
@@ -357,7 +359,7 @@ impl Router {
         Poll::Ready(reply)
     }
 
-    /// The first try did not end the call.
+    /// Continues a call that its first attempt did not complete.
     #[cold]
     fn continue_call<'a>(
         &'a self,
@@ -385,7 +387,8 @@ impl Router {
         })
     }
 
-    /// The first try failed: repeats the call if that is safe and may help, and otherwise returns the failure.
+    /// Called after the first attempt has failed. Retries the call if that is safe and may help, and otherwise returns
+    /// the failure.
     pub(super) async fn retry(
         &self,
         call: &Call<'_>,
@@ -396,7 +399,7 @@ impl Router {
     ) -> Reply {
         let mut retry_policy = RetryPolicy::new(duplicates, call.options.idempotent, deadline);
         loop {
-            // A cast has no caller, and its line repeats it if the last failure passes.
+            // A cast has no caller to inform, and its queue retries it if the last failure is transient.
             let is_in_doubt = retry_policy.maybe_applied && !matches!(call.target, Target::Cast(_));
             let of_all_tries = |last| if is_in_doubt { after_doubt(last) } else { last };
 

@@ -1,5 +1,5 @@
-//! This node's casts to workers. Each stays in its line until it has ended, so it follows its partition, and replicated state
-//! applies it once.
+//! This node's casts to workers. There is one queue for each worker, and a cast stays in its queue until it has
+//! completed. So a cast follows its partition to a new primary, and a replicated worker applies it once.
 //!
 //! ```text
 //!  cast ─▶ line of its worker ─┬─ a plain worker of this node ─▶ a run, straight into its mailbox
@@ -7,8 +7,8 @@
 //!  call ─▶ waits for the casts that are in that line, or is refused if they are too slow for its deadline
 //! ```
 //!
-//! A worker may return one message and handle the next. So outside a [`run`] or a [`batch`] only one cast is on its way, or it
-//! could be overtaken.
+//! A worker may return one message and still handle the next. So outside a [`run`] or a [`batch`], only one cast is in
+//! flight at a time, or else it could be overtaken.
 
 mod batch;
 mod cast_queue;
@@ -47,9 +47,9 @@ use crate::overload::queue_budget::{Entry, QueueBudget, queued_size};
 use crate::transport::Deadline;
 use crate::usage::Limit;
 
-/// Time for the answer to one cast.
+/// Timeout for the response to one cast.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3600);
-/// Pauses after a refusal.
+/// Delays after a cast was rejected.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// A message to a worker whose sender waits for no reply.
@@ -65,28 +65,28 @@ pub struct Cast {
     pub body: Bytes,
     /// See [`CallOptions::idempotent`].
     pub is_idempotent: bool,
-    /// Its sender's trace. A cast that has one travels alone, because runs and batches have no room for it.
+    /// The sender's trace. A traced cast travels alone, because runs and batches have no field for the trace.
     pub cause: CallChain,
 }
 
-/// The casts that have not ended.
+/// The casts that have not completed.
 pub(super) struct Casts {
     lines: Mutex<BTreeMap<LineId, CastQueue>>,
-    /// Changed under the lock of the lines. Each call reads it.
+    /// The total size of the casts. It changes under the lock of the queues, and each call reads it.
     bytes: AtomicUsize,
     budget: Arc<QueueBudget>,
     all_read_batches: AtomicBool,
     all_read_runs: AtomicBool,
-    /// In KiB.
+    /// The remaining budget for batches in flight, in KiB.
     batch_room: Semaphore,
     stopped: CancellationToken,
-    /// The same without a lock.
+    /// Mirrors `stopped`, and can be read without a lock.
     is_stopped: AtomicBool,
     /// A cast may come from a thread without a runtime.
     runtime: Handle,
 }
 
-/// The worker of a line.
+/// Identifies a cast queue by its worker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct LineId {
     pub(super) partition: PartitionId,
@@ -94,7 +94,8 @@ pub(super) struct LineId {
     kind: Option<usize>,
 }
 
-/// The most casts that a line sends at once. Each follows the number that the worker took last.
+/// The maximum number of casts that a queue sends together. Each limit adapts to the number that the worker took last
+/// time.
 struct Pace {
     batch_len: usize,
     run_len: usize,
@@ -148,13 +149,14 @@ impl Casts {
         self.is_stopped.load(Ordering::Relaxed)
     }
 
-    /// Returns the number of casts that the line has accepted since it began. `None`: there is no room.
+    /// Adds a cast. Returns the number of casts that the queue has accepted since it was created, or `None` if there is
+    /// no capacity.
     #[inline]
     fn accept(&self, id: LineId, cast: Cast) -> Option<u64> {
         let mut lines = self.lines.lock();
         let line = lines.entry(id).or_default();
         if line.is_full() || !self.budget.admits(Entry::Send, line.bytes(), cast.size()) {
-            // No task would end a line without a first cast.
+            // Remove a new, empty queue here, because no task would ever remove it.
             if line.is_new() {
                 lines.remove(&id);
             }
@@ -166,7 +168,7 @@ impl Casts {
         Some(line.push(cast))
     }
 
-    /// Returns the first cast of the line. Without one, the line ends.
+    /// Returns the queue's first cast. If there is none, removes the queue.
     fn first_or_end(&self, id: LineId) -> Option<Cast> {
         let mut lines = self.lines.lock();
         let first = lines.get(&id)?.casts().front().cloned();
@@ -188,7 +190,8 @@ impl Casts {
         self.bytes.fetch_sub(freed, Ordering::Relaxed);
     }
 
-    /// Waits for the casts that are in the line now. An error refuses the call that has this method and this time.
+    /// Waits for the casts that are in the queue now. An error means that a call with this method and this deadline is
+    /// shed.
     async fn wait_for(
         &self,
         id: LineId,
@@ -216,7 +219,7 @@ impl Router {
     /// Accepts a cast, behind this node's earlier ones to the same worker.
     ///
     /// # Errors
-    /// There is no room, or the node has stopped. Nothing was sent.
+    /// There is no capacity, or the node has stopped. Nothing was sent.
     pub fn cast(&self, cast: Cast) -> Result<(), CallError> {
         let casts = &self.shared.casts;
         let id = self.line_of(cast.partition, cast.message);
@@ -248,7 +251,7 @@ impl Router {
         }
     }
 
-    /// Waits until this node's casts have ended.
+    /// Waits until this node's casts have completed.
     pub(crate) async fn flush_casts(&self) {
         while !self.shared.casts.is_empty() {
             sleep(PAUSES.first).await;
@@ -267,7 +270,7 @@ impl Router {
         self.shared.casts.stopped.cancel();
     }
 
-    /// Runs a call once this node's earlier casts to its worker have ended.
+    /// Runs a call once this node's earlier casts to the same worker have completed.
     pub(super) fn run_call_behind_casts<'a>(&'a self, mut call: Call<'a>) -> BoxFuture<'a, Reply> {
         Box::pin(async move {
             if let Some(partition) = self.partition_of_target(&call.target) {
@@ -289,7 +292,7 @@ impl Router {
         })
     }
 
-    /// Sends the casts of a line, until it is empty or needs no task.
+    /// Sends the casts of a queue, until the queue is empty or needs no task.
     async fn run_line(self, id: LineId, failed: Option<FailedTry>) {
         let casts = &self.shared.casts;
         if let Some(failed) = failed {
@@ -307,7 +310,7 @@ impl Router {
         }
     }
 
-    /// Ends at least the first cast of a line.
+    /// Completes at least the first cast of a queue.
     async fn send_next(&self, id: LineId, first: &Cast, pace: &mut Pace) {
         if !first.cause.is_empty() {
             let sent = call_chain::caused_by(&first.cause, "cast", Box::pin(self.send_cast(first))).await;
@@ -371,7 +374,7 @@ impl Router {
     }
 }
 
-/// Returns whether a failure has changed nothing, and a later try may succeed.
+/// Returns whether a failure is transient: it has changed nothing, and a later attempt may succeed.
 fn is_passing(failure: &CallError) -> bool {
     match failure {
         CallError::Rejected(_) => Refusal::of(failure) == Some(Refusal::NotRunning),

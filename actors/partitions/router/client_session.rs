@@ -1,5 +1,6 @@
-//! Calls that a replicated worker applies once, and this node's client sessions: one for each partition to which it sends
-//! such calls, and one for each worker to which it casts.
+//! Exactly-once calls to replicated workers. A *client session* numbers this node's requests, so that the primary can
+//! recognise a retry. The node has one session for each partition to which it sends such calls, and one for each worker
+//! to which it casts.
 //!
 //! ```text
 //!  call ─ begin ─▶ slot ── number ─▶ tries, all with this number ─▶ reply ─┬─ answered ─▶ later requests get their numbers
@@ -11,8 +12,8 @@
 //!     └────────────────────── the same identity ◀─────────────────────────┘
 //! ```
 //!
-//! [`SessionClient`] decides; this file connects it to the callers. Nothing waits while it holds the lock. Functions
-//! return the messages to send as [`OutgoingMessage`]s, and their callers send them.
+//! [`SessionClient`] makes the decisions, and this file connects it to the callers. Nothing waits while holding the
+//! lock. Functions return the messages to send as [`OutgoingMessage`]s, and their callers send them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,17 +48,18 @@ use crate::task;
 use crate::transport::Deadline;
 use crate::{clock, codec};
 
-/// Maximum number of client sessions of a node. A call to a further partition returns `Overloaded` until a session has
-/// been idle long enough to end.
+/// Maximum number of client sessions on a node. A call to a further partition returns `Overloaded` until a session has
+/// been idle long enough to be closed.
 const CLIENT_SESSIONS_MAX: usize = 1 << 18;
-/// Duration of one try to open a session. After it the router checks whether a caller still waits.
+/// Timeout for one attempt to open a session. After it, the router checks whether a caller is still waiting.
 const OPEN_WITHIN: Duration = Duration::from_secs(2);
 
 /// The requests that share a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum SessionUse {
     Calls(PartitionId),
-    /// Only the requests of one line run in order, which a resting session relies on.
+    /// Each cast queue has its own session. Only the requests of one queue run in order, which a resting session relies
+    /// on.
     Casts(LineId),
 }
 
@@ -79,19 +81,19 @@ enum TrackedIdentity<'a> {
 /// A request that has its number.
 pub(super) type NumberedSlot<'a> = (RequestSlot<'a>, NumberedRequest);
 
-/// A try of such a request that has not ended its call.
+/// An attempt of a numbered request that has not completed its call.
 pub(super) struct NumberedAttempt<'a> {
     pub(super) numbered: NumberedSlot<'a>,
     pub(super) ended: EndedAttempt,
 }
 
-/// The function of [`SessionClient`] for one of the ways in which a session ends.
+/// The method of [`SessionClient`] that handles one of the ways in which a session is terminated.
 type EndSession = fn(&mut SessionClient, Moment, SessionId) -> Vec<Effect>;
 
-/// Result of all tries under one identity.
+/// The result of all attempts under one identity.
 enum CallOutcome {
     Reply(Reply),
-    /// The session has ended and nothing was applied: repeat the call in a new session.
+    /// The session is gone and nothing was applied, so retry the call in a new session.
     RetryInNewSession,
 }
 
@@ -112,20 +114,20 @@ impl Router {
         }
     }
 
-    /// Returns a request number if the session is open and has room.
+    /// Returns a request number if the session is open and has capacity.
     pub(super) fn try_acquire_slot_for(&self, used_for: SessionUse) -> Option<NumberedSlot<'_>> {
         let now = self.now();
         let session = self.shared.client_sessions.get_or_create(used_for, now)?;
         let mut inner = session.inner.lock();
         let ticket = RequestTicket(inner.next_ticket);
-        // A removed session has ended, so it returns no number.
+        // A removed session is closed, so it returns no number.
         let numbered = inner.client.try_send(now, ticket)?;
         inner.add_caller(now);
         drop(inner);
         Some((RequestSlot::new(self, session, ticket), numbered))
     }
 
-    /// Sends a message to a replicated worker that may change its state, or continues after its first try.
+    /// Sends a message that may change a replicated worker's state, or continues such a call after its first attempt.
     pub(super) fn execute_exactly_once<'a>(
         &'a self,
         call: &'a Call<'a>,
@@ -148,7 +150,7 @@ impl Router {
         })
     }
 
-    /// Counts in `lost_runs` the tries whose handler may have run without leaving its reply.
+    /// Sends the call. `lost_runs` counts the attempts whose handler may have run without its reply being stored.
     async fn send_exactly_once<'a>(
         &'a self,
         call: &'a Call<'a>,
@@ -259,7 +261,7 @@ impl Router {
                 AttemptOutcome::Reply(Ok(reply)) | AttemptOutcome::ReplyWithPosition { body: reply, .. } => {
                     return tracked.handle_reply(Ok(reply));
                 }
-                // The log may have the reply to the earlier try, which is worth waiting for.
+                // The log may have the reply to the earlier attempt, which is worth waiting for.
                 AttemptOutcome::Reply(Err(failure))
                     if retry_policy.maybe_applied && is_refused_unseen(&failure) =>
                 {
@@ -269,7 +271,7 @@ impl Router {
                     failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_)),
                 )) => return tracked.handle_reply(Err(failure)),
                 AttemptOutcome::Final(failure) => {
-                    // This is the reply of one of those tries.
+                    // This is the reply to one of the attempts that were counted as lost.
                     *lost_runs = lost_runs.saturating_sub(1);
                     return tracked.handle_reply(Err(failure));
                 }
@@ -288,7 +290,7 @@ impl Router {
 
             *lost_runs += u32::from(failure.maybe_changed());
             tracked.handle_attempt_ended(&failure);
-            // A cast outlasts a time without a quorum, and must keep its number to count once.
+            // A cast outlasts a period without a quorum, and must keep its number in order to be applied only once.
             let is_patient =
                 matches!(call.target, Target::Cast(_)) && !matches!(failure, CallError::NoPartition(_));
             if is_patient && retry_policy.maybe_applied && !failure.maybe_changed() {
@@ -341,14 +343,14 @@ impl Router {
         drop(self.send_attempt(&call, None, Deadline::after(options.within)));
     }
 
-    /// Runs once a second: sends the primaries what the sessions have to acknowledge or end.
+    /// Runs once a second. Sends the sessions' acknowledgements and close requests to the primaries.
     pub(super) fn tick(&self) {
         for (partition, request) in self.shared.client_sessions.handle_tick(self.now()) {
             self.send_session_request(partition, &request);
         }
     }
 
-    /// Ends the sessions without callers, so that primaries can forget them.
+    /// Closes the sessions without callers, so that the primaries can forget them.
     pub fn end_sessions(&self) {
         for (partition, request) in self.shared.client_sessions.end_unused() {
             self.send_session_request(partition, &request);
@@ -428,7 +430,8 @@ impl TrackedIdentity<'_> {
         CallOutcome::Reply(Err(final_error(failure, maybe_applied)))
     }
 
-    /// Fetches the identity for the next try. Returns the outcome instead if the call has ended meanwhile.
+    /// Fetches the identity for the next attempt. If the call has completed in the meantime, returns its outcome
+    /// instead.
     fn retry(&mut self) -> Option<CallOutcome> {
         let Self::Numbered(slot, numbered) = self else { return None };
         match slot.retry() {
@@ -459,7 +462,7 @@ struct Inner {
     next_ticket: u64,
     /// Callers that wait for a request number.
     waiting: SortedMap<RequestTicket, oneshot::Sender<Result<NumberedRequest, CallError>>>,
-    /// Requests that ended without a reply of their own. Each failure stays here until its caller fetches it.
+    /// Requests that failed without a reply of their own. Each failure stays here until its caller fetches it.
     failures: SortedMap<RequestTicket, CallError>,
     /// Number of callers.
     callers: usize,
@@ -476,7 +479,7 @@ enum OutgoingMessage {
     Send(SessionControl),
 }
 
-/// The slot of one request, from its ticket to its end. Dropping it cancels the request.
+/// Tracks one request from its ticket until it completes. Dropping it cancels the request.
 pub(super) struct RequestSlot<'a> {
     router: &'a Router,
     session: Arc<ClientSession>,
@@ -500,7 +503,7 @@ impl ClientSessions {
         Some(Arc::clone(all.entry(used_for).or_insert_with(|| Arc::new(ClientSession::new(used_for, now)))))
     }
 
-    /// Ends sessions without callers that have been idle for long, and returns the messages for the primaries.
+    /// Closes sessions that have no callers and have been idle for long. Returns the messages for the primaries.
     fn handle_tick(&self, now: Moment) -> Vec<(PartitionId, SessionControl)> {
         let mut requests = Vec::new();
         let mut idle = Vec::new();
@@ -522,7 +525,7 @@ impl ClientSessions {
         requests
     }
 
-    /// Ends all sessions without callers and returns the messages for the primaries.
+    /// Closes all sessions without callers, and returns the messages for the primaries.
     fn end_unused(&self) -> Vec<(PartitionId, SessionControl)> {
         let mut all = self.by_use.write();
         let unused = all.extract_if(|_, session| session.inner.lock().callers == 0);
@@ -531,7 +534,7 @@ impl ClientSessions {
         end_sessions(unused)
     }
 
-    /// Ends all sessions, also those with waiting callers. The primaries receive no message.
+    /// Closes all sessions, including those with waiting callers. The primaries are not notified.
     pub(super) fn end_all(&self) {
         let all = std::mem::take(&mut *self.by_use.write());
         drop(end_sessions(all));
@@ -592,8 +595,8 @@ impl ClientSession {
         self.used_for.partition()
     }
 
-    /// Starts a request that must take effect once. Returns its number too if one is available immediately. `None`:
-    /// this session has ended, and the caller must look for the partition's next one.
+    /// Starts a request that must take effect once. Also returns its number if one is available immediately. Returns
+    /// `None` if this session is closed, in which case the caller must look up the partition's next session.
     fn begin_request<'a>(
         self: &Arc<Self>,
         router: &'a Router,
@@ -646,7 +649,7 @@ impl ClientSession {
 }
 
 impl Inner {
-    /// A caller has taken the next ticket.
+    /// Records that a caller has taken the next ticket.
     const fn add_caller(&mut self, now: Moment) {
         self.next_ticket += 1;
         self.callers += 1;
@@ -685,7 +688,7 @@ impl Inner {
         messages
     }
 
-    /// Returns the failure of a request that ended without a reply of its own.
+    /// Returns the failure of a request that failed without a reply of its own.
     fn take_failure(&mut self, ticket: RequestTicket) -> CallError {
         self.failures.remove(&ticket).unwrap_or(CallError::Timeout { maybe_applied: true })
     }
@@ -696,8 +699,8 @@ impl<'a> RequestSlot<'a> {
         Self { router, session, ticket, attempt: Attempt(1), number: None, is_ended: false }
     }
 
-    /// The usual case of [`Self::handle_reply`]: the reply counts, and no other request waits for a number. `false`:
-    /// nothing changed.
+    /// The fast path of [`Self::handle_reply`], for when the reply is valid and no other request is waiting for a
+    /// number. Returns `false`, and changes nothing, otherwise.
     pub(super) fn try_finish(&mut self, reply_len: usize) -> bool {
         let inner = &mut *self.session.inner.lock();
         self.is_ended = inner.client.ends_quietly(self.ticket)
@@ -709,25 +712,25 @@ impl<'a> RequestSlot<'a> {
         self.is_ended
     }
 
-    /// Waits for a request number. The error says how the request ended before it had one.
+    /// Waits for a request number. An error describes how the request failed before it got one.
     async fn wait_for_number(&mut self, deadline: Instant) -> Result<NumberedRequest, CallError> {
         let Some(number) = &mut self.number else { return Err(CallError::NotReady) };
         match tokio::time::timeout_at(deadline, number).await {
             Ok(received) => received.unwrap_or(Err(CallError::NotReady)),
             Err(_) => {
-                // No try was sent, even if a number has arrived just now.
+                // No attempt was sent, even if a number has just arrived.
                 self.handle_try_ended(AttemptFailure::NothingChanged);
                 Err(self.cancel())
             }
         }
     }
 
-    /// Records that a try ended without a reply.
+    /// Records that an attempt has finished without a reply.
     fn handle_try_ended(&self, end: AttemptFailure) {
         self.session.inner.lock().client.handle_attempt_failed(self.ticket, self.attempt, end);
     }
 
-    /// Returns the identity for the next try. The error says how the request ended meanwhile.
+    /// Returns the identity for the next attempt. An error describes how the request has failed in the meantime.
     fn retry(&mut self) -> Result<NumberedRequest, CallError> {
         let now = self.router.now();
         let mut inner = self.session.inner.lock();
@@ -740,15 +743,15 @@ impl<'a> RequestSlot<'a> {
         }
     }
 
-    /// The primary reported that the session has ended. Returns how that ended the request.
+    /// Handles the primary's report that the session is gone. Returns the resulting error for this request.
     fn handle_session_ended(&mut self, session: SessionId, end: EndSession) -> CallError {
-        // This try wasn't handled. The outcome of earlier ones is unknown.
+        // This attempt wasn't handled. The outcome of earlier attempts is unknown.
         self.handle_try_ended(AttemptFailure::NothingChanged);
         self.end_request(|client, now| end(client, now, session))
     }
 
-    /// Handles the reply to a request. Returns the reply only if it belongs to the newest try, and otherwise how the
-    /// request ended.
+    /// Handles the reply to a request. Returns the reply only if it belongs to the newest attempt, and otherwise the
+    /// request's outcome.
     fn handle_reply(mut self, reply: Reply) -> CallOutcome {
         let mut is_accepted = false;
         let ticket = self.ticket;
@@ -775,7 +778,7 @@ impl<'a> RequestSlot<'a> {
         self.end_request(|client, now| client.handle_timeout(now, ticket))
     }
 
-    /// Ends the request in any of these ways.
+    /// Completes the request with `act`, and returns its error.
     fn end_request(&mut self, act: impl FnOnce(&mut SessionClient, Moment) -> Vec<Effect>) -> CallError {
         let now = self.router.now();
         let mut inner = self.session.inner.lock();

@@ -63,10 +63,11 @@ impl IdempotencyKey {
     }
 }
 
-/// Gives the present client's identity keys of its own, because a stored reply is returned without the handler that checks it.
+/// Scopes an idempotency key to the current client's identity. A stored reply is returned without running the handler,
+/// which is what would check the identity.
 pub fn key_of_client(key: IdempotencyKey) -> IdempotencyKey {
     let Some(identity) = call_chain::identity() else { return key };
-    // Users may choose both their name and the key.
+    // Use a cryptographic hash, because users may choose both their name and the key.
     let hash = Sha256::new().chain_update(key.0).chain_update(identity.as_bytes()).finalize();
     IdempotencyKey(std::array::from_fn(|at| hash[at]))
 }

@@ -81,7 +81,8 @@ impl Serve for Router {
                 continue;
             }
 
-            // One number hashes fastest. Another fence of the same worker begins another group.
+            // Pack the worker's identity into one number, which hashes fastest. A different fence for the same worker
+            // starts another group.
             let worker =
                 u64::from(fence.partition.index) << 32 | (kind as u64) << 8 | fence.partition.group as u64;
             let at = positions.entry(worker).or_insert(groups.len());
@@ -139,8 +140,9 @@ impl Router {
         self.shared.worker_table.slot(fence.partition).filter(|slot| slot.is_open() && slot.fence() == fence)
     }
 
-    /// True if this message changes a replicated worker. A caller that takes it for a query would retry it after a failover,
-    /// and it would count twice. Callers without `Feature::Trees` can't act on a refusal, so their calls still run.
+    /// Returns true if this message changes a replicated worker, and so needs a request identity. A caller that
+    /// mistakes it for a query would retry it after a failover, and it would be applied twice. Callers without
+    /// `Feature::Trees` can't act on a rejection, so their calls still run.
     #[inline]
     fn needs_identity(&self, group: GroupId, kind: usize, message: MessageId) -> bool {
         let kinds = &self.shared.kinds.users;
@@ -157,8 +159,8 @@ impl Router {
         })
     }
 
-    /// Answers a request that [concerns a whole partition](is_for_slot), or returns it for a worker. Such a request must not wait
-    /// in a mailbox, because the running handler may be the one that sent it.
+    /// Handles a request that [concerns a whole partition](is_for_slot), or returns it for delivery to a worker. Such a
+    /// request must not wait in a mailbox, because the running handler may be the one that sent it.
     #[cold]
     pub(super) fn serve_for_slot(&self, fence: Fence, mut delivery: Delivery) -> Option<Delivery> {
         let slot = match self.admit_slot(fence, self.now()) {
@@ -214,13 +216,13 @@ impl Router {
     }
 }
 
-/// Returns whether the primary refused an attempt without looking for an earlier one in its log.
+/// Returns whether the primary has rejected an attempt without checking its log for an earlier attempt.
 pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
     let CallError::Rejected(failure) = failure else { return false };
     failure.source.is_none() && matches!(failure.refusal(), Some(Refusal::NotRunning | Refusal::NoWorker(_)))
 }
 
-/// Answers [`ERASE`].
+/// Handles [`ERASE`].
 fn erase_replies(slot: &WorkerSlot, body: &[u8]) -> Reply {
     let request =
         codec::decode(body, body.len()).map_err(|why| CallError::Rejected(why.to_string().into()))?;
@@ -235,7 +237,8 @@ pub(super) fn is_for_slot(delivery: &Delivery) -> bool {
         || delivery.is_session_request()
 }
 
-/// Sends messages to the worker of a kind. If the slot has none, the dropped deliveries answer `NotReady`.
+/// Sends messages to the worker of a kind. If the slot has no such worker, the dropped deliveries respond with
+/// `NotReady`.
 pub(super) fn deliver(slot: &WorkerSlot, kind: usize, deliveries: Vec<Delivery>) {
     let Some(mailbox) = slot.workers().get(kind) else { return };
     for refused in mailbox.deliver(deliveries) {
@@ -243,7 +246,7 @@ pub(super) fn deliver(slot: &WorkerSlot, kind: usize, deliveries: Vec<Delivery>)
     }
 }
 
-/// The same for one message.
+/// Like `deliver`, for one message.
 #[inline]
 pub(super) fn deliver_one(slot: &WorkerSlot, kind: usize, delivery: Delivery) {
     if let Some(mailbox) = slot.workers().get(kind) {

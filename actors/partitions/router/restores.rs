@@ -1,4 +1,4 @@
-//! The router's share of backups and restores.
+//! The router's part in backups and restores.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::codec;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::EpochReleaser;
 
-/// Answers [`restore::UNREGISTERED`].
+/// Handles [`restore::UNREGISTERED`].
 pub(super) fn list_unregistered(slot: &WorkerSlot) -> Reply {
     if !slot.has_started() {
         return Err(CallError::NotReady);
@@ -33,12 +33,12 @@ impl Router {
         }
     }
 
-    /// The node has started.
+    /// Sets the function that releases an epoch. Called once the node has started.
     pub(crate) fn set_epoch_releaser(&self, releaser: EpochReleaser) {
         self.shared.epoch_releaser.get_or_init(|| releaser);
     }
 
-    /// Answers the requests of [`backup`].
+    /// Handles the requests of [`backup`].
     pub(super) fn serve_for_backup(&self, slot: &WorkerSlot, delivery: Delivery) {
         let malformed =
             || CallError::Rejected("the request of a backup is malformed; nothing changed".into());
@@ -54,7 +54,7 @@ impl Router {
                 return delivery.reply(Err(malformed()));
             };
             let partition = slot.fence().partition;
-            // A directory is small, and the tables of names wait for it.
+            // Only user partitions take turns. A directory is small, and the name tables wait for it.
             let turns = (partition.group == GroupId::Users).then(|| Arc::clone(&self.shared.copy_turns));
             return slot.cuts.handle(log, partition, turns, id, step, delivery);
         }
@@ -68,7 +68,8 @@ impl Router {
         }
     }
 
-    /// The next primary has the fencing token of a new snapshot, and starts its workers as after a crash.
+    /// Gives the partition a new epoch. The next primary gets the fencing token of a new snapshot, and starts its
+    /// workers as it would after a crash.
     fn renew_epoch(&self, slot: &WorkerSlot, former: Epoch) -> Reply {
         let Fence { partition, epoch, .. } = slot.fence();
         if epoch > former {
@@ -80,7 +81,7 @@ impl Router {
         Err(CallError::NotReady)
     }
 
-    /// Answers a [`restore::Confirm`].
+    /// Handles a [`restore::Confirm`].
     pub(super) fn confirm_restore(&self, slot: &WorkerSlot, body: &[u8]) -> Reply {
         let restore::Confirm { version, epoch, sequence } =
             codec::decode_body(body).map_err(|why| CallError::Rejected(why.to_string().into()))?;
@@ -90,7 +91,7 @@ impl Router {
         }
         let id =
             pause.restore().filter(|restore| restore.stage == restore::Stage::Data).map(|restore| restore.id);
-        // A hold gets a mark too, because a later primary may not have received it yet.
+        // A pause of effects gets a mark too, because a later primary may not have received the pause yet.
         let id = id.max(pause.effects_hold());
         let sequence = if epoch == slot.fence().epoch { sequence } else { 0 };
         let is_confirmed = slot.log().map_or(Ok(true), |log| log.confirm_restore(id, sequence))?;

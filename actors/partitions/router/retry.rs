@@ -12,17 +12,17 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::transport::Deadline;
 use crate::watch;
 
-/// Waits between the tries of a call.
+/// Delays between the attempts of a call.
 const RETRY_WAITS: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
-/// The retry policy of one call, with what its tries so far may have done.
+/// The retry policy of one call, including what its attempts so far may have done.
 pub(super) struct RetryPolicy {
-    /// Effect of handling the message twice. If its partition recognises repetitions, every failure is retried whose
-    /// outcome is unknown, and an error always says whether an earlier try may have been applied.
+    /// The effect of handling the message twice. If the partition recognises duplicates, every failure with an unknown
+    /// outcome is retried, and an error always states whether an earlier attempt may have been applied.
     duplicates: DuplicateHandling,
     /// True if the caller declared that handling the message twice does no harm.
     is_idempotent: bool,
-    /// True if an earlier try may have been handled and may have changed something.
+    /// True if an earlier attempt may have been handled, and may have changed something.
     pub(super) maybe_applied: bool,
     backoff: RetryBackoff,
 }
@@ -36,11 +36,11 @@ impl RetryPolicy {
         self.backoff.deadline = deadline;
     }
 
-    /// Handles the failure of a try that used this version of the routing table. Returns the failure if the call may be
-    /// sent again after [`Self::wait`].
+    /// Handles the failure of an attempt that used this version of the routing table. Returns the failure if the call
+    /// may be retried after [`Self::wait`].
     ///
     /// # Errors
-    /// The error with which the call ends.
+    /// The call's final error.
     pub(super) fn check(
         &mut self,
         lease_guard: &LeaseGuard,
@@ -66,22 +66,23 @@ impl RetryPolicy {
             CallError::Fenced { changed: true } | CallError::Timeout { maybe_applied: true } => {
                 self.is_idempotent || self.duplicates != DuplicateHandling::AppliedTwice
             }
-            // A primary whose lease has ended before the reply also returns this, long before the deadline.
+            // A primary whose lease expires before it replies also returns this, long before the deadline.
             CallError::Timeout { maybe_applied: false } => {
                 is_recognised || self.duplicates == DuplicateHandling::ReadOnly
             }
-            // The other node is cut off and this one is not, so another node is about to become primary.
+            // The other node is partitioned and this node is not, so another node is about to become the primary.
             CallError::NoQuorum => lease_guard.is_open(),
-            // The worker didn't read this try. If an earlier one may have been applied, its reply is worth waiting for.
+            // The worker didn't read this attempt. If an earlier attempt may have been applied, its reply is worth
+            // waiting for.
             CallError::Overloaded => is_recognised && self.maybe_applied,
             CallError::NoPartition(_) | CallError::Rejected(_) | CallError::WorkerFailed(_) => false,
         }
     }
 
-    /// Waits before the next try and returns the time that remains for it.
+    /// Waits before the next attempt, and returns the time that remains for it.
     ///
     /// # Errors
-    /// The deadline has passed: the error with which the call ends.
+    /// The deadline has passed. This is the call's final error.
     pub(super) async fn wait(
         &mut self,
         versions: watch::Receiver<Version>,
@@ -100,10 +101,10 @@ fn is_cut_off(lease_guard: &LeaseGuard, version: Version) -> bool {
     !lease_guard.is_open() && lease_guard.refusal() == CallError::NoQuorum && version > Version::ZERO
 }
 
-/// The error of a call that ends after this failure of its last try.
+/// Returns a call's final error, given the failure of its last attempt.
 pub(super) fn final_error(last_error: CallError, maybe_applied: bool) -> CallError {
     match last_error {
-        // The reason why the call wasn't handled says more than a timeout.
+        // The reason why the call wasn't handled is more informative than a timeout.
         failure if !maybe_applied => match failure {
             CallError::Fenced { .. } | CallError::Stale { .. } => CallError::NotReady,
             // The call only reads, so nothing was changed.
@@ -127,8 +128,8 @@ impl RetryBackoff {
         Self { deadline, next_wait: RETRY_WAITS.first, attempt: 0 }
     }
 
-    /// Waits before the next try. A snapshot newer than that of the last try ends the wait early. `None`: the deadline
-    /// has passed.
+    /// Waits before the next attempt. A snapshot newer than the last attempt's interrupts the wait. Returns `None` if
+    /// the deadline has passed.
     pub(super) async fn wait(
         &mut self,
         mut versions: watch::Receiver<Version>,
@@ -152,7 +153,8 @@ impl RetryBackoff {
 
         let waiting = tokio::time::timeout_at(until, versions.wait_for(|known| *known >= newer));
         self.next_wait = match waiting.await {
-            // The new primary applies this snapshot at about the same time, so the next try may be just too early.
+            // The new primary applies this snapshot at about the same time, so the next attempt may be slightly too
+            // early.
             Ok(Ok(_)) => RETRY_WAITS.first,
             _ => RETRY_WAITS.next(self.next_wait),
         };

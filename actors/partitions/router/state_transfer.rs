@@ -1,4 +1,4 @@
-//! Sends the states that this node kept in a former cluster to the primaries of the next one, which merge them.
+//! Sends the states that this node had in a previous cluster to the primaries of the next cluster, which merge them.
 //!
 //! ```text
 //!  states ─ 4 at a time ─▶ table ─┬─ primary is here ─▶ mailbox ──────────────────────────────────┬─▶ merged
@@ -6,7 +6,7 @@
 //!             └──────────── not ready, moved, cut off, overloaded, lost: sent again later ◀───────┘
 //! ```
 //!
-//! Merging a state a second time changes nothing. So a transfer with an unknown outcome is simply repeated.
+//! Merging a state a second time changes nothing. So a transfer with an unknown outcome is simply retried.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -32,13 +32,13 @@ use crate::transport::{BulkStream, CHUNK_LEN_MAX, ServeBulk, Service};
 
 /// Number of states that one node sends at a time.
 const SENDS_MAX: usize = 4;
-/// Number of states that one node receives at a time. It refuses further ones, and their senders try again later.
+/// Number of states that one node receives concurrently. It rejects further states, and their senders retry later.
 const RECEIVES_MAX: usize = 8;
 /// Maximum wait for the next chunk of a state.
 const CHUNK_WITHIN: Duration = Duration::from_secs(10);
 /// Maximum time that a state waits in its worker's mailbox.
 const MAILBOX_WITHIN: Duration = Duration::from_secs(30);
-/// Maximum time that the sender waits for the answer after the last chunk.
+/// Maximum time that the sender waits for the response after the last chunk.
 const REPLY_WITHIN: Duration = Duration::from_secs(60);
 /// Waits before a state is sent again.
 const RESEND_WAITS: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
@@ -47,7 +47,7 @@ const RESEND_WAITS: Backoff = Backoff::new(Duration::from_millis(50), Duration::
 /// uncompressed length.
 type TransferHeader = (Fence, Kind, u64, Option<u64>);
 
-/// Answer to a transfer: number of changes that the merge made.
+/// The response to a transfer: the number of changes that the merge has made.
 type MergeResult = Result<u64, CallError>;
 
 /// Results of [`Router::transfer_states`].
@@ -97,10 +97,10 @@ impl Router {
     /// [`Replication::export_states`](crate::replication::Replication::export_states) wrote them in a cluster that
     /// this node left. A state counts as merged once its changes are as durable as the replication mode promises.
     ///
-    /// Each state is sent until it is merged, so this may never return; drop it when the node stops. A state that a
-    /// primary refuses for good is dropped, with an error in the log. That happens if its kind doesn't merge there, if
-    /// it is unreadable, if `merge` panics, or if the partition doesn't exist. Both clusters must have the same number
-    /// of partitions and the same partitioner.
+    /// Each state is retried until it is merged, so this may never return; drop the future when the node stops. A state
+    /// that a primary rejects permanently is dropped, with an error in the log. That happens if its kind doesn't merge
+    /// there, if it is unreadable, if `merge` panics, or if the partition doesn't exist. Both clusters must have the
+    /// same number of partitions and the same partitioner.
     pub async fn transfer_states(&self, states: Vec<(PartitionId, Kind, Bytes)>) -> StateTransferReport {
         let merged = AtomicUsize::new(0);
         let changes = AtomicU64::new(0);
@@ -142,7 +142,7 @@ impl Router {
         }
     }
 
-    /// Sends one state until it is merged or refused for good.
+    /// Sends one state until it is merged or permanently rejected.
     async fn transfer_state(&self, partition: PartitionId, kind: Kind, state: Bytes) -> MergeResult {
         let mut outgoing = OutgoingState { kind, state, packed: None };
         let mut wait = RESEND_WAITS.first;
@@ -267,7 +267,7 @@ impl Router {
 
         let mut bytes = BytesMut::new();
         loop {
-            // A partition that has moved away meanwhile can't accept the state.
+            // Check again, because a partition that has moved away in the meantime can't accept the state.
             self.admit_slot(fence, self.now())?;
             let lost = CallError::Timeout { maybe_applied: false };
             match timeout(CHUNK_WITHIN, stream.next()).await {
@@ -296,7 +296,7 @@ fn no_partition(partition: PartitionId) -> CallError {
 
 impl ServeBulk for Router {
     fn serve_bulk(&self, mut stream: BulkStream) {
-        // Without an answer, the sender tries again later.
+        // If there is no response, the sender retries later.
         let Ok(permit) = Arc::clone(&self.shared.state_transfers.receive_permits).try_acquire_owned() else {
             return;
         };
@@ -305,7 +305,7 @@ impl ServeBulk for Router {
             let result = router.receive_state(&mut stream).await;
             if let Err(CallError::Rejected(why)) = &result {
                 tracing::warn!(from = %stream.from(), error = why.text, "state of another cluster rejected");
-                // The sender reads the answer only after its last chunk.
+                // Drain the stream, because the sender reads the response only after its last chunk.
                 while let Ok(Some(Ok(_))) = timeout(CHUNK_WITHIN, stream.next()).await {}
             }
             drop(permit);

@@ -1,7 +1,7 @@
 //! Calls with a message type that this node's program doesn't register.
 //!
-//! The sender has to know whether a repetition is recognised, and which kind owns an idempotency key. So it asks a primary
-//! once for each type, and again after the nodes have changed.
+//! The sender has to know whether duplicates are recognised, and which kind owns an idempotency key. So it requests a
+//! description from a primary once for each type, and again after the nodes have changed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,7 +24,7 @@ use crate::calls::worker::{DuplicateHandling, Kinds};
 use crate::codec;
 use crate::transport::Deadline;
 
-/// Asks a primary for the [`Description`] of the message type in the body.
+/// Requests the [`Description`] of the message type in the body from a primary.
 pub(super) const DESCRIBE: MessageId = MessageId(0x7475_6d65_6e2e_646d);
 
 /// How a primary handles a message type.
@@ -59,7 +59,7 @@ impl Unregistered {
         Self { built_in, learned: ArcSwap::default(), boots: AtomicU64::new(0) }
     }
 
-    /// Forgets the descriptions if a node has started or ended, because a deploy can change a kind.
+    /// Forgets the descriptions if a node has started or stopped, because a deploy can change a kind.
     pub(super) fn handle_snapshot(&self, snapshot: &Snapshot) {
         let mut boots = StableHasher::new();
         snapshot.servers().for_each(|member| boots.write_u64(member.info.boot().0));
@@ -131,7 +131,8 @@ impl Router {
         })
     }
 
-    /// Returns the description of a message type. `None`: the primary lacks the type, or is too old to describe it.
+    /// Returns the description of a message type. Returns `None` if the primary doesn't know the type, or is too old to
+    /// describe it.
     pub(super) fn describe<'a>(
         &'a self,
         target: Target<'a>,
@@ -171,7 +172,7 @@ impl Router {
         })
     }
 
-    /// Answers [`DESCRIBE`].
+    /// Handles [`DESCRIBE`].
     pub(super) fn answer_describe(&self, body: &Bytes) -> Reply {
         let kinds = &self.shared.kinds.users;
         let message = codec::decode(body, codec::FRAME_LEN_MAX).ok().map(MessageId);

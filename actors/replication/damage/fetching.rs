@@ -1,4 +1,4 @@
-//! Fetches the rows in a table's gaps from any replica that has them, whether that one counts or is damaged itself.
+//! Fetches the rows in a table's gaps from any replica that has them, even from an uncounted or damaged replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(15);
 /// What is left after all nodes were asked.
 pub(super) struct Fetched {
     pub(super) gaps: Gaps,
-    /// The nodes that may still have the rows, each with the reason, for people.
+    /// The nodes that may still have the rows, each with a readable reason.
     pub(super) obstacles: Vec<String>,
 }
 
@@ -80,7 +80,7 @@ impl Repairs {
         let asked = gaps.missing.clone();
         let mut obstacles = Vec::new();
         if !self.local.lease_guard.is_open() {
-            // Its snapshot may lack nodes.
+            // Without a lease, this node's snapshot may be missing nodes.
             obstacles.push(format!("{} has no lease", self.local.me));
         }
 
@@ -104,7 +104,7 @@ impl Repairs {
             gaps = on_thread(&replica.table(), Table::gaps).await?;
         }
 
-        // Not every node was asked for a gap that appeared meanwhile, so it must not count as lost (T7).
+        // Not every node was asked about a gap that appeared during the fetch, so that gap must not count as lost (T7).
         let was_asked = |gap: &KeyRange| asked.iter().any(|it| it.start <= gap.start && gap.end <= it.end);
         if !gaps.missing.iter().all(was_asked) {
             return Err(TableError::Postponed("further damage was found meanwhile".into()));
@@ -177,7 +177,7 @@ impl Repairs {
         }
     }
 
-    /// Answers [`ReplicaRequest::ReadRows`].
+    /// Handles [`ReplicaRequest::ReadRows`].
     pub(in super::super) async fn read_rows(
         &self,
         partition: PartitionId,
@@ -194,7 +194,7 @@ impl Repairs {
             if position == LogPosition::ZERO {
                 return Some(RowsReply::NoReplica);
             }
-            // The second read passes the damage that the first one has found.
+            // Read twice, because the second read skips the damage that the first read has found.
             let page = rows.read_page(&range).or_else(|_| rows.read_page(&range)).ok()?;
             Some(RowsReply::Page { position, page })
         });

@@ -1,11 +1,12 @@
-//! An operator gives up the rows that no replica can read.
+//! Lets an operator discard the rows that no replica can read.
 //!
 //! ```text
 //!  the most advanced damaged replica ─▶ fetches all that others have ─▶ all replicas are set aside ─▶ takes its gaps for empty
 //! ```
 //!
-//! The other replicas then fill their gaps from that one, so no log entry is needed, and the partition need not be open. Every
-//! node that may have a replica must answer. Otherwise one could return with rows that the others lack.
+//! The other replicas then fill their gaps from the deciding replica, so no log entry is needed, and the partition
+//! doesn't have to be open. Every node that may have a replica must respond. Otherwise a node could return with rows
+//! that the others don't have.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use crate::store::StoreError;
 use crate::table::{Table, TableError};
 use crate::task;
 
-/// Maximum wait for a node's answer. The node continues after it.
+/// Timeout for a node's response. The node keeps working after the timeout.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum wait for the end of another repair.
 const TURN_WITHIN: Duration = Duration::from_secs(10);
@@ -44,7 +45,7 @@ struct Decider {
 struct Silent(NodeName);
 
 impl Repairs {
-    /// The ranges of a partition that no replica can read, for people. It gives up nothing.
+    /// Returns readable descriptions of the ranges in a partition that no replica can read. Discards nothing.
     ///
     /// # Errors
     /// Rows are damaged, but may still be readable somewhere.
@@ -55,7 +56,7 @@ impl Repairs {
         Ok(self.find_decider(partition).await?.map(|decider| decider.ranges).unwrap_or_default())
     }
 
-    /// Gives up the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
+    /// Discards the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
     ///
     /// # Errors
     /// See [`RowsNotGivenUp`].
@@ -122,7 +123,7 @@ impl Repairs {
         }
     }
 
-    /// Answers [`ReplicaRequest::LostRows`]. `None`: this node has no damaged replica.
+    /// Handles [`ReplicaRequest::LostRows`]. Returns `None` if this node has no damaged replica.
     pub(in super::super) async fn handle_lost_rows(
         &self,
         partition: PartitionId,
@@ -150,7 +151,7 @@ impl Repairs {
         let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(self.local.now()));
 
         let table = replica.table();
-        // Damage that nobody has noticed must not be given up without being fetched and named.
+        // Check all files, because unnoticed damage must not be discarded without being fetched and listed first.
         on_thread(&table, Table::check_files).await.map_err(refused)?;
         let Fetched { gaps, mut obstacles } =
             self.fetch_gaps(disk, replica, &mut attempts.laggards).await.map_err(refused)?;
@@ -173,7 +174,8 @@ impl Repairs {
         let ranges: Vec<_> = gaps.missing.iter().map(ToString::to_string).collect();
         if gives_up {
             self.set_others_aside(&snapshot, replica.partition, &attempts.laggards).await?;
-            // The files have older versions of the rows, and damaged bytes that somebody may still decipher.
+            // Quarantine the files. They have older versions of the rows, and damaged bytes that somebody may still
+            // decipher.
             let kept = disk.set_aside_with_gaps(self.local.clock, replica, gaps.missing.clone()).await;
             let set_aside = kept
                 .map_err(|error| RowsNotGivenUp::Refused(format!("{me} cannot set them aside: {error}")))?;
@@ -184,8 +186,8 @@ impl Repairs {
         Ok(ranges)
     }
 
-    /// Another replica may have intact rows that no repair can use, because they are too old or lie under a gap. A copy of
-    /// this one is going to replace them.
+    /// Quarantines the other replicas, which a transfer from this replica is about to replace. They may have intact
+    /// rows that no repair can use, because the rows are too old or lie under a gap.
     async fn set_others_aside(
         &self,
         snapshot: &Snapshot,
@@ -194,7 +196,7 @@ impl Repairs {
     ) -> Result<(), RowsNotGivenUp> {
         let mut others = self.peers.possible_holders(snapshot, partition);
         others.retain(|member| *member.name() != self.local.me);
-        // A node without this feature sets only a damaged replica aside, and does that by itself.
+        // A node without this feature quarantines only a damaged replica, and does that automatically.
         if let Some(older) =
             others.iter().find(|it| !it.info.has(Feature::Supervision) && laggards.contains(it.name()))
         {
@@ -220,7 +222,7 @@ impl Repairs {
         Ok(())
     }
 
-    /// Answers [`ReplicaRequest::SetAside`].
+    /// Handles [`ReplicaRequest::SetAside`].
     pub(in super::super) async fn handle_set_aside(&self, partition: PartitionId) -> Result<(), StoreError> {
         let replica =
             self.replicas.get(partition).filter(|replica| replica.contents().last > LogPosition::ZERO);

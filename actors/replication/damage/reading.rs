@@ -1,4 +1,4 @@
-//! Asks other nodes about their tables, for an operator's commands.
+//! Queries other nodes about their tables, for an operator's commands.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,11 +10,11 @@ use tumen_core::table::KeyRange;
 
 use super::Repairs;
 
-/// Maximum wait for an answer.
+/// Timeout for a response.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 impl Repairs {
-    /// The partitions in whose table files a node has found a fault. Empty if it doesn't answer.
+    /// Returns the partitions in whose table files a node has found damage. Empty if the node doesn't respond.
     pub(crate) async fn damaged_on(&self, node: &NodeName) -> BTreeSet<PartitionId> {
         if *node == self.local.me {
             return self.damage_reports().into_keys().collect();
@@ -38,7 +38,7 @@ impl Repairs {
             self.peers.ask(&primary.node, request, ANSWER_WITHIN).await.ok()?
         };
         match reply {
-            // Before its opening entry, a new primary may lack committed rows.
+            // Before its opening entry, a new primary may be missing committed rows.
             ReplicaRequestReply::Rows(RowsReply::Page { position, page }) if position.epoch >= epoch => {
                 Some(page)
             }

@@ -25,7 +25,7 @@ pub(crate) struct ClusterDamage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DamageReport {
     pub(crate) stage: Stage,
-    /// The ranges or the error, for people.
+    /// A readable description of the ranges or the error.
     pub(crate) detail: String,
 }
 

@@ -1,4 +1,5 @@
-//! Passes the [floor of the write quorum](tumen_core::cluster::replication::quorum_floor) to the primaries on this node.
+//! Passes the [minimum write quorum](tumen_core::cluster::replication::quorum_floor), which the code calls the *floor*,
+//! to the primaries on this node.
 
 use std::sync::Arc;
 
@@ -47,7 +48,7 @@ impl FloorState {
 pub(crate) struct Floors {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
-    /// Its lock comes before those of the replicas.
+    /// Lock order: this lock first, then the replicas' locks.
     state: Mutex<FloorState>,
 }
 
@@ -56,7 +57,7 @@ impl Floors {
         Self { local: Arc::clone(local), replicas: Arc::clone(replicas), state: Mutex::default() }
     }
 
-    /// The configuration has these orders. Primaries act on them with their next timer.
+    /// Applies the operator's settings from the configuration. Primaries act on them at their next timer.
     pub(crate) fn handle_floor(&self, orders: Floor) {
         self.state.lock().orders = orders;
         self.update_floors();

@@ -13,8 +13,8 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::consensus::control::InSyncUpdate;
 use tumen_core::ids::PartitionId;
 
-/// Maximum delay of steps for which no write waits. Most of them follow the crash of a node, and the partitions that it
-/// led should open first. Both kinds of work would compete for the disks and the leader.
+/// Maximum delay for updates that no write waits for. Most of them follow a node's crash, and the partitions that the
+/// node led should open first. Both kinds of work would compete for the disks and the leader.
 const LINGER: Duration = Duration::from_millis(30);
 
 /// A change that a partition's primary requests.
@@ -25,7 +25,7 @@ pub(crate) struct RequestedUpdate {
     pub(crate) is_urgent: bool,
 }
 
-/// Steps that wait to be sent.
+/// The updates that wait to be sent.
 #[derive(Debug, Default)]
 pub(crate) struct InSyncUpdateQueue {
     waiting: Mutex<WaitingUpdates>,
@@ -44,7 +44,7 @@ impl InSyncUpdateQueue {
         act(&mut self.waiting.lock())
     }
 
-    /// Adds steps. Only the last one of each partition is kept.
+    /// Adds updates. Only the last update of each partition is kept.
     pub(crate) fn push(&self, requested: Vec<RequestedUpdate>) {
         if requested.is_empty() {
             return;
@@ -62,16 +62,16 @@ impl InSyncUpdateQueue {
         }
     }
 
-    /// This node left its cluster: drops its steps, which don't apply to the next one.
+    /// Drops the updates when this node has left its cluster, because they don't apply to the next cluster.
     pub(crate) fn handle_left(&self) {
         drop(self.with_waiting(std::mem::take));
     }
 
-    /// Waits for steps and takes all of them.
+    /// Waits for updates, and takes all of them.
     pub(crate) async fn next_batch(&self) -> Vec<InSyncUpdate> {
         self.wake.notified().await;
         let is_urgent = async {
-            // The notification may be an old one, for steps that were already taken.
+            // The notification may be an old one, for updates that were already taken.
             while !self.with_waiting(|waiting| waiting.is_urgent) {
                 self.urgent_wake.notified().await;
             }

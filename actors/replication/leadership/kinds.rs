@@ -1,4 +1,4 @@
-//! The replicated kinds of this node's program, and the encoding and the numbering in which their data is written.
+//! The replicated kinds in this node's program, and the encoding and kind ids with which their data is written.
 
 use std::sync::Arc;
 
@@ -95,7 +95,7 @@ impl ReplicatedKinds {
         self.common_encoding.get()
     }
 
-    /// True after the cluster's switch of formats.
+    /// True once the cluster has switched its data format.
     pub(crate) fn has_tables(&self) -> bool {
         self.common_encoding.has_tables()
     }
@@ -105,7 +105,7 @@ impl ReplicatedKinds {
         self.common_encoding.has_streams()
     }
 
-    /// The numbering of the group's data, if this node knows it.
+    /// The table of kind ids for the group's data, if this node knows it.
     pub(crate) fn numbering(&self) -> Option<Numbering> {
         match &self.cluster_kinds {
             Some(cluster_kinds) => cluster_kinds.numbering(),
@@ -118,7 +118,7 @@ impl ReplicatedKinds {
         Some(self.numbering()?.id_of(&self.kinds.get(usize::from(index.0))?.name))
     }
 
-    /// A replica keeps data of a kind that this program lacks.
+    /// Records that a replica has data of a kind that this program doesn't have.
     pub(crate) fn record_unregistered(&self, kind: &Kind) {
         if let Some(cluster_kinds) = &self.cluster_kinds {
             cluster_kinds.record_unregistered(kind);

@@ -6,8 +6,8 @@
 //!         commit index └ workers
 //! ```
 //!
-//! The data of a kind that this program lacks stays as bytes: its last state, and the changes since. State snapshots carry
-//! both, and a program that has the kind applies them.
+//! The data of a kind that this program doesn't have is kept as bytes: its last state, and the changes since. State
+//! snapshots carry both, and a program that has the kind applies them.
 
 mod backup;
 pub(crate) mod detached;
@@ -39,8 +39,8 @@ use crate::replication::state_parts::StateImage;
 use crate::supervision::catch_panic;
 use crate::table::{Rows, Table, TableError};
 
-/// Maximum length of the changes that a replica keeps for one kind that this program lacks, in bytes. It is half of what a
-/// state snapshot may have.
+/// Maximum length of the changes that a replica keeps for one kind that this program doesn't have, in bytes. This is
+/// half of a state snapshot's limit.
 const UNAPPLIED_LEN_MAX: usize = codec::STATE_LEN_MAX / 2;
 
 /// Reason why a replica's state is unusable. It stays unusable until another replica sends a state snapshot.
@@ -75,7 +75,8 @@ pub(crate) type SerialisedState = (Kind, Result<Bytes, MachineError>);
 pub(crate) struct State {
     kinds: ReplicatedKinds,
     partition: PartitionId,
-    /// `None`: this node didn't know it when it created the state, which therefore reads nothing.
+    /// The table of kind ids. `None` if this node didn't know it when it created the state, which therefore can't read
+    /// anything.
     numbering: Option<Numbering>,
     /// One for each kind of this program.
     state_machines: Vec<Box<dyn StateMachine>>,
@@ -85,7 +86,7 @@ pub(crate) struct State {
     table_parts: Vec<Option<Part>>,
     /// For each machine, whether it has read a state or a change.
     has_data: Vec<bool>,
-    /// Data of the kinds that this program lacks.
+    /// The data of the kinds that this program doesn't have.
     unregistered: BTreeMap<Kind, KindData>,
     sessions: Sessions,
     applied: LogPosition,
@@ -181,8 +182,8 @@ impl State {
         &self.table
     }
 
-    /// Returns whether the table has all changes up to [`Self::applied`]. Those of a kind that this program lacks are kept
-    /// beside it.
+    /// Returns whether the table has all changes up to [`Self::applied`]. Changes of a kind that this program doesn't
+    /// have are kept outside the table.
     pub(crate) fn is_table_complete(&self) -> bool {
         self.unread.is_none() && self.unregistered.is_empty()
     }
@@ -226,7 +227,8 @@ impl State {
         Ok(())
     }
 
-    /// Applies changes of one kind, or keeps them if this program lacks it. Changes of the table are left to the caller.
+    /// Applies the changes of one kind, or keeps them if this program doesn't have the kind. Changes to the table are
+    /// left to the caller.
     #[inline]
     fn apply_changes(&mut self, changes: &[Change]) -> Result<(), String> {
         let numbering = self.numbering.as_ref().ok_or_else(|| StateError::Unnumbered.to_string())?;
@@ -279,7 +281,7 @@ impl State {
         self.state_machines[usize::from(kind.0)].fork().map_err(|why| StateError::Unwritable(why.to_string()))
     }
 
-    /// Answers a message that only reads.
+    /// Handles a read-only message.
     pub(crate) fn query(&self, message: MessageId, body: Bytes) -> Reply {
         match self.kinds.kind_of(message) {
             Some(index) => self.state_machines[index].query(message, body),

@@ -1,4 +1,5 @@
-//! Replicas that don't count. Each may be the last one with some writes, so none is deleted without a replacement.
+//! Manages the replicas that are not counted in any quorum. Each may be the last one with some writes, so none is
+//! deleted without a replacement.
 //!
 //! ```text
 //!  neither wanted nor counted ─ the primary serves with other replicas ─▶ deleted
@@ -26,7 +27,7 @@ use crate::store::StoreError;
 /// Number of replicas that must be present before another one is deleted, unless fewer are wanted.
 const REPLACEMENTS_MIN: usize = 2;
 
-/// Decides when a replica that doesn't count may go.
+/// Decides when an uncounted replica may be deleted.
 pub(crate) struct UncountedReplicas {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
@@ -93,10 +94,10 @@ impl UncountedReplicas {
         }
     }
 
-    /// Sets the replicas aside that have given-up entries.
+    /// Quarantines the replicas that have entries whose loss an operator has accepted.
     ///
     /// # Errors
-    /// One of them could not be copied. It stays as it is, and answers no primary.
+    /// One of them could not be copied. It stays as it is, and responds to no primary.
     pub(crate) async fn set_given_up_aside(&self) -> Result<(), StoreError> {
         let Some(snapshot) = self.local.newest_snapshot() else { return Ok(()) };
         let losses = AcceptedLosses::recorded_in(&snapshot);
@@ -106,7 +107,8 @@ impl UncountedReplicas {
             if let Some(replica) =
                 self.replicas.get(partition).filter(|it| has_given_up_entries(&snapshot, &losses, it))
             {
-                // A failure does not end the loop, because each replica answers no primary until it is set aside (R15).
+                // A failure doesn't stop the loop, because each of these replicas responds to no primary until it is
+                // quarantined (R15).
                 result = result.and(self.replace_given_up(&replica).await);
             }
         }
@@ -122,7 +124,7 @@ impl UncountedReplicas {
         tracing::warn!(%partition, set_aside = ?path, "replica has writes that an accepted loss gave up, it starts empty");
         let fence = replica.primary_status().borrow().fence;
         self.driver.renew_replica(replica, fence);
-        // This node has not begun an epoch that it got meanwhile.
+        // If this node was made primary in the meantime, it has not begun that epoch.
         if let Some(snapshot) = self.local.newest_snapshot()
             && let Some((primary, epoch)) = snapshot.primary_of(partition)
             && primary == &self.local.boot
@@ -132,16 +134,16 @@ impl UncountedReplicas {
         Ok(())
     }
 
-    /// A snapshot doesn't want this node's replicas of these partitions.
+    /// Records the partitions whose replicas on this node the snapshot doesn't want.
     pub(in crate::replication) fn set_unneeded(&self, mut partitions: Vec<PartitionId>) {
         partitions.retain(|partition| self.replicas.get(*partition).is_some());
         *self.unneeded.lock() = partitions;
     }
 }
 
-/// Returns whether a replica has entries that an operator gave up.
+/// Returns whether a replica has entries whose loss an operator has accepted.
 pub(in crate::replication) fn is_given_up(snapshot: &Snapshot, replica: &LocalReplica) -> bool {
-    // The record can be long, and a failover asks for each partition.
+    // Check `is_counted` first, because the record of losses can be long, and a failover calls this for each partition.
     !is_counted(snapshot, &replica.contents())
         && has_given_up_entries(snapshot, &AcceptedLosses::recorded_in(snapshot), replica)
 }

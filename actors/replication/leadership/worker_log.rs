@@ -51,7 +51,7 @@ pub struct WorkerLog {
     /// Id of that kind in log entries.
     id: KindId,
     current_request: Arc<Mutex<CurrentRequest>>,
-    /// True if the worker has written more than a node with little room allows.
+    /// True if the worker has written more than a node with little capacity allows.
     must_wait: Arc<AtomicBool>,
 }
 
@@ -145,7 +145,7 @@ impl WorkerLog {
     /// Decides whether to run the handler of a request. `now` may be slightly old.
     ///
     /// # Errors
-    /// The answer to send without running the handler.
+    /// The response to send without running the handler.
     pub fn begin_request(
         &self,
         now: Moment,
@@ -163,12 +163,12 @@ impl WorkerLog {
         self.must_wait.load(Ordering::Relaxed)
     }
 
-    /// Returns whether every member reads the count that follows a batch of letters.
+    /// Returns whether every member can read the count that follows a batch of sent messages.
     pub(crate) fn counts_letters(&self) -> bool {
         self.services.replicas.kinds().common_encoding().counts_letters()
     }
 
-    /// Sends what was logged, and waits until nodes with little room allow further writes.
+    /// Sends what was logged, and waits until nodes with little capacity allow further writes.
     pub(crate) async fn wait_for_credit(&self) {
         self.must_wait.store(false, Ordering::Relaxed);
         self.flush();
@@ -192,8 +192,8 @@ impl WorkerLog {
         LockedLog { log: self, primary: self.replica.lock_primary(), now }
     }
 
-    /// Answers requests that only read, once the entries that they saw are committed. The caller must call [`Self::flush`]
-    /// afterwards.
+    /// Responds to read-only requests, once the entries that they have seen are committed. The caller must call
+    /// [`Self::flush`] afterwards.
     pub(crate) fn finish_reads(&self, reads: Vec<Answer>) {
         if reads.is_empty() {
             return;
@@ -225,7 +225,7 @@ impl WorkerLog {
         self.with_serving(|primary, _, _| Ok(primary?.wait_for_quorum(awaited)))
     }
 
-    /// Runs `act` under the replica's lock, and carries out its effects afterwards.
+    /// Runs `act` under the replica's lock, and performs the resulting actions afterwards.
     fn with_serving<T>(
         &self,
         act: impl FnOnce(Result<&mut PrimaryState, CallError>, &mut Vec<Effect<Bytes>>, &mut ReplicaActions) -> T,
@@ -294,7 +294,7 @@ impl WorkerLog {
         })
     }
 
-    /// Begins a cut at the end of the log. No later entry commits until the hold ends.
+    /// Begins a consistent snapshot at the end of the log. No later entry commits until the log is resumed.
     pub(crate) fn begin_cut(&self) -> Result<OpenCut, CallError> {
         let now = self.services.local.now();
         let (end, key_time) = self.drive(|out| self.replica.begin_cut(now, &self.fence, out))?;
@@ -305,7 +305,7 @@ impl WorkerLog {
         self.services.driver.drive(&self.replica, act)
     }
 
-    /// Carries out a restore's order about idempotency keys, and answers it as a write.
+    /// Carries out a restore's command for idempotency keys, and responds to it like a write.
     pub(crate) fn change_keys(&self, order: &KeyOrder, delivery: Delivery) {
         let now = self.services.local.now();
         let changed =
@@ -384,22 +384,23 @@ impl WorkerLog {
     }
 }
 
-/// A cut whose copy is not taken yet. The replica continues when this is dropped.
+/// A consistent snapshot whose copy is not taken yet. The replica continues when this is dropped.
 pub(crate) struct OpenCut {
     log: WorkerLog,
     end: LogPosition,
-    /// Time of the clock of the idempotency keys at the cut.
+    /// The time on the idempotency keys' clock at the snapshot.
     pub(crate) key_time: u64,
 }
 
 impl OpenCut {
-    /// Lets the log commit again. Returns whether it was held until now.
+    /// Lets the log commit again. Returns whether it was paused until now.
     pub(crate) fn end_hold(&self) -> bool {
         let WorkerLog { services, replica, fence, .. } = &self.log;
         self.log.drive(|out| replica.end_hold_of_cut(services.local.now(), fence, out))
     }
 
-    /// Waits until a write quorum has the cut, so that no failover can undo what a backup has. `false`: the epoch has ended.
+    /// Waits until a write quorum has the snapshot's position, so that no failover can undo what a backup contains.
+    /// Returns `false` if the epoch is over.
     pub(crate) async fn wait_for_quorum(&self) -> bool {
         let Ok(Some((_, reached))) = self.log.wait_for_quorum(None) else { return false };
         reached.await.is_ok()
@@ -428,7 +429,7 @@ pub(crate) struct LockedLog<'a> {
 }
 
 impl LockedLog<'_> {
-    /// See [`WorkerLog::begin_request`]. The request ends with [`Self::finish`] or [`Self::abandon`].
+    /// See [`WorkerLog::begin_request`]. Complete the request with [`Self::finish`] or [`Self::abandon`].
     pub(crate) fn begin(&mut self, delivery: &mut Delivery) -> Result<(), AttemptOutcome> {
         self.begin_request(Some(delivery))
     }
@@ -444,7 +445,7 @@ impl LockedLog<'_> {
 
     #[inline]
     fn finish_request(&mut self, mut handled: Handled) -> Result<(), Box<(Delivery, CallError)>> {
-        // A repetition receives the stored error.
+        // Mark the error before it is stored, because a retry gets the stored error.
         if let Err(error) = &mut handled.reply {
             handled.delivery.add_changes_to(error);
         }
@@ -494,13 +495,13 @@ impl LockedLog<'_> {
         self.serving()?.change_keys(now, &log.fence, &KeyOrder::Forget(owners)).map(drop)
     }
 
-    /// Position of the next entry. Meaningless if the log refuses entries.
+    /// The position of the next entry. Meaningless if the log rejects entries.
     pub(crate) fn next_position(&mut self) -> LogPosition {
         let end = self.serving().map_or(0, |primary| primary.log_end());
         LogPosition::new(self.log.fence.epoch, end + 1)
     }
 
-    /// No primary between this epoch and the present one has logged data.
+    /// Returns an epoch such that no primary between it and the current epoch has logged data.
     pub(crate) fn former_epoch(&mut self) -> Result<Epoch, CallError> {
         self.serving()?.former_epoch().ok_or(CallError::NotReady)
     }
@@ -515,7 +516,7 @@ impl LockedLog<'_> {
         self.log.kind()
     }
 
-    /// The handler of this request will never return.
+    /// Abandons a request whose handler will never return.
     pub(crate) fn abandon(&mut self, delivery: &Delivery) {
         if let (Some(primary), Some(identity)) = (&mut self.primary, &delivery.identity) {
             primary.abandon_request(&self.log.fence, identity);
@@ -576,7 +577,7 @@ impl Drop for RunningRequest<'_> {
     }
 }
 
-/// Makes the error of a handler that changed something say so.
+/// Marks a handler's error to show that the handler has changed something.
 fn mark_changed(reply: Reply) -> Reply {
     reply.map_err(|failure| match failure {
         failure if failure.maybe_changed() && !matches!(failure, CallError::Rejected(_)) => failure,
@@ -613,7 +614,7 @@ impl DurableLog for WorkerLog {
 
             let unknown = CallError::Fenced { changed: true };
             committed.await.map_err(|_| unknown.clone())?;
-            // The lease is checked after the wait, because it may have ended meanwhile (L10).
+            // Check the lease after the wait, because it may have expired during the wait (L10).
             if self.services.local.lease_guard.is_open() { Ok(()) } else { Err(unknown) }
         })
     }

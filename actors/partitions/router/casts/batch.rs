@@ -1,7 +1,8 @@
-//! Sends several casts to a replicated worker without waiting for each answer.
+//! Sends several casts to a replicated worker without waiting for each response.
 //!
-//! Only the first tries travel together. The worker runs a cast only if the one before it has succeeded, so after a refusal
-//! the rest has not run. Casts whose outcome is unknown keep their numbers, and are repeated one at a time.
+//! Only first attempts travel together. The worker runs a cast only if the previous one has succeeded, so after a
+//! rejection the rest has not run. Casts whose outcome is unknown keep their request numbers, and are retried one at a
+//! time.
 
 use tokio::sync::SemaphorePermit;
 use tumen_core::compat::call_header::wrap_details;
@@ -23,10 +24,11 @@ use crate::{call_chain, clock};
 
 /// Maximum number of casts in a batch.
 pub(super) const BATCH_LEN_MAX: usize = 256;
-/// Limit of all batches of a node, which leaves room for calls on the data lane. Each cast counts at least 1 KiB.
+/// Limit for all of a node's batches together, which leaves capacity for calls on the data lane. Each cast counts as at
+/// least 1 KiB.
 pub(super) const BATCHES_KIB_MAX: usize = 2048;
 
-/// The first casts of a line.
+/// The first casts of a queue.
 pub(super) struct Batch<'a> {
     pub(super) casts: Vec<Cast>,
     room: Vec<SemaphorePermit<'a>>,
@@ -39,7 +41,7 @@ struct FirstTry<'a> {
 }
 
 impl Router {
-    /// Returns the next casts of a line, if several can travel together.
+    /// Returns the next casts of a queue, if several can travel together.
     pub(super) fn next_batch(&self, id: LineId, len_max: usize) -> Option<Batch<'_>> {
         let casts = &self.shared.casts;
         if !casts.all_read_batches() {
@@ -60,7 +62,8 @@ impl Router {
         (batch.casts.len() > 1).then_some(batch)
     }
 
-    /// Returns the number of casts that have ended. The others have not run, and stay in their line.
+    /// Sends a batch. Returns the number of casts that have completed. The others have not run, and stay in their
+    /// queue.
     pub(super) async fn send_batch(&self, id: LineId, casts: &[Cast]) -> usize {
         let run = self.run_batch(id, casts);
         if !trace::is_enabled() {
@@ -118,7 +121,7 @@ impl Router {
     }
 }
 
-/// Returns whether a first try has changed nothing, and a later one may succeed.
+/// Returns whether a first attempt has changed nothing, and a later attempt may succeed.
 fn is_returned(outcome: &AttemptOutcome) -> bool {
     match outcome {
         // A primary that has gone back to an older version doesn't know `IN_BATCH`.

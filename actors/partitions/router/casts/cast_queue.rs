@@ -1,4 +1,4 @@
-//! The casts of this node to one worker, and the pace at which they end.
+//! This node's queue of casts to one worker, and the rate at which they complete.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -13,34 +13,34 @@ use super::Cast;
 use crate::partitions::worker_table::MAILBOX_LEN_MAX;
 use crate::watch;
 
-/// Limit of the bytes in one line, which holds as many casts as a mailbox.
+/// Maximum size of one queue in bytes. A queue holds as many casts as a mailbox.
 const LINE_BYTES_MAX: usize = 32 << 20;
-/// A cast behind this many leaves its trace, so that tracing causes no overload.
+/// A cast behind this many others loses its trace, so that tracing causes no overload.
 const TRACED_BEHIND_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct CastQueue {
-    /// A cast stays here until it has ended.
+    /// A cast stays here until it has completed.
     casts: VecDeque<Cast>,
     bytes: usize,
     accepted: u64,
-    /// The number of casts that have ended. Created for the first call that waits.
+    /// The number of casts that have completed. Created for the first call that waits.
     ended: Option<watch::Sender<u64>>,
     pace: CastPace,
     last_end: Option<LastEnd>,
-    /// For each method, the value of `accepted` when one of its calls last expired behind the line. It is behind until those
-    /// casts have ended.
+    /// For each method, the value of `accepted` when one of its calls last expired while waiting behind the queue. The
+    /// method counts as delayed until those casts have completed.
     behind_until: SortedMap<MessageId, u64>,
 }
 
-/// The last time that casts ended while others waited.
+/// The last time that casts completed while others were waiting.
 struct LastEnd {
     at: Instant,
     waiting: usize,
 }
 
 impl CastQueue {
-    /// Returns the number of casts that the line has accepted since it began.
+    /// Adds a cast. Returns the number of casts that the queue has accepted since it was created.
     #[inline]
     pub(super) fn push(&mut self, cast: Cast) -> u64 {
         self.bytes += cast.size();
@@ -54,7 +54,7 @@ impl CastQueue {
         self.accepted
     }
 
-    /// Removes casts that have ended, and returns their size.
+    /// Removes casts that have completed, and returns their size.
     pub(super) fn remove_first(&mut self, count: usize) -> usize {
         let count = count.min(self.casts.len());
         if count == 0 {
@@ -70,7 +70,7 @@ impl CastQueue {
         bytes
     }
 
-    /// The first `count` casts have ended together.
+    /// Updates the pace after the first `count` casts have completed together.
     fn measure(&mut self, count: usize) {
         let waiting = self.casts.len() - count;
         let end = (waiting > 0).then(|| LastEnd { at: Instant::now(), waiting });
@@ -82,7 +82,7 @@ impl CastQueue {
         };
         self.last_end = end;
 
-        // A slow cast ends its run, and those before it may have been quick.
+        // A slow cast terminates its run, and the casts before it may have been fast.
         let is_known_for_all = each < SLOW_FROM && self.pace.has_costs();
         let first = if is_known_for_all { 0 } else { count - 1 };
         for cast in self.casts.range(first..count) {
@@ -90,7 +90,8 @@ impl CastQueue {
         }
     }
 
-    /// Returns the number of ended casts, and the value that it has once the present ones have ended.
+    /// Returns a subscription to the number of completed casts, and the value that it will have once the current casts
+    /// have completed.
     pub(super) fn subscribe(&mut self) -> (watch::Receiver<u64>, u64) {
         let ended = self.accepted - self.casts.len() as u64;
         (self.ended.get_or_insert_with(|| watch::Sender::new(ended)).subscribe(), self.accepted)
@@ -119,14 +120,15 @@ impl CastQueue {
         self.behind_until.insert(method, self.accepted);
     }
 
-    /// Returns whether a call of this method has expired behind its casts, and the slow ones alone need more than this time.
+    /// Returns whether a call to this method has expired behind these casts, and the slow casts alone need more than
+    /// `time`.
     pub(super) fn outlasts(&self, method: MessageId, time: Duration) -> bool {
         let ended = self.accepted - self.casts.len() as u64;
         if self.behind_until.get(&method).is_none_or(|until| ended >= *until) || !self.pace.has_costs() {
             return false;
         }
 
-        // The first cast may be about to end.
+        // Skip the first cast, which may be about to complete.
         let mut work = Duration::ZERO;
         self.casts.iter().skip(1).any(|cast| {
             work += self.pace.cost(cast.message);

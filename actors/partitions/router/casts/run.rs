@@ -1,8 +1,8 @@
-//! Sends the casts for a plain worker in [runs](crate::calls::cast_run), one run at a time.
+//! Sends the casts for an unreplicated worker in [runs](crate::calls::cast_run), one run at a time.
 //!
-//! A run for this node goes straight into the mailbox, and its answer sends the next one: it needs no task and no timer. If
-//! another node is lost, nobody knows how much of a run it has handled. So other nodes receive runs only of casts that can be
-//! repeated, or whose kind accepts that loss.
+//! A run for this node goes straight into the mailbox, and its response triggers the next run, so it needs no task and
+//! no timer. If another node is lost, nobody knows how much of a run it has handled. So other nodes receive runs only
+//! if the casts can be retried, or their kind accepts that loss.
 
 use tumen_core::ids::Version;
 use tumen_core::partitions::request::CallError;
@@ -22,10 +22,10 @@ use crate::transport::Deadline;
 pub(super) const RUN_LEN_MAX: usize = 1024;
 /// Limit of the sizes of the casts that follow the first one of a run.
 const RUN_BYTES_MAX: usize = 256 << 10;
-/// Room for each cast of a new run, so that one of short casts is not copied as it grows.
+/// Bytes reserved for each cast of a new run, so that a run of short casts isn't copied as it grows.
 const PACKED_LEN_USUAL: usize = 32;
 
-/// The first casts of a line.
+/// The first casts of a queue.
 struct Run {
     first: Cast,
     /// The others.
@@ -33,7 +33,7 @@ struct Run {
     len: usize,
 }
 
-/// The failure of a line's first cast in a run.
+/// The failure of a queue's first cast in a run.
 pub(super) struct FailedTry {
     /// Version of the routing table that the run used.
     version: Version,
@@ -41,7 +41,7 @@ pub(super) struct FailedTry {
 }
 
 impl Router {
-    /// Continues a line that has nothing on its way.
+    /// Continues a queue that has nothing in flight.
     pub(super) fn continue_line(&self, id: LineId) {
         if !self.send_run_here(id) {
             self.spawn_line(id, None);
@@ -52,8 +52,8 @@ impl Router {
         task::spawn_on(&self.shared.casts.runtime, self.clone().run_line(id, failed));
     }
 
-    /// Returns false if the worker is not a plain one that serves on this node. Otherwise the line has ended, or the run's
-    /// answer continues it.
+    /// Sends a run to a local worker. Returns false unless the worker is unreplicated and serves on this node. After
+    /// true, either the queue was removed, or the run's response continues it.
     pub(super) fn send_run_here(&self, id: LineId) -> bool {
         // A traced cast has a span, which its task enters.
         if self.plain_kind_of(id).is_none() || trace::is_enabled() || self.shared.casts.is_stopped() {
@@ -92,8 +92,8 @@ impl Router {
         true
     }
 
-    /// Sends the next casts of a line to their primary, if several may travel together. Returns whether any has ended.
-    /// `len_max` follows the number of casts that the worker takes at once.
+    /// Sends the next casts of a queue to their primary, if several may travel together. Returns whether any has
+    /// completed. `len_max` adapts to the number of casts that the worker takes in one run.
     pub(super) async fn stream_run(&self, id: LineId, len_max: &mut usize) -> bool {
         let casts = &self.shared.casts;
         let Some(kind) = self.plain_kind_of(id) else { return false };
@@ -101,7 +101,7 @@ impl Router {
             return false;
         }
 
-        // After a loss a run is repeated or dropped as a whole.
+        // If the node is lost, a run is retried or dropped as a whole.
         let may_follow = |first: &Cast, next: &Cast| {
             first.size() <= RUN_BYTES_MAX
                 && first.is_idempotent == next.is_idempotent
@@ -141,7 +141,7 @@ impl Router {
         }
     }
 
-    /// Repeats the first cast of a line if that is safe and may help, and ends it.
+    /// Retries the first cast of a queue if that is safe and may help, and completes it.
     pub(super) async fn finish_first_cast(&self, id: LineId, FailedTry { version, failure }: FailedTry) {
         let Some(cast) = self.shared.casts.first(id) else { return };
         let deadline = Deadline::after(ANSWER_WITHIN);
@@ -158,7 +158,7 @@ impl Router {
         self.end_first_cast(id, sent);
     }
 
-    /// Packs the first casts of a line. Without one, the line ends.
+    /// Packs the first casts of a queue. If there are none, removes the queue.
     fn next_run(&self, id: LineId, len_max: usize, may_follow: impl Fn(&Cast, &Cast) -> bool) -> Option<Run> {
         let mut lines = self.shared.casts.lines.lock();
         let mut casts = lines.get(&id)?.casts().iter();
@@ -198,7 +198,7 @@ impl Router {
         report.last.err().map(|failure| FailedTry { version, failure })
     }
 
-    /// Returns whether the worker is a plain one on another node, whose kind doesn't stream its casts.
+    /// Returns whether the worker is an unreplicated one on another node, whose kind doesn't stream its casts.
     pub(super) fn lacks_streaming(&self, id: LineId) -> bool {
         let table = self.shared.routing_table.load();
         let is_remote = table.fence_of(id.partition).is_ok_and(|fence| self.open_slot(fence).is_none());
@@ -210,7 +210,8 @@ impl Router {
     }
 }
 
-/// An error concerns the whole run: it has not reached its worker, or its answer is lost.
+/// Decodes the response to a run. An error concerns the whole run: either it has not reached its worker, or its
+/// response was lost.
 fn read_report(outcome: AttemptOutcome, len: usize) -> Result<RunReport, CallError> {
     RunReport::decode(&outcome.into_reply()?, len).ok_or(CallError::Timeout { maybe_applied: true })
 }

@@ -32,7 +32,7 @@ impl State {
     /// Copies the table, and the workers that can be backed up.
     pub(crate) fn copy_for_cut(&self) -> StateAtCut {
         let table = self.table.copy();
-        // Through a table of its own, so that the primary's keys are not locked meanwhile.
+        // Read through a separate table, so that the primary's keys aren't locked during the copy.
         let keys =
             Table::of(self.table.committed()).read().keys_by_time().map(|(_, row)| row.clone()).collect();
 
@@ -52,7 +52,7 @@ impl State {
 }
 
 impl StateAtCut {
-    /// Answers the query by which a backup reads a worker.
+    /// Runs the query by which a backup reads a worker.
     pub(crate) fn query(&self, message: MessageId, body: Bytes) -> Reply {
         match self.machines.iter().find(|copied| copied.query == message).map(|copied| &copied.machine) {
             Some(Ok(machine)) => machine.query(message, body),

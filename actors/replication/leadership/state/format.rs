@@ -19,14 +19,14 @@ use tumen_core::table::Payload;
 use crate::calls::state_machine::{StateFormat, StoredState};
 use crate::table::TableError;
 
-/// Takes the place of the count in a snapshot by name.
+/// Replaces the count of kinds in a snapshot that identifies kinds by name.
 const BY_NAME: u16 = u16::MAX;
 
-/// Flag in the length of a worker's state. A description of the format follows it. No state is that long, so
-/// a node without `Feature::NamedFields` refuses it and doesn't misread it.
+/// A flag in the length of a worker's state, which means that a description of the format follows. No state is that
+/// long, so a node without `Feature::NamedFields` rejects the state instead of misreading it.
 const HAS_FORMAT: u64 = 1 << 63;
 
-/// The data of one kind as bytes. A program that lacks the kind keeps it in this form.
+/// The data of one kind as bytes. A program that doesn't have the kind keeps it in this form.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KindData {
     /// `None`: the state of a new worker.

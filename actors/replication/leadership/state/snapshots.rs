@@ -19,7 +19,7 @@ use crate::replication::state_parts::{StateImage, StateParts};
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum WithData {
     All,
-    /// None that they only keep for another version.
+    /// Omits the data that the workers only keep for another version.
     Known,
 }
 
@@ -63,20 +63,20 @@ impl State {
             if let Some(part) = self.table_parts[index]
                 && with_rows == WithRows::Resident
             {
-                // The entry is written even without bytes. A program that lacks the kind then knows of it.
+                // Write the entry even if it is empty, so that a program without the kind learns that the kind exists.
                 let bytes = Bytes::from(rows.encode_resident(part));
                 let data = (!bytes.is_empty()).then(|| KindData::of(StoredState { format: None, bytes }));
                 kinds.insert(kind.name.clone(), data.unwrap_or_default());
                 continue;
             }
 
-            // Until they have data, older versions can read a snapshot of a program with further kinds.
+            // Omit new kinds until they have data, so that older versions can still read the snapshot.
             if !self.has_data[index] && !numbering.workers().contains(&kind.name) {
                 continue;
             }
 
-            // A node without `Feature::KindNames` refuses a snapshot with changes, but leaving them out would lose their
-            // effect for all nodes.
+            // A node without `Feature::KindNames` rejects a snapshot with changes, but leaving them out would lose
+            // their effect for all nodes.
             if let Some((state, changes)) = machine.replay()
                 && with_data == WithData::All
             {
@@ -133,7 +133,7 @@ impl State {
         Ok(state)
     }
 
-    /// Reads the data of one kind, or keeps it if this program lacks the kind.
+    /// Reads the data of one kind, or keeps it if this program doesn't have the kind.
     fn restore_kind(&mut self, kind: &Kind, data: KindData) -> Result<(), String> {
         if kind.as_str() == RUNTIME_KIND {
             let (stored, _) = data.into_parts(KindId::Name(kind.clone()));
