@@ -1,5 +1,5 @@
-//! Pauses the application on this node while a restore is unfinished, and the work that acts by itself while an operator holds it. A check
-//! reads one flag.
+//! Pauses the application on this node while a restore is unfinished. Also pauses background work, such as effects and
+//! timers, while an operator has paused it. A check only reads one flag.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,12 +21,12 @@ pub struct RestorePause {
 struct PauseState {
     blocks_calls: AtomicBool,
     blocks_timers: AtomicBool,
-    /// The version that has held the effects, or zero.
+    /// The configuration version that has paused the effects, or zero.
     effects_hold: AtomicU64,
     number_floor: AtomicU64,
     holds_work: AtomicBool,
     are_projections_released: AtomicBool,
-    /// True if the node's cluster may have been founded in a pause.
+    /// True if the node's cluster may have been bootstrapped in a paused state, awaiting a restore.
     awaits_restore: AtomicBool,
     restore: watch::Sender<Option<Restore>>,
     /// What the last restore has not written.
@@ -36,19 +36,20 @@ struct PauseState {
 }
 
 impl RestorePause {
-    /// Pauses whenever the node lacks its cluster's configuration, which says whether the awaited restore has happened.
+    /// Makes the node pause whenever it doesn't have its cluster's configuration, which records whether the awaited
+    /// restore has happened.
     pub(crate) fn await_restore(&self) {
         self.shared.awaits_restore.store(true, Ordering::SeqCst);
         self.handle_configuration(&Configuration::default(), false);
     }
 
-    /// The node has another configuration. It is only a placeholder unless it `is_known`.
+    /// Applies a new configuration. Unless `is_known` is true, the configuration is only a placeholder.
     pub(crate) fn handle_configuration(&self, configuration: &Configuration, is_known: bool) {
         let hold = Note::EffectsHeld.of(configuration).map_or(0, |entry| entry.version.0);
         self.shared.effects_hold.store(hold, Ordering::SeqCst);
         let floor = Note::NumberFloor.of(configuration).map_or(0, |entry| entry.version.0);
         self.shared.number_floor.store(floor, Ordering::SeqCst);
-        // A node that has just started must not begin what the others hold.
+        // A node that has just started must not begin work that is paused on the other nodes.
         self.shared
             .holds_work
             .store(!is_known || Note::WorkHeld.of(configuration).is_some(), Ordering::SeqCst);
@@ -71,7 +72,7 @@ impl RestorePause {
         self.shared.blocks_calls.load(Ordering::SeqCst)
     }
 
-    /// Returns whether timers and reminders must wait. This holds until the restore has ended.
+    /// Returns whether timers and reminders must wait. They do until the restore has finished.
     #[inline]
     pub fn blocks_timers(&self) -> bool {
         self.shared.blocks_timers.load(Ordering::SeqCst)
@@ -107,7 +108,7 @@ impl RestorePause {
         self.shared.holds_work.load(Ordering::SeqCst)
     }
 
-    /// Waits until they may.
+    /// Waits until schedules, timers and tasks may begin.
     pub(crate) async fn wait_for_work(&self) {
         drop(self.shared.version.subscribe().wait_for(|_| !self.holds_work()).await);
     }

@@ -35,7 +35,7 @@ use crate::{task, upkeep};
 pub const ITEM_LEN_MAX: usize = 1 << 20;
 /// Number of streams that a node sends or reads.
 const STREAMS_MAX: usize = 16_384;
-/// Bytes in the buffers of a node at which it cuts streams.
+/// Once a node's buffers hold this many bytes, it aborts streams.
 const BYTES_MAX: usize = 256 << 20;
 /// Bytes that the windows of a node's streams share.
 const SHARED_BYTES: usize = 64 << 20;
@@ -44,9 +44,10 @@ const WINDOW_MAX: usize = 64 << 10;
 
 /// Interval of heartbeats. Silence is counted in ticks, so a node that was frozen doesn't blame its peers.
 const TICK: Duration = Duration::from_secs(1);
-/// Number of ticks without the other end, or without a lease, that cut a stream.
+/// A stream is aborted after this many ticks without a sign of its other end, or without a lease.
 const SILENT_TICKS_MAX: u32 = 5;
-/// The same while the other node has a session. Sessions have threads of their own, so that node is only busy.
+/// The same limit while the other node still has a session. Sessions have their own threads, so that node is merely
+/// busy.
 const BUSY_TICKS_MAX: u32 = 30;
 
 /// The reply to the call that opened a stream.
@@ -62,13 +63,13 @@ pub struct Ticket {
 pub enum End {
     /// The sender has finished.
     Complete,
-    /// The sender has ended the stream with an error of its own.
+    /// The sender has terminated the stream with its own error.
     Failed(CallError),
     /// Items may be missing, for this reason.
     Cut(String),
 }
 
-/// Why the runtime cuts a stream.
+/// Why the runtime aborts a stream.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 enum Cut {
     #[error("its actor has moved, restarted or stopped")]
@@ -95,16 +96,16 @@ enum Cut {
     TooMany,
 }
 
-/// The figures of a node's streams.
+/// The metrics of a node's streams.
 #[derive(Clone, Copy, Debug)]
 pub struct Counts {
     /// Streams that the node sends or reads.
     pub open: u64,
     /// Size of their buffers.
     pub bytes: u64,
-    /// Streams that it has cut since its start.
+    /// Streams that the node has aborted since its start.
     pub cut: u64,
-    /// Streams for which it had no room.
+    /// Streams that the node has rejected for lack of capacity.
     pub refused: u64,
 }
 
@@ -112,7 +113,7 @@ pub struct Counts {
 pub struct Streams {
     transport: Transport,
     lease_guard: LeaseGuard,
-    /// The ends of a stream may be used and dropped on any thread.
+    /// A stream's sender and reader may be used and dropped on any thread.
     runtime: Handle,
     state: Mutex<State>,
     /// The number of pipes, for use without the lock.
@@ -149,7 +150,7 @@ impl Streams {
         streams
     }
 
-    /// Cuts the streams that this node reads, and all later ones. Those that it sends end with their actors.
+    /// Aborts the streams that this node reads, and all later ones. The streams that it sends stop with their actors.
     pub fn stop_reading(&self) {
         self.state.lock().is_stopping = true;
         for pipe in self.pipes().iter().filter(|pipe| pipe.is_read_here()) {
@@ -157,14 +158,14 @@ impl Streams {
         }
     }
 
-    /// Returns whether the node has room for another stream. If not, that counts as a refusal.
+    /// Returns whether the node has capacity for another stream. If not, a rejection is counted.
     pub fn admits(&self) -> bool {
         let has_room = self.open.load(Ordering::Relaxed) < STREAMS_MAX;
         self.refused.fetch_add(u64::from(!has_room), Ordering::Relaxed);
         has_room
     }
 
-    /// Returns the figures for metrics.
+    /// Returns the counts for the metrics.
     pub fn counts(&self) -> Counts {
         Counts {
             open: self.open.load(Ordering::Relaxed) as u64,
@@ -211,8 +212,9 @@ impl Streams {
         (free / self.open.load(Ordering::Relaxed).max(1)).clamp(WINDOW_MIN, WINDOW_MAX)
     }
 
-    /// Large items and senders that can't wait exceed their windows. If all streams waited for room then, stalled readers
-    /// would block the others. So those are cut, until a quarter is free.
+    /// Enforces the node's limit. Large items, and senders that can't wait, exceed their windows. If all streams then
+    /// waited for capacity, stalled readers would block the others. So the stalled streams are aborted until a quarter
+    /// of the limit is free.
     fn keep_limit(&self) {
         if self.bytes.load(Ordering::Relaxed) <= BYTES_MAX {
             return;

@@ -213,8 +213,8 @@ impl Runtime {
     /// Changes the cluster's lease, and waits until every serving member has it. `None` lets the cluster choose.
     ///
     /// # Errors
-    /// The length is out of range, a member lacks [`Feature::LeaseSetting`], another change is under way, or no leader
-    /// answered.
+    /// The length is out of range, a member has no [`Feature::LeaseSetting`], another change is running, or no leader
+    /// responded.
     pub async fn set_lease(
         &self,
         length: Option<Duration>,

@@ -6,15 +6,16 @@
 //!               ▲ acks                            └──▶ replies that waited for it
 //! ```
 //!
-//! One lock protects all of it, and no task awaits anything while it holds that lock. The effects are collected in
-//! [`ReplicaActions`] and carried out afterwards. The state's lock comes after that one, and the table's last. A state
-//! snapshot holds the state's lock for long, so only an opening epoch and a starting worker wait for that.
+//! One lock protects all of it, and no task awaits anything while holding that lock. Actions are collected in
+//! [`ReplicaActions`] and performed after the lock is released. The lock order is replica, state, table. Taking a state
+//! snapshot holds the state's lock for a long time, so only an opening epoch and a starting worker ever wait for that
+//! lock.
 //!
 //! | Part | Owns |
 //! |---|---|
 //! | [`Role`] | the log |
 //! | [`PrimaryState`] | requests, sessions and rows at the end of the log, and the replies that wait for other replicas |
-//! | [`Standing`] | what primaries have said: whether this replica counts and has caught up |
+//! | [`Standing`] | what primaries have reported: whether this replica is counted and has caught up |
 //! | [`AppliedState`] | the state at the commit index |
 //! | [`DiskState`] | the progress of disk writes, and the acknowledgements that wait for them |
 
@@ -81,11 +82,11 @@ use crate::calls::state_machine::StateMachine;
 use crate::restore_pause::RestorePause;
 use crate::watch;
 
-/// Effects to carry out after the lock is released.
+/// Actions to perform after the lock is released.
 #[derive(Default)]
 pub(crate) struct ReplicaActions {
     pub(crate) requests: Vec<(NodeName, Request<Bytes>)>,
-    /// Requests that wait for the end of the timers' round, and need no acknowledgement.
+    /// Requests that are sent at the end of the timers' round, and need no acknowledgement.
     pub(crate) heartbeats: Vec<(NodeName, Request<Bytes>)>,
     pub(crate) state_snapshots: Vec<(NodeName, StateSnapshotHeader)>,
     pub(crate) in_sync_updates: Vec<RequestedUpdate>,
@@ -97,11 +98,11 @@ pub(crate) struct ReplicaActions {
     pub(crate) are_replies_written: bool,
     /// Waiters whose entries are committed.
     pub(crate) committed_waiters: Vec<oneshot::Sender<()>>,
-    /// `Some`: the replica has changes for the disk. `true`: an answer waits for them.
+    /// `Some` if the replica has changes for the disk. The flag is true if a response is waiting for them.
     pub(crate) disk_write: Option<bool>,
     /// The state has to be written to disk.
     pub(crate) needs_state_write: bool,
-    /// Answers whose changes are on disk now.
+    /// Responses whose changes are now on disk.
     pub(crate) written_replies: Vec<SlottedReply>,
     /// Set if a message came from another primary than the last one.
     pub(crate) new_primary: Option<SeenPrimary>,
@@ -109,8 +110,8 @@ pub(crate) struct ReplicaActions {
     pub(crate) prepare_duration: Option<InMode<Duration>>,
     /// Phase counts from before a change of the mode.
     pub(crate) past_phases: Option<InMode<Phases>>,
-    /// An accepted loss gave up entries that this replica has. It starts empty, and the epoch of this fence is
-    /// released.
+    /// Set if this replica has entries whose loss an operator has accepted. The replica starts empty, and the epoch of
+    /// this fence is released.
     pub(crate) discarded: Option<Fence>,
 }
 
@@ -121,14 +122,14 @@ pub(crate) struct InMode<T> {
     pub(crate) value: T,
 }
 
-/// The sender of a request that a replica has received, even if it refused the request.
+/// The sender of a request that a replica has received, even if the replica rejected the request.
 #[derive(Clone, Debug)]
 pub(crate) struct SeenPrimary {
     pub(crate) fence: Fence,
     pub(crate) boot: NodeBoot,
 }
 
-/// An answer from the committed state at this position.
+/// The result of a query on the committed state at this position.
 pub(crate) struct Queried {
     pub(crate) reply: Reply,
     pub(crate) position: LogPosition,
@@ -266,7 +267,7 @@ impl LocalReplica {
         }
     }
 
-    /// Runs `act` under the lock and collects all its effects.
+    /// Runs `act` under the lock, and collects all resulting actions.
     fn with<T>(
         &self,
         out: &mut ReplicaActions,
@@ -275,7 +276,7 @@ impl LocalReplica {
         let mut inner = self.lock();
         let mut effects = Vec::new();
         let result = act(&mut inner, &mut effects, out);
-        // The effects come first, because they can open the partition or end the role.
+        // Apply the actions first, because they can open the partition or change the role.
         inner.apply_effects(self.partition, effects, out);
         inner.finish_event(self.partition, out);
         // This also covers the appends, batches and disk writes since the last event, which take the lock themselves.
@@ -325,7 +326,7 @@ impl LocalReplica {
         }
     }
 
-    /// Returns whether this is a primary without room for another idempotency key.
+    /// Returns whether this is a primary without capacity for another idempotency key.
     pub(crate) fn are_keys_full(&self) -> bool {
         matches!(&self.read().role, Role::Primary(primary) if primary.are_keys_full())
     }
@@ -381,7 +382,7 @@ impl LocalReplica {
         out: &mut ReplicaActions,
     ) -> DeferredReply<Bytes> {
         self.with(out, |inner, effects, out| {
-            // The entries stay in memory for long. As slices they would keep the whole frame there.
+            // Copy the entries, which stay in memory for long. As slices, they would keep the whole frame in memory.
             if let Request::Append { entries, .. } = &mut request {
                 for entry in entries {
                     if let Body::Data(data) = &mut entry.body {
@@ -401,7 +402,8 @@ impl LocalReplica {
                 out.state_snapshots.push((from.node.clone(), *header));
             }
 
-            // The caller holds the answer back only after this event, so `request_writes` cannot see that one waits.
+            // The caller withholds the response only after this event, so `request_writes` can't see that a response is
+            // waiting.
             if answer.after.is_some() {
                 out.disk_write = Some(true);
             }
@@ -422,8 +424,8 @@ impl LocalReplica {
         });
     }
 
-    /// Installs a state snapshot that was received completely. Returns the answer for its sender, unless this node had
-    /// asked for it.
+    /// Installs a state snapshot that was received completely. Returns the response for its sender, unless this node
+    /// had requested the snapshot.
     pub(crate) fn handle_state_snapshot(
         &self,
         now: Moment,
@@ -481,12 +483,12 @@ impl LocalReplica {
         })
     }
 
-    /// These nodes stop or leave on purpose, or have done so.
+    /// Records the nodes that are stopping or leaving on purpose, or have done so.
     pub(crate) fn handle_leaving(&self, now: Moment, leaving: &[NodeName], out: &mut ReplicaActions) {
         self.tell_primary(out, |logic| logic.handle_leaving(now, leaving.to_vec()));
     }
 
-    /// A snapshot says how many replicas the operator wants.
+    /// Applies the number of replicas that the operator wants, according to a snapshot.
     pub(crate) fn handle_replication(&self, now: Moment, snapshot: &Snapshot, out: &mut ReplicaActions) {
         let group = if snapshot.has_tables() { snapshot.group(self.partition.group) } else { None };
         self.tell_primary(out, |logic| {
@@ -541,12 +543,12 @@ impl LocalReplica {
                 effects.extend(primary.take_commit_updates(now));
             }
 
-            // The end of a lag is no event, so only the timers notice it.
+            // No event marks the end of a disk lag, so only the timers can notice it. Don't become quiet during one.
             self.is_quiet.store(!disk_lags && inner.is_quiet(), Ordering::Relaxed);
         });
     }
 
-    /// A snapshot names this boot as primary.
+    /// Makes this boot the primary, as a snapshot specifies.
     pub(crate) fn become_primary(
         &self,
         now: Moment,
@@ -577,7 +579,8 @@ impl LocalReplica {
         });
     }
 
-    /// Ends the epoch on this node, even if replies still wait. The replica continues as a secondary one.
+    /// Steps down as the primary of this epoch, even if replies are still waiting. The replica continues as a
+    /// secondary.
     pub(crate) fn step_down(&self, fence: &Fence, out: &mut ReplicaActions) {
         self.with(out, |inner, _, _| {
             if matches!(&inner.role, Role::Primary(primary) if primary.logic.fence() == fence) {
@@ -586,7 +589,7 @@ impl LocalReplica {
         });
     }
 
-    /// Answers a message that only reads from the committed state, and says when that was certainly the newest.
+    /// Runs a query on the committed state. Also returns when that state was certainly the newest.
     pub(crate) fn query(
         &self,
         now: Moment,
@@ -596,7 +599,7 @@ impl LocalReplica {
     ) -> Queried {
         let inner = self.read();
         let freshness = inner.role.freshness(now);
-        // While a comparison holds the state, it may lag behind.
+        // While a comparison has frozen the state, it may lag behind.
         let freshness = match (inner.applied.held_since(), freshness) {
             (Some(since), Freshness::Primary) => Freshness::ConfirmedAt(since),
             (Some(since), Freshness::ConfirmedAt(at)) => Freshness::ConfirmedAt(at.min(since)),
@@ -636,7 +639,7 @@ impl LocalReplica {
         Queried { reply: state.query(message, body), position: state.applied(), freshness }
     }
 
-    /// Adds this replica to the node's figures.
+    /// Adds this replica to the node's statistics.
     pub(crate) fn add_to_stats(&self, stats: &mut [ReplicationStats; MODES.len()]) {
         let inner = self.read();
         let stats = &mut stats[inner.config.mode as usize];
@@ -677,7 +680,7 @@ impl LocalReplica {
             .is_some_and(|primary| primary.logic.fence() == fence && primary.logic.must_send_snapshot_to(to))
     }
 
-    /// Sets the floor of the write quorum, also for later epochs.
+    /// Sets the minimum write quorum, also for later epochs.
     pub(crate) fn set_floor(&self, floor: u32) {
         let mut inner = self.lock();
         inner.config.floor = floor;
@@ -687,7 +690,7 @@ impl LocalReplica {
     }
 }
 
-/// What a snapshot says of a partition whose primary this boot is.
+/// A snapshot's settings for a partition whose primary is this boot.
 pub(crate) struct Appointment {
     pub(crate) fence: Fence,
     pub(crate) mode: Mode,
@@ -708,7 +711,7 @@ impl Inner {
             && self.applied.position().sequence >= self.role.replica_log().commit_position().sequence
     }
 
-    /// Ends the role of primary.
+    /// Gives up the role of primary.
     fn step_down(&mut self) {
         match std::mem::replace(&mut self.role, Role::Changing) {
             Role::Primary(primary) => {
@@ -821,7 +824,7 @@ impl Inner {
         }
     }
 
-    /// Runs after every event: applies the log, releases replies, and cuts the log.
+    /// Runs after every event: applies the log, releases replies, and trims the log.
     fn finish_event(&mut self, partition: PartitionId, out: &mut ReplicaActions) {
         self.apply_committed();
         if let Some(disk_state) = &mut self.disk_state {
@@ -836,7 +839,7 @@ impl Inner {
                 }
                 Role::Primary(_) => {
                     let effects = self.save_snapshot();
-                    // A replica may need a state snapshot after this cut.
+                    // After the log is trimmed, another replica may need a state snapshot.
                     self.apply_effects(partition, effects, out);
                 }
                 Role::Changing => {}
@@ -858,7 +861,7 @@ fn is_heartbeat(primary: &Primary<Bytes>, to: &NodeName, request: &Request<Bytes
         && primary.progress().any(|(node, acked)| node == to && acked == prev.sequence)
 }
 
-/// Says whether a replica with a disk acknowledges entries before or after the disk has them.
+/// Returns whether a replica with a disk acknowledges entries before or after the disk has them.
 pub(crate) const fn acks_of(mode: Mode) -> AckPolicy {
     match mode {
         Mode::Strong => AckPolicy::AfterDisk,

@@ -32,7 +32,8 @@ pub(crate) struct ReplicaTable {
     kinds: ReplicatedKindsByGroup,
     has_disk: bool,
     replicas: RwLock<foldhash::HashMap<PartitionId, Arc<LocalReplica>>>,
-    /// The same, sorted. Periodic checks ask for it some 30 times a second. It changes only under a lock of `replicas`.
+    /// A sorted cache of the replicas, because periodic checks need the list about 30 times a second. It changes only
+    /// under a lock of `replicas`.
     sorted: Mutex<Option<Arc<[Arc<LocalReplica>]>>>,
     /// Replication mode of each group in the newest snapshot.
     modes: RwLock<SortedMap<GroupId, Mode>>,
@@ -40,7 +41,8 @@ pub(crate) struct ReplicaTable {
     cluster: Mutex<Option<ClusterId>>,
     /// Generation of the cluster to which this node belongs; see [`Self::is_of_this_side`].
     generation: AtomicU64,
-    /// True once a snapshot has confirmed the cluster. Until then, replicas that were read from disk answer nothing.
+    /// True once a snapshot has confirmed the cluster. Until then, replicas that were loaded from disk respond to
+    /// nothing.
     is_confirmed: AtomicBool,
 }
 
@@ -131,8 +133,8 @@ impl ReplicaTable {
         }
     }
 
-    /// Says whether a replica acknowledges entries before or after its disk has them. While the mode is unknown, it
-    /// acknowledges after, which is always safe.
+    /// Returns whether a replica acknowledges entries before or after its disk has them. While the mode is unknown, it
+    /// acknowledges afterwards, which is always safe.
     fn acks_of(&self, group: GroupId) -> AckPolicy {
         if !self.has_disk {
             return AckPolicy::WithoutDisk;
@@ -158,12 +160,12 @@ impl ReplicaTable {
         self.is_confirmed.load(Ordering::Acquire)
     }
 
-    /// From now on replicas that were read from disk answer requests.
+    /// Lets the replicas that were loaded from disk respond to requests.
     pub(super) fn confirm(&self) {
         self.is_confirmed.store(true, Ordering::Release);
     }
 
-    /// A snapshot names this node's generation.
+    /// Sets this node's generation from a snapshot.
     pub(super) fn handle_generation(&self, generation: Generation) {
         self.generation.store(generation.0, Ordering::SeqCst);
     }

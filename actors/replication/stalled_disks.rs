@@ -105,7 +105,7 @@ impl StalledDisks {
     }
 
     fn handle_applied(&self, snapshot: &Arc<Snapshot>) {
-        // A snapshot that was applied meanwhile must have the last word.
+        // If a newer snapshot was applied in the meantime, apply it again, so that it has the last word.
         let mut stalled = self.state.lock();
         stalled.has_changed |= !stalled.snapshot.as_ref().is_some_and(|newest| Arc::ptr_eq(newest, snapshot));
     }
@@ -125,9 +125,9 @@ impl StalledDisks {
     }
 }
 
-/// Nodes that should have a replica by this snapshot, and nodes that are gone, so that writes continue without them.
-/// The second list has all lost and silent nodes, also those whose replica doesn't count. Otherwise the primary would add a
-/// dropped replica again, because the last message from it says that it is complete.
+/// Returns the nodes that should have a replica according to this snapshot, and the nodes that are gone, so that writes
+/// continue without them. The second list has all lost and silent nodes, even those whose replica isn't counted.
+/// Otherwise the primary would add a dropped replica again, because that replica's last message showed it as complete.
 fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> Placement {
     let wanted = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name().clone()).collect();
     let lost = snapshot.members.iter().filter(|member| snapshot.has_failed(member));
@@ -138,8 +138,9 @@ fn wanted_and_gone(snapshot: &Snapshot, assignment: &Assignment) -> Placement {
     Placement { wanted, gone: gone.collect() }
 }
 
-/// The nodes that have stopped before the others were enough for a write quorum. The primary retires their replicas, as far
-/// as the floor allows, although a further one is on its way (M6). No failure is a reason for that.
+/// Returns the nodes that have stopped on purpose before the other replicas were enough for a write quorum. The primary
+/// retires their replicas, as far as the minimum write quorum allows, although another replica is still being
+/// transferred (M6). It never does that for a node that has failed.
 fn exited_too_early(snapshot: &Snapshot, assignment: &Assignment) -> Vec<NodeName> {
     let counted = assignment.members.iter().filter_map(|replica| snapshot.member(replica.node.as_str()));
     let (away, others): (Vec<&Member>, Vec<&Member>) = counted.partition(|it| it.status == Status::Away);

@@ -10,7 +10,7 @@ use crate::table::Rows;
 #[derive(Clone)]
 pub(crate) struct StateImage {
     pub(crate) bytes: Bytes,
-    /// The rows of its table that the bytes lack, because they came from files or from a stream.
+    /// The table's rows that are not in the bytes, because they came from files or from a stream.
     pub(crate) rows: Option<Rows>,
 }
 

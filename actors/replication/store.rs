@@ -7,11 +7,11 @@
 //!  partition 3 ─ log is long ─▶ rows to files, the rest to copies.redb ─▶ the next write names it, and the log is cut
 //! ```
 //!
-//! [`records`] has the format, [`journal`] the files, and [`trimming`] frees them. [`states`] writes state
-//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`Disk::take_batch`] takes the place
-//! of the fsync. [`loading`] reads both formats when the node starts.
-//! [`writer`] runs the writes, and [`storage`] answers the rest of the node.
-//! After damage loading uses [`setting_aside`], [`rebuilding`] and [`remnants`].
+//! [`records`] has the format, [`journal`] has the files, and [`trimming`] frees them. [`states`] writes state
+//! snapshots, and [`tables`] decides about checkpoints and merges. Before the switch of formats, [`Disk::take_batch`]
+//! replaces the fsync. [`loading`] reads both formats when the node starts. [`writer`] runs the writes, and [`storage`]
+//! is the interface for the rest of the node. After damage, loading uses [`setting_aside`], [`rebuilding`] and
+//! [`remnants`].
 
 pub(crate) mod lag;
 pub(super) mod loading;
@@ -60,7 +60,7 @@ use crate::table::TableFiles;
 type Journal = journal::Journal<LocalReplica>;
 pub(crate) type SyncedWrites = journal::segments::SyncedWrites<LocalReplica>;
 
-/// Maximum delay of changes for which no answer waits, so that they share a batch.
+/// Maximum delay for changes that no response is waiting for, so that they share a batch.
 const LINGER: Duration = Duration::from_millis(50);
 
 /// Writes to this node's store for replicas.
@@ -112,7 +112,7 @@ pub(crate) struct Queue {
     snapshot: Option<Arc<Snapshot>>,
     /// Whether older versions may open the store, if the store doesn't have that yet.
     older_versions: Option<OlderVersions>,
-    /// True if an answer waits for one of these changes.
+    /// True if a response is waiting for one of these changes.
     is_urgent: bool,
 }
 
@@ -175,7 +175,7 @@ impl Disk {
         act(&mut self.queue.lock())
     }
 
-    /// Queues a replica with changes. `is_urgent`: an answer waits for them.
+    /// Queues a replica with changes. `is_urgent` means that a response is waiting for them.
     pub(crate) fn queue_write(&self, replica: &Arc<LocalReplica>, is_urgent: bool) {
         let becomes_urgent = self.with_queue(|queue| {
             queue.dirty.push_back(Arc::clone(replica));
@@ -190,7 +190,7 @@ impl Disk {
 
     /// Queues the deletion of a replica. Later writes for the partition belong to a new one.
     pub(super) fn queue_deletion(&self, partition: PartitionId) {
-        // The replica may be one that could not be set aside.
+        // Delete nothing after a disk failure, because this may be a replica that could not be quarantined.
         if self.failed().is_some() {
             return;
         }
@@ -233,7 +233,8 @@ impl Disk {
             let deleted = std::mem::take(&mut queue.deleted);
             std::mem::replace(queue, Queue { deleted, ..Queue::default() })
         });
-        // The rest of `queue` lives until the fsync has ended, because the batch counts as lag only while `since` does.
+        // The rest of `queue` must live until the fsync has finished, because the batch counts as lag only while
+        // `since` exists.
         let dirty = Vec::from(std::mem::take(&mut queue.dirty));
         let writes = self.journal.run(|journal| journal.save(dirty)).await?;
 
@@ -242,7 +243,7 @@ impl Disk {
         }
         self.checkpoint_wake.notify_one();
 
-        // The replicas of a former cluster are deleted by now, and those of this one have not answered yet.
+        // A previous cluster's replicas are deleted by now, and this cluster's replicas have not responded yet.
         let mut batch = queue.put_cluster(Batch::new());
         if queue.cluster.is_some() {
             batch = records::put_cluster_since(self.journal.synced(), batch);

@@ -10,9 +10,10 @@
 //!                 ◀──────────── the replica's answer ──┘
 //! ```
 //!
-//! [`Transfers`] decides when a state may be sent. A new primary that fetches the newest log doesn't
-//! queue, because its partition isn't served until it has the log. All states and missing entries leave in bursts that
-//! [`Peers`] fits to the link. [`sending`] and [`receiving`] carry a state, and [`kept`] lets a copy resume.
+//! [`Transfers`] decides when a state may be sent. A new primary that fetches the newest log doesn't queue, because its
+//! partition isn't served until it has the log. All states and missing entries are sent in bursts, which [`Peers`]
+//! sizes to fit the link. [`sending`] and [`receiving`] carry a state, and [`kept`] lets an interrupted transfer
+//! resume.
 
 pub(crate) mod compress;
 pub(super) mod frame_receiver;
@@ -58,7 +59,7 @@ struct TransferHeader {
 
 /// Maximum wait for the receiver's permission.
 const ADMIT_WITHIN: Duration = Duration::from_secs(2);
-/// Pause before the next try if the receiver has no room.
+/// Delay before the next attempt if the receiver has no capacity.
 const RETRY_WAIT: Duration = Duration::from_millis(50);
 
 /// Reason why a state did not arrive.
@@ -124,7 +125,7 @@ impl StateSender {
         }
     }
 
-    /// Queues a state snapshot and handles the receiver's answer.
+    /// Queues a state snapshot, and handles the receiver's response.
     pub(super) fn send_state_snapshot(
         self: &Arc<Self>,
         driver: &impl Perform,
@@ -183,7 +184,7 @@ impl StateSender {
         });
     }
 
-    /// Asks the receiver whether it has room for a state now.
+    /// Checks with the receiver whether it has capacity for a state now.
     async fn request_admission(
         &self,
         to: &NodeName,
@@ -203,7 +204,7 @@ struct OutgoingTransfer<P: Perform> {
     driver: P,
     handover: Handover,
     header: StateSnapshotHeader,
-    /// True while it occupies one of the places for running transfers.
+    /// True while this occupies one of the slots for running transfers.
     holds_place: bool,
 }
 
@@ -233,7 +234,7 @@ impl<P: Perform> OutgoingTransfer<P> {
         match sent {
             Ok(Some(reply)) => {
                 tracing::debug!(%partition, %to, "state snapshot sent");
-                // The place must be free before the answer may request the next transfer.
+                // Free the slot first, because the response may request the next transfer.
                 self.free_place(false);
                 self.driver.drive(&replica, |out| replica.handle_reply(this.local.now(), reply, out));
             }
@@ -253,7 +254,7 @@ impl<P: Perform> OutgoingTransfer<P> {
         }
     }
 
-    /// Frees the place for other transfers, and queues this one again after [`RETRY_WAIT`].
+    /// Frees the slot for other transfers, and queues this one again after [`RETRY_WAIT`].
     async fn retry_later(mut self) {
         self.free_place(true);
         tokio::time::sleep(RETRY_WAIT).await;

@@ -34,7 +34,8 @@ pub struct Sender {
 pub struct Reader(Result<Arc<Pipe>, Cut>);
 
 impl Opening {
-    /// Opens a stream that ends with the instance of these tasks. `None`: the node has no room.
+    /// Opens a stream that is aborted when the instance that owns these tasks stops. Returns `None` if the node has no
+    /// capacity.
     pub fn begin(streams: &Arc<Streams>, owner: &Tasks) -> Option<(Self, Sender)> {
         let pipe = streams.add(Peer::Opening(tokio::task::try_id()))?;
         owner.link_stream(Arc::<Pipe>::clone(&pipe));
@@ -43,7 +44,7 @@ impl Opening {
         Some((Self { pipe, has_ticket: false }, sender))
     }
 
-    /// The handler has succeeded. Returns its reply.
+    /// Returns the reply for the opening handler, once it has succeeded.
     pub fn into_ticket(mut self) -> Ticket {
         self.has_ticket = true;
         self.pipe.handle_opened(caller::current());
@@ -65,7 +66,7 @@ impl Sender {
         format!("{STREAM_TASK}{}", self.pipe.id)
     }
 
-    /// Waits for room and for the lease, and appends an item. Returns false if the stream has ended.
+    /// Waits for capacity and for the lease, and appends an item. Returns false if the stream is closed.
     pub async fn send(&self, item: &[u8]) -> bool {
         coop::consume_budget().await;
         loop {
@@ -79,7 +80,7 @@ impl Sender {
                 return is_open;
             }
 
-            // A child can't cut its streams while one of its handlers waits here.
+            // A child can't abort its streams while one of its handlers is waiting here.
             tokio::select! {
                 biased;
                 () = changed => {}
@@ -88,13 +89,13 @@ impl Sender {
         }
     }
 
-    /// As [`Self::send`], but cuts the stream where that would wait too long.
+    /// Like [`Self::send`], but aborts the stream where `send` would wait too long.
     pub fn send_now(&self, item: &[u8]) -> bool {
         self.require_lease();
         self.pipe.push(item, false) == Poll::Ready(true)
     }
 
-    /// Ends the stream. Returns false if it had ended.
+    /// Closes the stream. Returns false if it was already closed.
     pub fn end(&self, end: End) -> bool {
         self.require_lease();
         self.pipe.end(end)
@@ -125,7 +126,7 @@ impl Sender {
         }
     }
 
-    /// Cuts the stream of an owner that stops or is replaced. Returns whether the node has its lease.
+    /// Aborts the stream if its owner is stopping or was replaced. Returns whether the node has its lease.
     fn check_owner(&self) -> bool {
         let lease_guard = &self.pipe.streams.lease_guard;
         let lease_end = lease_guard.lease_end();
@@ -150,7 +151,8 @@ impl Drop for Sender {
 }
 
 impl Reader {
-    /// Claims the stream of a ticket. Its handler has run, so any failure is a cut and no refusal.
+    /// Claims a ticket's stream. The handler has already run, so any failure is reported as an aborted stream, and not
+    /// as a rejection.
     pub fn claim(streams: &Arc<Streams>, ticket: Ticket) -> Self {
         let pipe = if ticket.node == *streams.transport.local() {
             streams.find(ticket.pipe).filter(|pipe| pipe.claim(Peer::LocalReader)).ok_or(Cut::Unknown)

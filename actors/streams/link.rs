@@ -1,5 +1,5 @@
-//! Carries the frames of all streams from one node to another, with one request under way. So any number of streams leaves
-//! the data lane to calls. Each frame may arrive twice.
+//! Carries the frames of all streams from one node to another, with only one request in flight. So any number of
+//! streams leaves the data lane free for calls. Each frame may arrive twice.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ const BATCH_LEN: usize = 256 << 10;
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 const DELIVER_WITHIN: Duration = TICK.saturating_mul(BUSY_TICKS_MAX);
 
-/// A request. Its answer has a `bool` for each frame: whether the node knows the stream.
+/// A request. Its response has a `bool` for each frame: whether the node knows the stream.
 #[derive(Serialize, Deserialize)]
 struct Batch {
     /// A later boot uses the same numbers for other pipes.
@@ -123,7 +123,7 @@ async fn run(streams: Arc<Streams>, to: NodeBoot) {
     }
 }
 
-/// `None`: no pipe waits, and the link has ended.
+/// Returns `None` if no pipe is waiting, in which case the link is closed.
 fn take_reading(streams: &Streams, to: &NodeBoot) -> Option<VecDeque<Arc<Pipe>>> {
     let mut state = streams.state.lock();
     let queue = state.links.get_mut(to)?;
@@ -152,7 +152,7 @@ fn gather(streams: &Streams, to: &NodeBoot, mut reading: VecDeque<Arc<Pipe>>) ->
     (pipes, codec::encode(&Batch { to: to.clone(), frames }))
 }
 
-/// Repeats a request until it is answered, so that streams outlast a change of sessions.
+/// Retries a request until it gets a response, so that streams survive a change of sessions.
 async fn deliver(streams: &Streams, to: &NodeBoot, request: &[u8]) -> Vec<bool> {
     loop {
         let write = |buffer: &mut BytesMut| buffer.extend_from_slice(request);

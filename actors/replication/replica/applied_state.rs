@@ -14,9 +14,10 @@ use super::pending_batch::PendingBatch;
 use crate::replication::leadership::state::{State, StateError};
 use crate::table::Table;
 
-/// A state, with copies of what is read without waiting for its lock.
+/// A replica's state, with copies of the values that must be readable without its lock.
 pub(super) struct AppliedState {
-    /// Shared with the task that serialises it. The log continues meanwhile, and the state catches up afterwards.
+    /// Shared with the task that serialises the state. The log continues during that time, and the state catches up
+    /// afterwards.
     state: Arc<Mutex<State>>,
     position: LogPosition,
     table: Table,
@@ -35,7 +36,7 @@ struct Hold {
     last_sequence: u64,
     /// Time since which the state may lag behind.
     since: Moment,
-    /// Time at which the hold ends by itself.
+    /// When the pause expires automatically.
     expires_at: Moment,
 }
 
@@ -88,7 +89,7 @@ impl AppliedState {
         self.has_replay
     }
 
-    /// The state was read from disk. `error` is the reason why it is unusable, if it is.
+    /// Called after the state was loaded from disk. `error` is the reason why it is unusable, if it is.
     pub(super) fn handle_loaded(&mut self, error: Option<StateError>) {
         self.error = error.or(self.error.take());
         self.begin();
@@ -97,7 +98,7 @@ impl AppliedState {
     /// Continues with the state of another replica.
     pub(super) fn replace(&mut self, state: State, error: Option<StateError>) {
         self.position = state.applied();
-        // With a new lock, nothing waits for a task that still serialises the former state.
+        // Use a new lock, so that nothing waits for a task that is still serialising the previous state.
         self.state = Arc::new(Mutex::new(state));
         self.error = error;
         self.begin();
@@ -109,7 +110,7 @@ impl AppliedState {
         self.begin();
     }
 
-    /// The state was replaced: informs its machines of their position.
+    /// Tells the state machines their position after the state was replaced.
     fn begin(&mut self) {
         let mut state = self.state.lock();
         self.is_partial = state.take_partial();
@@ -120,12 +121,12 @@ impl AppliedState {
         }
     }
 
-    /// The disk has the state.
+    /// Records that the state is on disk.
     pub(super) const fn handle_saved(&mut self) {
         self.is_partial = false;
     }
 
-    /// The state could not be serialised.
+    /// Records that the state could not be serialised.
     pub(super) fn handle_unwritable(&mut self, why: &StateError) {
         // An earlier error, such as a change that panicked, is the cause and stays in the reports.
         self.error.get_or_insert_with(|| why.clone());
@@ -177,7 +178,8 @@ impl AppliedState {
             Some(Hold { last_sequence: self.position.sequence, since: now, expires_at: now + within });
     }
 
-    /// Lets a held state continue up to `sequence`. `false`: the hold has ended, or the state is past that entry.
+    /// Lets a paused state continue up to `sequence`. Returns `false` if the pause is over, or the state is already
+    /// past that entry.
     pub(super) fn move_hold(&mut self, now: Moment, sequence: u64) -> bool {
         match &mut self.hold {
             Some(hold) if now < hold.expires_at && self.position.sequence <= sequence => {

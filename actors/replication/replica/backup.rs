@@ -1,4 +1,4 @@
-//! Copies a primary's state at one position of its log, for a [cut](tumen_core::backup).
+//! Copies a primary's state at one position of its log, for a backup's [consistent snapshot](tumen_core::backup).
 //!
 //! ```text
 //!  commits   ───┤ held ├──────────────────────────────▶   writes wait only here
@@ -16,10 +16,11 @@ use super::{LocalReplica, PrimaryState, ReplicaActions};
 use crate::replication::leadership::state::StateAtCut;
 
 impl LocalReplica {
-    /// Holds the commits, and stops the state, at the end of the log. Returns that position, and the time of the keys' clock.
+    /// Pauses commits, and freezes the state at the end of the log. Returns that position, and the time on the
+    /// idempotency keys' clock.
     ///
     /// # Errors
-    /// This is not the primary, or another cut is being taken.
+    /// This is not the primary, or another consistent snapshot is being taken.
     pub(crate) fn begin_cut(
         &self,
         now: Moment,
@@ -38,7 +39,7 @@ impl LocalReplica {
         })
     }
 
-    /// Lets the primary commit again. Returns whether it was held all the time.
+    /// Lets the primary commit again. Returns whether it was paused the whole time.
     pub(crate) fn end_hold_of_cut(&self, now: Moment, fence: &Fence, out: &mut ReplicaActions) -> bool {
         let mut has_lasted = false;
         self.tell_primary_of(fence, out, |logic| {
@@ -48,7 +49,8 @@ impl LocalReplica {
         has_lasted
     }
 
-    /// Copies the state, once the cut's position is committed. It must run on a blocking thread. `None`: the state is elsewhere.
+    /// Copies the state, once the snapshot's position is committed. Must run on a blocking thread. Returns `None` if
+    /// the state is at another position.
     pub(crate) fn copy_at(&self, end: LogPosition) -> Option<StateAtCut> {
         loop {
             let mut inner = self.lock();

@@ -13,7 +13,7 @@ use super::{LocalReplica, PrimaryState, Role};
 pub(crate) enum NextBatch {
     /// There are none, or the replica's window is full.
     Empty,
-    /// They belong to a backlog, and the burst has no room.
+    /// The entries belong to a backlog, and the current burst is used up.
     Parked,
     /// They count as sent.
     Entries { request: Request<Bytes>, is_backlog: bool, has_more: bool },
@@ -61,7 +61,7 @@ impl LocalReplica {
         }
     }
 
-    /// This replica may lack many entries, until a primary shows otherwise.
+    /// Records that this replica may be missing many entries, until a primary shows otherwise.
     pub(crate) fn handle_left_behind(&self) {
         self.lock().standing.handle_left_behind();
     }

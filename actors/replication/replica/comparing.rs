@@ -1,4 +1,4 @@
-//! Holds a state at one log position, to compare it with other replicas.
+//! Freezes a state at one log position, to compare it with other replicas.
 //!
 //! ```text
 //!  applying ─ hold ─▶ stops where it is ─ hash_at ─▶ applies up to there ─▶ hash taken ─▶ applying
@@ -19,8 +19,8 @@ use super::{LocalReplica, ReplicaActions};
 use crate::replication::leadership::state::WithRows;
 
 impl LocalReplica {
-    /// Applies all committed entries and then holds the state for `within`. Returns its position. `None`: the state is
-    /// unusable, or has a damaged file.
+    /// Applies all committed entries, and then freezes the state for `within`. Returns its position, or `None` if the
+    /// state is unusable or has a damaged file.
     pub(crate) fn hold_state(
         &self,
         now: Moment,
@@ -38,7 +38,7 @@ impl LocalReplica {
         })
     }
 
-    /// Applies the log up to `at` and returns the state's hash there. The state must be held at `at` or before it.
+    /// Applies the log up to `at`, and returns the state's hash there. The state must be frozen at or before `at`.
     /// [`Found::Behind`]: the entries up to `at` are not committed here yet.
     pub(crate) fn hash_at(&self, now: Moment, at: LogPosition, out: &mut ReplicaActions) -> Found {
         let mut inner = self.lock();

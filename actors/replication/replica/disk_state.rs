@@ -1,4 +1,4 @@
-//! Progress of one replica's disk writes, and the answers that wait for them.
+//! Tracks one replica's disk writes, and the responses that are waiting for them.
 
 use std::collections::VecDeque;
 
@@ -20,21 +20,21 @@ const LOG_ENTRIES_MIN: u64 = 16_384;
 /// The limits above are this many times higher if the program skipped fields. If a newer version of it starts before
 /// that, it reads these fields from the log.
 const LOG_GROWS_PARTIAL: u64 = 4;
-/// Maximum number of answers that wait for the disk. The oldest are dropped, and their primary repeats its requests.
+/// Maximum number of responses that wait for the disk. The oldest are dropped, and their primary resends its requests.
 const HELD_REPLIES_MAX: usize = 256;
 /// Approximate size of an entry without its data.
 const ENTRY_HEAD_LEN: u64 = 64;
 
-/// The figures by which a node decides about a replica's checkpoints, in bytes.
+/// The sizes from which a node decides about a replica's checkpoints, in bytes.
 pub(crate) struct TableUsage {
     pub(crate) table: Sizes,
     /// Length of the log since the last state snapshot.
     pub(crate) log_len: u64,
     /// Length of that snapshot, without the rows in files.
     pub(crate) state_len: u64,
-    /// True if the next one is on its way.
+    /// True if the next state snapshot is being written.
     pub(crate) is_writing: bool,
-    /// True if the log has fields that the state lacks.
+    /// True if the log has fields that are missing from the state.
     pub(crate) is_partial: bool,
 }
 
@@ -45,15 +45,15 @@ pub(crate) struct DiskUsage {
     /// Sizes of its log and its last written state, in bytes.
     pub(crate) log_len: u64,
     pub(crate) state_len: u64,
-    /// True if a state snapshot would cut its log.
+    /// True if a state snapshot would allow the log to be trimmed.
     pub(crate) can_cut_log: bool,
 }
 
-/// Progress of one replica's disk writes, and the answers that wait for them.
+/// Tracks one replica's disk writes, and the responses that are waiting for them.
 #[derive(Debug, Default)]
 pub(crate) struct DiskState {
     contents: StoredContents,
-    /// Changes that the store lacks: all writes since the last batch, merged into one.
+    /// Changes that are not in the store yet: all writes since the last batch, merged into one.
     unsaved: Option<DiskWrite<Bytes>>,
     /// The last write in a segment, unless an fsync has taken it over.
     unsynced: Option<WriteNumber>,
@@ -70,7 +70,7 @@ pub(crate) struct DiskState {
     acks_after_lag: Option<AckPolicy>,
     /// Number of bytes in the log since the last written state.
     log_len: u64,
-    /// Answers that wait for a write, in the order of these writes.
+    /// Responses that are waiting for a write, in the order of those writes.
     held_replies: VecDeque<WaitingReply>,
 }
 
@@ -118,8 +118,8 @@ impl DiskState {
         }
     }
 
-    /// Adds all changes to the journal. A replica's first write to the segments has its whole log. Returns whether the
-    /// store now lacks changes, and didn't before.
+    /// Adds all changes to the journal. A replica's first write to the segments contains its whole log. Returns true if
+    /// the store was up to date before, and now isn't.
     pub(super) fn write_to_journal(
         &mut self,
         partition: PartitionId,
@@ -139,7 +139,7 @@ impl DiskState {
         role: &mut Role,
         journal: &mut RecordBuffer,
     ) {
-        // Entries that are written again don't bring the next state nearer.
+        // Rewritten entries don't count towards the next state snapshot.
         let log_len = self.log_len;
         role.request_whole_write();
         self.write_to_journal(partition, role, journal);
@@ -165,7 +165,7 @@ impl DiskState {
         false
     }
 
-    /// A batch has taken the replica, so its next change queues it again.
+    /// Records that a batch has taken the replica, so that its next change queues it again.
     pub(super) const fn handle_dequeued(&mut self) {
         self.is_queued = false;
     }
@@ -186,7 +186,7 @@ impl DiskState {
     /// Records whether the disk lags so far that acknowledgements have to wait for it.
     pub(super) fn set_lagging(&mut self, role: &mut Role, is_lagging: bool) {
         if is_lagging {
-            // Each timer repeats this call, and only the first one sees the policy from before the lag.
+            // Every timer makes this call, and only the first one sees the policy from before the lag.
             self.acks_after_lag.get_or_insert(role.replica_log().next_acks());
             role.set_acks(AckPolicy::AfterDisk);
         } else if let Some(acks) = self.acks_after_lag.take() {
@@ -202,7 +202,7 @@ impl DiskState {
         }
     }
 
-    /// Adds a write to the journal. Returns whether the store has to receive it, and lacked no earlier one.
+    /// Adds a write to the journal. Returns true if the store has to receive the write, and was up to date before.
     pub(crate) fn add_to_journal(
         &mut self,
         partition: PartitionId,
@@ -224,7 +224,7 @@ impl DiskState {
         is_first
     }
 
-    /// Adds a write to those that the store lacks.
+    /// Adds a write to those that are not in the store yet.
     fn add_unsaved(&mut self, write: DiskWrite<Bytes>) {
         match &mut self.unsaved {
             Some(earlier) => records::merge_writes(earlier, write),
@@ -232,7 +232,7 @@ impl DiskState {
         }
     }
 
-    /// Puts the changes that the store lacks into a batch. Returns the last write among them.
+    /// Puts the changes that are not in the store yet into a batch. Returns the last write among them.
     pub(crate) fn put_unsaved(
         &mut self,
         partition: PartitionId,
@@ -244,7 +244,7 @@ impl DiskState {
         (self.contents.put(partition, &write, batch), Some(ticket))
     }
 
-    /// The disk has this write: takes out the answers that waited for it.
+    /// Records that this write is on disk, and moves the responses that were waiting for it into `into`.
     pub(super) fn handle_written(&mut self, ticket: WriteNumber, into: &mut Vec<SlottedReply>) {
         self.written = self.written.max(ticket);
         while let Some(held) = self.held_replies.pop_front_if(|held| held.after <= ticket) {
@@ -252,13 +252,13 @@ impl DiskState {
         }
     }
 
-    /// Holds an answer back until a write is on disk. Returns the answer if it already is.
+    /// Withholds a response until a write is on disk. Returns the response if the write is already there.
     pub(crate) fn hold_reply(&mut self, after: WriteNumber, answer: SlottedReply) -> Option<SlottedReply> {
         if after <= self.written {
             return Some(answer);
         }
         if !self.is_closed {
-            // Answers can arrive here out of order, and `handle_written` looks only at the front.
+            // Insert in order. Responses can arrive here out of order, and `handle_written` looks only at the front.
             let at = self.held_replies.partition_point(|held| held.after <= after);
             self.held_replies.insert(at, WaitingReply { after, answer });
             if self.held_replies.len() > HELD_REPLIES_MAX {
@@ -291,7 +291,7 @@ impl DiskState {
         self.is_closed
     }
 
-    /// Stops writing. The answers that wait for a write are dropped.
+    /// Stops writing. The responses that are waiting for a write are dropped.
     pub(super) fn close(&mut self) {
         self.is_closed = true;
         self.unsaved = None;
@@ -300,30 +300,31 @@ impl DiskState {
     }
 
     /// Returns whether the state should be written. The log since the last state must be long, and at least as long as
-    /// that state, so that this at most doubles the number of written bytes. `is_partial`: the state lacks fields that
-    /// the log has.
+    /// that state, so that state snapshots at most double the written bytes. `is_partial` means that the log has fields
+    /// that are missing from the state.
     fn needs_state_write(&self, entries: u64, is_partial: bool) -> bool {
         let times = if is_partial { LOG_GROWS_PARTIAL } else { 1 };
         let long = self.log_len >= times * LOG_LEN_MIN || entries >= times * LOG_ENTRIES_MIN;
         long && !self.is_writing_state && !self.is_closed && self.log_len >= self.contents.state_len()
     }
 
-    /// The state has to be written. `false`: that was known already.
+    /// Records that the state has to be written. Returns `false` if that was already known.
     pub(super) const fn request_state_write(&mut self) -> bool {
         !std::mem::replace(&mut self.is_writing_state, true)
     }
 
-    /// The state is being serialised. Later entries belong to the next one.
+    /// Records that the state is being serialised. Later entries count towards the next state snapshot.
     pub(crate) fn begin_state_write(&mut self) {
         self.log_len = 0;
     }
 
-    /// The state was written, or that failed. Then the replica tries again when its log has grown further.
+    /// Records that the state write has finished. After a failure, the replica tries again once its log has grown
+    /// further.
     pub(crate) const fn end_state_write(&mut self) {
         self.is_writing_state = false;
     }
 
-    /// The store has all bytes of a state. `is_accepted`: the state machine accepted it.
+    /// Called once the store has all bytes of a state. `is_accepted` means that the state machine has accepted it.
     pub(crate) fn handle_state_written(
         &mut self,
         position: LogPosition,

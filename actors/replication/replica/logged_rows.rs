@@ -35,7 +35,7 @@ pub(super) struct LoggedRows {
 /// The keys of a primary, for one decision.
 pub(super) struct Keys<'a> {
     reader: Reader<'a>,
-    /// Before the switch of formats: whether the sessions have room for a key.
+    /// Before the switch of formats: whether the sessions have capacity for another key.
     room_in_sessions: Option<bool>,
 }
 
@@ -99,7 +99,8 @@ impl LoggedRows {
         entries_with(&rows.map(deletion_of).collect::<Vec<_>>())
     }
 
-    /// Returns the entries that store the keys of a backup, with the life that they had left. The first has the position `at`.
+    /// Returns the entries that store a backup's keys with their remaining lifetimes. The first entry has the position
+    /// `at`.
     pub(super) fn restoring(
         &mut self,
         keys: &[CopiedKey],
@@ -151,8 +152,8 @@ impl LoggedRows {
     }
 }
 
-/// Returns the rows whose replies a request erases, and the number of replies that stay.
-/// It decodes all keys, and holds no lock meanwhile.
+/// Returns the rows whose replies a request erases, and the number of replies that stay. This decodes all keys, but
+/// holds no lock while it does.
 pub(crate) fn plan_erasure(table: &Table, request: Erase) -> (Vec<Row>, u64) {
     if request.through == LogPosition::ZERO {
         return (Vec::new(), 0);

@@ -9,7 +9,7 @@ use tumen_core::partitions::identity::LogPosition;
 const ENTRIES_MAX: usize = 128;
 const LEN_MAX: usize = 64 << 10;
 
-/// It ends with its epoch, because a later primary may replace the entries.
+/// Dropped when its epoch is over, because a later primary may replace the entries.
 #[derive(Default)]
 pub(super) struct PendingBatch {
     entries: VecDeque<Pending>,
@@ -24,7 +24,7 @@ struct Pending {
 }
 
 impl PendingBatch {
-    /// Keeps an entry of this encoded length, if there is room.
+    /// Keeps an entry of this encoded length, if there is capacity.
     #[inline]
     pub(super) fn push(&mut self, position: LogPosition, entry: Entry, len: usize) {
         if self.entries.len() < ENTRIES_MAX && self.len + len <= LEN_MAX {

@@ -92,13 +92,13 @@ impl LocalReplica {
         }
     }
 
-    /// The state has to be written. `false`: that was known already.
+    /// Records that the state has to be written. Returns `false` if that was already known.
     pub(crate) fn request_state_write(&self) -> bool {
         self.lock().disk_state.as_mut().is_some_and(DiskState::request_state_write)
     }
 
-    /// Adds the replica's changes to a batch for the store. With a journal, changes that the journal still lacks stay
-    /// behind.
+    /// Adds the replica's changes to a batch for the store. With a journal, changes that are not in the journal yet
+    /// stay behind.
     pub(crate) fn take_write(&self, has_journal: bool, batch: Batch) -> TakenWrite {
         let inner = &mut *self.lock();
         let waits_for_journal = has_journal && inner.may_ack_before_disk();
@@ -110,7 +110,7 @@ impl LocalReplica {
         TakenWrite { batch, ticket, must_queue }
     }
 
-    /// The disk has this write and all earlier ones.
+    /// Called once this write and all earlier ones are on disk.
     pub(crate) fn handle_written(&self, now: Moment, ticket: WriteNumber, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, out| {
             inner.role.handle_written(now, ticket, effects);
@@ -133,7 +133,8 @@ impl LocalReplica {
         self.read().applied.has_replay()
     }
 
-    /// The disk has the whole state of this position. `false`: the replica was deleted, and will never free that state.
+    /// Called once the whole state of this position is on disk. Returns `false` if the replica was deleted, and so will
+    /// never free that state.
     pub(crate) fn handle_state_written(
         &self,
         now: Moment,
@@ -168,7 +169,7 @@ impl LocalReplica {
 }
 
 impl Inner {
-    /// This stays true while the disk lags, because an acknowledgement from before may still be on its way.
+    /// This stays true while the disk lags, because an earlier acknowledgement may still be in flight.
     fn may_ack_before_disk(&self) -> bool {
         self.config.mode != Mode::Strong || self.role.replica_log().acks() == AckPolicy::BeforeDisk
     }

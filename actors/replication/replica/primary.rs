@@ -44,7 +44,7 @@ pub(crate) struct PrimaryState {
     mode: Mode,
     /// The strictest of these modes. It stays the same for the whole epoch.
     log_mode: Mode,
-    /// Number of entries without a write quorum at which requests are refused.
+    /// Requests are rejected once this many entries are without a write quorum.
     pending_entries_max: u64,
     /// Time for which an idempotency key is kept.
     key_retention: Duration,
@@ -105,13 +105,13 @@ impl HeldReplies {
     fn take_up_to(&mut self, commit_index: u64, into: &mut Vec<HeldReply>) {
         let count = self.0.iter().take_while(|held| held.depends_on.sequence <= commit_index).count();
         if count > 0 {
-            // Growing would make room for four at least, which takes the allocator's slow path.
+            // Reserve exactly. Growing would allocate at least four slots, which takes the allocator's slow path.
             into.reserve_exact(count);
             into.extend(self.0.drain(..count));
         }
     }
 
-    /// Answers all waiting replies with `Fenced`, because it is unknown whether their entries will be committed.
+    /// Fails all waiting replies with `Fenced`, because it is unknown whether their entries will be committed.
     fn fail_all(&mut self) {
         for held in self.0.drain(..) {
             held.delivery.reply(Err(CallError::Fenced { changed: held.changed }));
@@ -167,7 +167,8 @@ impl PrimaryState {
         }
     }
 
-    /// Returns the primary if it serves under this fence. This is where the writes of a former epoch's workers are fenced.
+    /// Returns the primary if it serves under this fence. This is where writes from a previous epoch's workers are
+    /// fenced.
     #[inline]
     pub(crate) fn serving<'a>(
         primary: Option<&'a mut Self>,
@@ -182,7 +183,7 @@ impl PrimaryState {
         }
     }
 
-    /// The log is complete, so all executed requests up to its end are known.
+    /// Called once the log is complete, and so all executed requests up to its end are known.
     pub(super) fn handle_opened(&mut self, state: &State) {
         let replica_log = self.logic.own_replica();
         let unapplied = (state.applied().sequence + 1..=replica_log.last().sequence).filter_map(|sequence| {
@@ -247,7 +248,8 @@ impl PrimaryState {
         // A note may need an entry of its own.
         let has_note = delivery.as_ref().is_some_and(|delivery| delivery.key_note.is_some());
         let room = self.pending_entries_max.saturating_sub(u64::from(has_note));
-        // A refusal after the handler would leave the worker's state ahead of the log, and the worker would restart.
+        // Reject before the handler runs. A rejection afterwards would leave the worker's state ahead of the log, and
+        // the worker would have to restart.
         if self.lag() >= room {
             return Err(AttemptOutcome::Reply(Err(CallError::Overloaded)));
         }
@@ -284,8 +286,8 @@ impl PrimaryState {
         }
     }
 
-    /// The handler returned: logs its changes together with the reply, which leaves once they are committed. If nothing
-    /// could be logged, this returns the delivery and the reason; the worker's state is then ahead of the log.
+    /// Logs a finished handler's changes together with its reply, which is sent once they are committed. If nothing
+    /// could be logged, returns the delivery and the reason; the worker's state is then ahead of the log.
     ///
     /// The entries and replies leave only with [`Self::flush`] or the next other event of this replica.
     pub(crate) fn finish_request(
@@ -300,11 +302,12 @@ impl PrimaryState {
         self.now = now;
 
         let identity = delivery.identity;
-        // After a refusal a repetition runs the handler again, unless that would make a change twice.
+        // After a rejection, a retry runs the handler again, unless that would make a change twice.
         let may_run_again = !changed && !has_logged_steps && delivery.outside != Outside::Unrepeatable;
         let is_logged = match (&identity, &self.sessions) {
             _ if delivery.is_refused && may_run_again => false,
-            // A repetition would otherwise run again on the next primary, after the later casts of its batch.
+            // Always log a batched cast. A retry would otherwise run again on the next primary, after the later casts
+            // of its batch.
             _ if delivery.batch_place.is_some() && reply.is_ok() => true,
             (Some(identity), Some(sessions)) => self.open_requests.is_logged(sessions, identity, changed),
             _ => changed,
@@ -338,7 +341,7 @@ impl PrimaryState {
         Ok(())
     }
 
-    /// The handler of this request will never return.
+    /// Abandons a request whose handler will never return.
     pub(crate) fn abandon_request(&mut self, fence: &Fence, identity: &RequestIdentity) {
         if self.logic.fence() == fence {
             self.open_requests.handle_abandoned(identity);
@@ -365,7 +368,7 @@ impl PrimaryState {
         (end.sequence <= self.logic.commit_index() || self.replies_immediately(kind)).then_some(end)
     }
 
-    /// Returns whether the journal lacks entries, and replies of this kind wait for nothing else.
+    /// Returns whether some entries are not in the journal yet, and replies of this kind wait for nothing else.
     pub(crate) fn waits_only_for_journal(&self, kind: KindIndex) -> bool {
         let needs_no_peer = self.log_mode == Mode::Async
             || self.replies_immediately(kind)
@@ -470,14 +473,14 @@ impl PrimaryState {
         self.held_replies.push(HeldReply { depends_on, delivery, reply: encode(position), changed });
     }
 
-    /// A client is alive and has received all replies below `lowest`.
+    /// Records that a client is alive, and has received all replies below `lowest`.
     pub(crate) fn acknowledge(&mut self, now: Moment, session: SessionId, lowest: u64) {
         if let Some(sessions) = &self.sessions {
             self.open_requests.handle_acknowledged(now, sessions, session, lowest);
         }
     }
 
-    /// A client no longer uses a session.
+    /// Closes a session that its client no longer uses.
     pub(crate) fn end_session(
         &mut self,
         now: Moment,
@@ -542,7 +545,7 @@ impl PrimaryState {
         Some(clock.time())
     }
 
-    /// Logs a restore's change of the idempotency keys. Returns whether the order has to be repeated.
+    /// Logs a restore's change to the idempotency keys. Returns whether the command has to be sent again.
     pub(crate) fn change_keys(
         &mut self,
         now: Moment,
@@ -631,7 +634,7 @@ impl PrimaryState {
         Ok(self.logic.quorum_index() >= sequence)
     }
 
-    /// Returns whether there is no room for another idempotency key.
+    /// Returns whether there is no capacity for another idempotency key.
     pub(crate) fn are_keys_full(&self) -> bool {
         self.rows.as_ref().is_some_and(|rows| !rows.keys(self.room_in_sessions()).has_room())
     }
@@ -651,8 +654,8 @@ impl PrimaryState {
         out.prepare_duration = duration.map(|duration| InMode { mode: self.log_mode, value: duration });
     }
 
-    /// Returns whether replies of this kind don't wait for other replicas, although the log does so for the sake of
-    /// other kinds. While a backup holds the log, all replies wait (B7).
+    /// Returns whether replies of this kind are sent without waiting for other replicas, although the log waits for the
+    /// sake of other kinds. While a backup has paused the log, all replies wait (B7).
     fn replies_immediately(&self, kind: KindIndex) -> bool {
         self.log_mode != Mode::Async
             && !self.logic.is_held()
@@ -684,7 +687,7 @@ impl PrimaryState {
         Ok(survivors)
     }
 
-    /// Ends the role of primary. It is unknown whether the entries of waiting replies will be committed.
+    /// Gives up the role of primary. It is unknown whether the entries of waiting replies will be committed.
     pub(super) fn into_replica_log(mut self) -> ReplicaLog<Bytes> {
         self.held_replies.fail_all();
         self.logic.into_own_replica()
@@ -724,7 +727,7 @@ impl PrimaryState {
         }
     }
 
-    /// Before the switch of formats: whether the sessions have room for another idempotency key.
+    /// Before the switch of formats: whether the sessions have capacity for another idempotency key.
     fn room_in_sessions(&self) -> Option<bool> {
         let sessions = self.sessions.as_ref()?;
         if self.kinds.has_tables() {
@@ -777,7 +780,7 @@ impl PrimaryState {
     #[cold]
     fn append_deletion(&mut self, fence: &Fence, entry: Entry) -> Result<LogPosition, CallError> {
         let erasures = self.rows.as_ref().map(|rows| rows.erasing_deleted(&entry)).unwrap_or_default();
-        // The deletion comes first, because its letters already name its position.
+        // The deletion comes first, because its sent messages already refer to its position.
         let position = self.append_as_it_is(fence, entry)?;
         if let Err(error) = self.append_all(fence, erasures) {
             tracing::warn!(partition = %fence.partition, %error, "replies of a deleted entity stay until their keys expire");

@@ -67,7 +67,7 @@ impl Role {
         }
     }
 
-    /// Answers another node's primary.
+    /// Handles a request from another node's primary.
     #[inline]
     pub(super) fn handle_request(
         &mut self,
@@ -87,7 +87,7 @@ impl Role {
         }
     }
 
-    /// The disk has this write and all earlier ones.
+    /// Called once this write and all earlier ones are on disk.
     pub(super) fn handle_written(
         &mut self,
         now: Moment,
@@ -104,7 +104,7 @@ impl Role {
         }
     }
 
-    /// The disk has the state of this position. Returns whether the log names it from now on.
+    /// Called once the state of this position is on disk. Returns whether the log refers to that state from now on.
     pub(super) fn handle_state_written(
         &mut self,
         now: Moment,
@@ -135,7 +135,7 @@ impl Role {
         }
     }
 
-    /// Cuts the log, but for `kept_len` bytes of saved entries. The state at `applied` counts as saved.
+    /// Trims the log, keeping only `kept_len` bytes of saved entries. The state at `applied` counts as saved.
     pub(super) fn drop_saved_entries(
         &mut self,
         now: Moment,
@@ -182,7 +182,7 @@ impl Role {
         }
     }
 
-    /// Says when the log certainly had the newest commit index.
+    /// Returns when the log certainly had the newest commit index.
     pub(super) fn freshness(&self, now: Moment) -> Freshness {
         match self {
             Self::Primary(primary) if primary.logic.may_serve(primary.logic.fence()) => Freshness::Primary,
@@ -195,7 +195,7 @@ impl Role {
         }
     }
 
-    /// Counts this replica in the node's figures.
+    /// Adds this replica to the node's statistics.
     pub(super) fn add_to_stats(&self, stats: &mut ReplicationStats) {
         match self {
             Self::Primary(primary) if primary.logic.phase() < Phase::Serving => stats.opening += 1,
@@ -210,7 +210,8 @@ impl Role {
         }
     }
 
-    /// Returns whether this is a primary with every acknowledged entry. One that is still opening may lack some.
+    /// Returns whether this is a primary that has every acknowledged entry. A primary that is still opening may be
+    /// missing some.
     pub(super) fn is_open(&self) -> bool {
         matches!(self, Self::Primary(primary) if matches!(primary.logic.phase(), Phase::Serving | Phase::Releasing))
     }

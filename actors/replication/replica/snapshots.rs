@@ -1,5 +1,5 @@
-//! Serialises a replica's state: for its disk, for another replica, or for a cluster that its node joins. The log continues
-//! meanwhile. All of it may take long, and must run on a blocking thread.
+//! Serialises a replica's state: for its disk, for another replica, or for a cluster that its node joins. The log
+//! continues during that time. All these functions may take long, and must run on a blocking thread.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::table::{Hold, Rows, Stored, TableFiles};
 pub(crate) struct Checkpoint {
     pub(crate) position: LogPosition,
     pub(crate) parts: StateParts,
-    /// The files with the rows that the parts lack.
+    /// The files with the rows that are not in `parts`.
     pub(crate) stored: Option<Arc<Stored>>,
 }
 
@@ -23,9 +23,9 @@ pub(crate) struct Checkpoint {
 pub(crate) struct StateCopy {
     pub(crate) position: LogPosition,
     pub(crate) parts: StateParts,
-    /// The rows that the parts lack.
+    /// The rows that are not in `parts`.
     pub(crate) rows: Option<CopiedRows>,
-    /// False if the table lacks changes that the parts have.
+    /// False if `parts` has changes that are missing from the table.
     pub(crate) is_table_complete: bool,
 }
 
@@ -46,7 +46,7 @@ impl LocalReplica {
         out: &mut ReplicaActions,
     ) -> Result<Checkpoint, StateError> {
         let table = self.read().applied.table().clone();
-        // A checkpoint that failed leaves its buffer frozen, and `freeze` refuses until that is written.
+        // A failed checkpoint leaves its buffer frozen, and `freeze` fails until that buffer is written.
         table.write_frozen()?;
 
         let (position, parts, table) = self.serialise(out, |state| {
@@ -64,7 +64,7 @@ impl LocalReplica {
             Ok((state.applied(), parts, Some(table)))
         })?;
 
-        // The files are written after the state is unlocked, so that entries are applied meanwhile.
+        // Write the files after the state is unlocked, so that entries can be applied during the write.
         let stored = table.map(|table| table.write_frozen()).transpose()?.flatten();
         Ok(Checkpoint { position, parts, stored })
     }

@@ -11,7 +11,8 @@ use tumen_core::time::Moment;
 
 use super::{ReplicaActions, SeenPrimary};
 
-/// A replica lags if it has lacked committed entries for this long. Under load it often does for a moment.
+/// A replica counts as lagging once it has been missing committed entries for this long. Under load, that often happens
+/// briefly.
 const LAGS_AFTER: Duration = Duration::from_millis(500);
 
 /// Distance of a secondary replica to the primary, as far as it knows.
@@ -22,12 +23,12 @@ enum Lag {
     Unknown,
     /// It had all committed entries with the last message.
     None,
-    /// It has lacked some since then.
+    /// The replica has been missing some since this time.
     Since(Moment),
 }
 
 impl Lag {
-    /// The replica answered entries that came with this commit index.
+    /// Updates the lag from the replica's reply to entries that came with this commit index.
     const fn handle_append(&mut self, now: Moment, commit_index: u64, reply: &Reply<Bytes>) {
         *self = match (reply, *self) {
             (Reply::Acked { end, .. }, _) if *end >= commit_index => Self::None,
@@ -37,7 +38,7 @@ impl Lag {
     }
 }
 
-/// What a request says about its receiver.
+/// What a request states about its receiver.
 #[derive(Clone, Copy)]
 pub(super) struct Announced {
     in_sync_store_id: Option<Life>,
@@ -90,7 +91,7 @@ impl Standing {
         if let Some(commit_index) = commit_index {
             self.lag.handle_append(now, commit_index, reply);
         }
-        // A primary that was refused may not know which replicas count by now.
+        // A primary that was rejected may not know which replicas are counted now.
         if !matches!(reply, Reply::Refused { .. }) {
             self.in_sync_store_id = in_sync_store_id;
         }

@@ -1,4 +1,4 @@
-//! What the replicas on this node say about themselves, for health, recovery and operators.
+//! Reports about the replicas on this node, for health, recovery and operators.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,12 +44,12 @@ impl ReplicaTable {
         self.all().iter().filter_map(unreadable).collect_map()
     }
 
-    /// Partitions that this node leads and that have no room for another idempotency key, sorted.
+    /// The partitions that this node leads and that have no capacity for another idempotency key, sorted.
     pub(crate) fn partitions_with_full_keys(&self) -> Vec<PartitionId> {
         self.all().iter().filter(|replica| replica.are_keys_full()).map(|replica| replica.partition).collect()
     }
 
-    /// The partitions in which a worker keeps a replay for another version, and so refuses changes sooner or later.
+    /// The partitions in which a worker keeps a replay for another version, and so will eventually reject changes.
     pub(crate) fn partitions_with_replays(&self) -> Vec<PartitionId> {
         self.all().iter().filter(|replica| replica.has_replay()).map(|replica| replica.partition).collect()
     }
@@ -75,7 +75,7 @@ impl ReplicaTable {
         self.get(partition)?.read_primary(|logic| logic.report(alive_nodes(snapshot)))
     }
 
-    /// Returns whether this node is about to open a partition from what the disks kept in a power cut.
+    /// Returns whether this node is about to open a partition from what the disks have kept after a power failure.
     pub(crate) fn is_renewing(&self, partition: PartitionId) -> bool {
         self.get(partition).is_some_and(|replica| replica.read_primary(Primary::is_renewing) == Some(true))
     }
@@ -118,9 +118,9 @@ impl ReplicaTable {
     }
 
     /// Returns the state of each replica of the users' partitions on this node, for each kind that merges, with all
-    /// committed entries applied. Empty states are left out. Callers use this once the node no longer replies in the
-    /// former cluster, and before they delete its replicas.
-    /// [`Router::transfer_states`](crate::partitions::Router::transfer_states) then has the states merged into the next
+    /// committed entries applied. Empty states are left out. Call this once the node no longer replies in the previous
+    /// cluster, and before its replicas are deleted.
+    /// [`Router::transfer_states`](crate::partitions::Router::transfer_states) then merges the states into the next
     /// cluster.
     ///
     /// A replica that can't serialise its state is left out, with a warning in the log. So are replicas that aren't
@@ -181,7 +181,7 @@ impl ReplicaTable {
     }
 }
 
-/// Returns the nodes that may answer, by the committed snapshot: those that still have a lease.
+/// Returns a test for the nodes that may respond according to the committed snapshot: those that still have a lease.
 pub(in crate::replication) fn alive_nodes(snapshot: &Snapshot) -> impl Fn(&NodeName) -> bool {
     move |node: &NodeName| {
         snapshot.member(node.as_str()).is_some_and(|member: &Member| member.status.may_serve())

@@ -19,7 +19,7 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 /// The time of the oldest change in a batch. The batch counts as missing from the disk until this is dropped.
 pub(crate) type Unsynced = Arc<Instant>;
 
-/// The batches that the disk lacks.
+/// The batches that are not on disk yet.
 #[derive(Default)]
 pub(super) struct DiskLag {
     batches: Mutex<VecDeque<Weak<Instant>>>,
@@ -27,7 +27,7 @@ pub(super) struct DiskLag {
 }
 
 impl DiskLag {
-    /// A batch receives its first change.
+    /// Starts tracking a batch when it gets its first change.
     pub(super) fn begin_batch(&self) -> Unsynced {
         let since = Arc::new(Instant::now());
         let mut batches = self.batches.lock();
@@ -36,7 +36,7 @@ impl DiskLag {
         since
     }
 
-    /// Age of the oldest change that the disk lacks.
+    /// Age of the oldest change that is not on disk yet.
     pub(super) fn age(&self) -> Duration {
         let batches = self.batches.lock();
         batches.iter().find_map(Weak::upgrade).map_or(Duration::ZERO, |since| since.elapsed())

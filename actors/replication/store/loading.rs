@@ -7,8 +7,8 @@
 //!      └─ is damaged ─▶ rebuilt from its intact records
 //! ```
 //!
-//! If anything may be lost, all files are set aside before the first one is removed. An error of the operating system is no damage:
-//! it ends the start.
+//! If anything may be lost, all files are quarantined before the first one is removed. An operating system error
+//! doesn't count as damage: it aborts the start.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -64,8 +64,8 @@ impl std::fmt::Debug for LoadedReplicas {
 pub struct LoadError(String);
 
 impl LoadedReplicas {
-    /// Reads the replicas in `data_dir`, if this node has replicated workers. Damaged ones are set aside, with a warning
-    /// in the log. An intact replica that this program can't read is an error.
+    /// Reads the replicas in `data_dir`, if this node has replicated workers. Damaged replicas are quarantined, with a
+    /// warning in the log. An intact replica that this program can't read is an error.
     ///
     /// # Errors
     /// The reason why the node must not start in this state. Nothing was deleted.
@@ -117,7 +117,7 @@ impl LoadedReplicas {
     }
 }
 
-/// Replaces a damaged store. Returns the place of the former files.
+/// Replaces a damaged store. Returns where the old files were quarantined.
 fn rebuild(dir: &DataDir, why: &str, node: &NodeName, clock: Clock) -> Result<Option<PathBuf>, LoadFailure> {
     let DataDir::Real(path) = dir else { return Err(LoadFailure::Fatal(why.to_owned())) };
     let why = format!("{REPLICAS_FILE_NAME} is damaged ({why})");
@@ -189,8 +189,8 @@ impl From<io::Error> for LoadFailure {
     }
 }
 
-/// Reads the replicas, and brings their present store ids to the disk. `aside`: the place to which this start has set the
-/// files aside already.
+/// Reads the replicas, and persists their current store ids. `aside` is where this start has already quarantined the
+/// files.
 pub(super) async fn open(
     dir: &DataDir,
     node: &NodeName,
@@ -252,7 +252,7 @@ struct Reader {
     is_whole: bool,
     /// True if even entries that were acknowledged after an fsync may be missing, unless the journal is whole.
     is_rolled_back: bool,
-    /// The place to which this start has set the files aside.
+    /// Where this start has quarantined the files.
     aside: Option<PathBuf>,
 }
 
@@ -269,7 +269,8 @@ impl Reader {
 
         let has_crashed = matches!(store.previous(), PreviousExit::Crashed | PreviousExit::RolledBack);
         if has_crashed {
-            // The operating system may have records that the disk lacks. Only two segments can have such, and an empty one may follow.
+            // Rewrite the last segments, because the page cache may have records that the disk doesn't. Only two
+            // segments can have such records, and an empty segment may follow them.
             let mut numbers = segments::numbers(&dir)?;
             numbers.sort_unstable();
             numbers.iter().rev().take(3).try_for_each(|number| dir.rewrite(&segments::file_name(*number)))?;
@@ -321,7 +322,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Sets the segments and tables aside that lie beside a store without a manifest.
+    /// Quarantines the segments and tables that exist although the store has no manifest.
     fn set_unknown_files_aside(&mut self, numbers: Vec<u64>) -> Result<(), LoadFailure> {
         let mut has_data = self.files.has_unopened()?;
         for number in &numbers {
@@ -335,7 +336,8 @@ impl Reader {
             self.set_aside(&why)?;
             self.is_rolled_back = true;
             self.distrust(&why);
-            // Only these files show that the store is outdated, and this start may end before it has new store ids (K2).
+            // Persist the distrust. Only these files show that the store is outdated, and this start may fail before it
+            // has new store ids (K2).
             self.store.write_blocking(&records::put_distrusted(Batch::new()))?;
             self.files.remove_unopened()?;
         }
@@ -390,7 +392,7 @@ impl Reader {
             );
         }
 
-        // An error of the disk must end the start, because files that can't be used are removed.
+        // A disk error must abort the start, because unusable files are removed.
         run_files::files(&self.dir).values().try_for_each(|file| self.dir.read(file).map(drop))?;
         match run_files::recover(&self.dir, &self.store) {
             Ok(mut missing) if self.is_whole => {
@@ -402,7 +404,8 @@ impl Reader {
         }
 
         if self.is_rolled_back && !self.is_whole {
-            // The next start no longer sees the torn commit, and this one may end before it has new store ids (K2).
+            // Persist the distrust. The next start no longer sees the torn commit, and this start may fail before it
+            // has new store ids (K2).
             self.store.write_blocking(&records::put_distrusted(Batch::new()))?;
         }
         if !self.is_whole && !run_files::files(&self.dir).is_empty() {
@@ -429,7 +432,7 @@ impl Reader {
         }
     }
 
-    /// Sets the files aside, and reads what is left of a damaged replica.
+    /// Quarantines the files, and reads what is left of a damaged replica.
     fn read_remnant(
         &mut self,
         partition: PartitionId,
@@ -443,7 +446,7 @@ impl Reader {
             None => None,
         };
         if let Some(StoredReplica { saved, .. }) = &mut remnant {
-            // A remnant may lack acknowledged entries, so none of its store ids may count again (K2).
+            // A remnant may be missing acknowledged entries, so none of its store ids may count again (K2).
             saved.id.life = clock::new_store_id(&clock);
             saved.former_store_ids.clear();
         }
@@ -509,7 +512,7 @@ impl Reader {
                     kinds,
                     config,
                 );
-                // The state of a remnant may lack its end.
+                // A remnant's state may be truncated.
                 if damaged.last() != Some(&partition) || replica.unreadable().is_none() {
                     replicas.insert(partition, Arc::new(replica));
                     continue;
@@ -554,11 +557,11 @@ impl Reader {
     fn continue_segments(&mut self, mut manifest: Manifest) -> Result<(Journal, Trimming), LoadFailure> {
         let Replayed { records, next_segment, .. } = self.segments;
         let lens = std::mem::take(&mut self.segments.lens);
-        // The file comes first, because a start takes a segment that the manifest names and the disk lacks for damage.
+        // Create the file first, because a start treats a segment that is in the manifest but not on disk as damage.
         let file = segments::create(&self.dir, next_segment)?;
         manifest.last = next_segment;
         manifest.records = records;
-        // Until the disk has the new store ids, a crash must not bring back those that have ended.
+        // Until the new store ids are on disk, a crash must not bring back the retired ones.
         manifest.machine_boot =
             if self.is_whole { self.dir.machine_boot().unwrap_or_default() } else { String::new() };
         let batch = if self.segments.has_gap {
@@ -575,8 +578,8 @@ impl Reader {
         Ok((journal, Trimming { manifest, intact_from: 0 }))
     }
 
-    /// Starts the journal of this run before the switch of formats. The store refers to it, and has `batch` and the
-    /// replicas' new store ids, by one commit. Otherwise a crash in between would bring back store ids that have ended.
+    /// Starts this run's journal, before the switch of formats. One commit makes the store refer to the journal, and
+    /// writes `batch` and the replicas' new store ids. Otherwise a crash in between would bring back retired store ids.
     fn begin_run_files(
         &self,
         replicas: &BTreeMap<PartitionId, Arc<LocalReplica>>,
@@ -597,20 +600,21 @@ impl Reader {
         let batch = self.store.put_records_at_open(0, batch);
         self.store.write_blocking(&self.store.put_journal_position(Some(followed), batch))?;
         confirm_writes(writes);
-        // The former run's files go last, because a start after a crash needs them until the store names this run.
+        // Remove the previous run's files last, because a start after a crash needs them until the store refers to this
+        // run.
         run_files::remove_except(&self.dir, Some(run));
         Ok(journal)
     }
 }
 
-/// The disk has these writes. No request has reached their replicas yet, so there are no effects.
+/// Tells the replicas that these writes are on disk. No request has reached them yet, so there are no actions.
 fn confirm_writes(writes: SyncedWrites) {
     for (replica, ticket) in writes {
         replica.handle_written(Moment::ZERO, ticket, &mut ReplicaActions::default());
     }
 }
 
-/// Creates a batch with the changes that the journal has and the store lacks.
+/// Creates a batch with the changes that are in the journal, but not in the store.
 pub(super) fn missing_changes(store: &Store, missing: MissingWrites) -> Result<Batch, LoadFailure> {
     let mut batch = Batch::new();
     for (partition, (write, state)) in missing {
@@ -661,7 +665,7 @@ fn restore_replica(
     LocalReplica::restored(partition, replica_log, state, contents, config, kinds.clone(), state_error)
 }
 
-/// What the start has found out about the end of the previous run.
+/// What the start has found out about how the previous run exited.
 #[derive(Clone, Copy)]
 struct Trust {
     is_rolled_back: bool,

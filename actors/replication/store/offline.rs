@@ -63,9 +63,10 @@ pub struct StoredNode {
     pub partitions: Vec<StoredPartition>,
     /// The replicas of the names.
     pub directories: Vec<Directory>,
-    /// The damage outside of the tables' files, for people.
+    /// Readable descriptions of the damage outside the tables' files.
     pub damage: Vec<String>,
-    /// The data that may be absent, for people, by partition. `None`: it concerns the cluster.
+    /// Readable descriptions of the data that may be missing, by partition. `None` means that it concerns the whole
+    /// cluster.
     pub missing: Vec<(Option<PartitionId>, String)>,
     /// Their locks keep a node from starting.
     _stores: Vec<StoreCopy>,
@@ -80,7 +81,7 @@ pub struct StoredPartition {
     pub table: Table,
     /// The data of each replicated worker, for [`load_worker`].
     pub workers: Vec<(Kind, Vec<u8>)>,
-    /// The last letter that each other partition has accepted from it.
+    /// The last sent message that each other partition has accepted from this partition.
     accepted: BTreeMap<u32, Number>,
 }
 
@@ -212,7 +213,7 @@ impl StoredNode {
                 drop(state.apply(data, &numberings[1], false));
             }
         }
-        // Without the marks of their partitions, letters could arrive twice.
+        // Without their partitions' marks, sent messages could be delivered twice.
         Tray::COLLECTIONS.into_iter().for_each(|tray| state.table.write(Write::Clear(tray)));
         let id = PartitionId::user(0);
         self.partitions.push(StoredPartition {
@@ -225,7 +226,7 @@ impl StoredNode {
         self.missing.push((None, what.into()));
     }
 
-    /// Tells each partition which letters of its outbox have arrived.
+    /// Tells each partition which messages in its outbox have already arrived.
     fn exchange_marks(&mut self) {
         let mut by_source = BTreeMap::<u32, BTreeMap<u32, Number>>::new();
         for target in &self.partitions {

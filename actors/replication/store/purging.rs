@@ -1,4 +1,5 @@
-//! Rewrites this node's files, so that they lack all that was deleted or replaced up to a position of each log.
+//! Rewrites this node's files, so that they no longer contain anything that was deleted or replaced up to a given
+//! position of each log.
 //!
 //! ```text
 //!  each replica: state snapshot ─▶ log cut ─▶ all runs merged ─▶ state snapshot
@@ -104,7 +105,7 @@ impl Purge<'_> {
             if replica.table_with_position().1 >= through { Ok(()) } else { Err(Obstacle::Behind) }
         })
         .await?;
-        // Such a log has fields that the state would lack.
+        // Such a log has fields that would be missing from the state.
         if replica.table_usage().ok_or(Obstacle::Behind)?.is_partial {
             return Err(Obstacle::OtherVersion);
         }
@@ -131,12 +132,12 @@ impl Purge<'_> {
         self.wait_for(|| self.check_room(len)).await?;
         self.disk.files.write(move || merge.run()).await?;
 
-        // A repair or a copy that has begun meanwhile discards the merged run.
+        // A repair or a transfer that has begun in the meantime discards the merged run.
         if replica.table().file_ids().iter().any(|id| old.contains(id)) {
             return Err(Obstacle::FilesInUse);
         }
         self.write_state(replica).await?;
-        // The next merge may need the room.
+        // The next merge may need the space.
         self.trim().await
     }
 
@@ -147,7 +148,7 @@ impl Purge<'_> {
         Ok(())
     }
 
-    /// Trims until the directory has none of the present segments, and none of the files that the tables have given up.
+    /// Trims until the directory has none of the current segments, and none of the files that the tables no longer use.
     async fn remove_old_files(&self) -> Result<(), Obstacle> {
         let mut first = 0;
         if let Some(trimming) = &mut *self.disk.trimming.lock().await {
@@ -195,7 +196,7 @@ impl Purge<'_> {
         Ok(trimmed.inspect_err(|error| self.parts.storage.handle_disk_failed(self.disk, error))?)
     }
 
-    /// Repeats a step until it succeeds, or returns its last obstacle.
+    /// Retries a step until it succeeds, or returns its last obstacle.
     async fn wait_for<T>(&self, step: impl Fn() -> Result<T, Obstacle>) -> Result<T, Obstacle> {
         let deadline = Instant::now() + self.patience;
         loop {

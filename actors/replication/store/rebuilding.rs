@@ -28,7 +28,7 @@ use crate::store::{Batch, NewReplicasFile, Pages, REPLICAS_FILE_NAME, Space, set
 /// Name of the new file until it is complete.
 const DRAFT_NAME: &str = "copies.redb.rebuilt";
 
-/// Replaces the file in this data directory, or removes it if it has no manifest. It must have been set aside.
+/// Replaces the file in this data directory, or removes it if it has no manifest. The file must already be quarantined.
 pub(super) fn replace(dir: &Path, node: &NodeName, clock: Clock) -> io::Result<()> {
     let file = dir.join(REPLICAS_FILE_NAME);
     let draft = dir.join(DRAFT_NAME);

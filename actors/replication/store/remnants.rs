@@ -1,7 +1,8 @@
 //! Finds the *remnant* of a damaged replica: the newest version of it that is still whole.
 //!
-//! A remnant may lack acknowledged entries, so it must get a store id that no quorum counts. It catches up from the other
-//! replicas. Without those its partition is lost, and continues from the remnant once an operator accepts that.
+//! A remnant may be missing acknowledged entries, so it must get a store id that no quorum counts. It catches up from
+//! the other replicas. Without those, its partition is lost, and continues from the remnant once an operator accepts
+//! the loss.
 
 use bytes::{Buf, Bytes};
 use tumen_core::ids::{Generation, Life, PartitionId};
@@ -24,7 +25,7 @@ pub(super) fn read(
     partition: PartitionId,
     segments: &mut Replayed,
 ) -> Result<Option<StoredReplica>, ReadError> {
-    // The lost records may have deleted the replicas of a former cluster.
+    // The lost records may have deleted the replicas of a previous cluster.
     let since = records::read_cluster_since(store)?;
     let logged = match segments.remnants.remove(&partition).filter(|version| version.record > since) {
         Some(version) => unless_damaged(records::complete_replica(

@@ -1,4 +1,5 @@
-//! Finds rot in the segments and the states while the node runs. Memory still has their contents, so they are written again.
+//! Checks the segments and the stored states for corruption while the node runs. Their contents are still in memory, so
+//! damaged ones are simply written again.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,7 +20,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 impl Disk {
     /// Reads the segments and the states of these replicas once. After an error it is unknown whether they are intact.
     pub(in super::super) async fn scrub(&self, replicas: &[Arc<LocalReplica>]) -> io::Result<()> {
-        // The lock ends with this statement. Otherwise no segment could begin or be freed during the whole scrub.
+        // The lock must be released at the end of this statement. Otherwise no segment could be started or freed during
+        // the whole scrub.
         let Some(salt) = self.trimming.lock().await.as_ref().map(|it| it.manifest.salt) else {
             return Ok(());
         };
@@ -42,7 +44,7 @@ impl Disk {
                 task::spawn_blocking(move || replay::is_intact(&dir, salt, number, len)).await??;
             if !is_intact
                 && let Some(trimming) = &mut *self.trimming.lock().await
-                // The segment may have been freed meanwhile.
+                // The segment may have been freed in the meantime.
                 && number >= trimming.manifest.first
             {
                 tracing::warn!(
@@ -62,7 +64,8 @@ impl Disk {
     }
 }
 
-/// The partitions with a part of a state that the file lacks. The store itself would answer from its cache.
+/// Returns the partitions for which a part of the state is missing from the file. This reads the file directly, because
+/// the store would use its cache.
 fn damaged_states(store: &Store) -> io::Result<BTreeSet<PartitionId>> {
     let Some(path) = store.path() else { return Ok(BTreeSet::new()) };
     // States are written and deleted during the scan, so only a key that exists before and after it can be missing.

@@ -1,4 +1,5 @@
-//! Sets replicas aside before they go without a durable replacement. Each copy has the layout of a data directory.
+//! Quarantines replicas before they are deleted without a durable replacement. Each quarantined copy has the layout of
+//! a data directory.
 
 use std::fs;
 use std::io::{self, Write};
@@ -26,7 +27,7 @@ const STARTING_FILE: &str = "starting";
 /// The file with [`GivenUpRows`].
 const GIVEN_UP_FILE: &str = "given-up";
 
-/// The ranges that a replica gave up after it was set aside.
+/// The ranges that a replica discarded after it was quarantined.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GivenUpRows {
     pub(super) partition: PartitionId,
@@ -34,7 +35,7 @@ pub(super) struct GivenUpRows {
 }
 
 impl GivenUpRows {
-    /// `None`: the directory was set aside for another reason, or a crash came before the loss.
+    /// Returns `None` if the directory was quarantined for another reason, or a crash came before the loss.
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
         match fs::read(dir.join(GIVEN_UP_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -49,7 +50,7 @@ impl GivenUpRows {
     }
 }
 
-/// Keeps all files of the replicas as they are now. Nothing may write to them meanwhile.
+/// Quarantines all files of the replicas as they are now. Nothing may write to them during this call.
 pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
     let dir = DataDir::Real(path.to_owned());
     let mut numbers = segments::numbers(&dir)?;
@@ -85,7 +86,7 @@ pub(super) fn keep_all_files(path: &Path, why: &str) -> io::Result<PathBuf> {
     })
 }
 
-/// The replicas are loaded, so later damage needs a copy of its own.
+/// Called once the replicas are loaded. Later damage then needs a new quarantined copy.
 pub(super) fn handle_started(dir: &DataDir) -> io::Result<()> {
     let DataDir::Real(path) = dir else { return Ok(()) };
     for copy in copies_of_this_start(path)? {
@@ -111,7 +112,7 @@ fn has_gained_files(path: &Path, numbers: &[u64], copy: &Path) -> io::Result<boo
 }
 
 impl Disk {
-    /// Sets a replica aside, with a note of the ranges that the replica is about to give up.
+    /// Quarantines a replica, with a note of the ranges that the replica is about to discard.
     pub(in super::super) async fn set_aside_with_gaps(
         self: &Arc<Self>,
         clock: Clock,

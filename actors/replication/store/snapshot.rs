@@ -9,7 +9,7 @@ use super::records::SNAPSHOT_KEY;
 use crate::codec;
 use crate::store::{Batch, Space, Store};
 
-/// Stores a snapshot beside the replicas. One that is too large for a record isn't stored.
+/// Stores a snapshot together with the replicas. A snapshot that is too large for a record isn't stored.
 pub(super) fn put(snapshot: &Snapshot, batch: Batch) -> Batch {
     match codec::try_pack(snapshot, codec::FRAME_LEN_MAX) {
         Ok(bytes) => batch.put(Space::Node, SNAPSHOT_KEY, bytes),

@@ -1,4 +1,4 @@
-//! Writes the state snapshots of replicas. One whose table has files names them.
+//! Writes the state snapshots of replicas. If a replica's table has files, its snapshot refers to them.
 //!
 //! ```text
 //!  new files ─▶ state with their manifest ─▶ journal names it ─▶ former state deleted ─▶ files that only it named removed
@@ -36,7 +36,7 @@ const STATE_PART_LEN: usize = 1 << 20;
 pub(super) const STATE_CHUNK_LEN: usize = (64 << 10) - 256;
 /// Number of small states that are written at the same time, so that their fsyncs overlap.
 const SMALL_AT_ONCE: usize = 4;
-/// Pause after a checkpoint for which the node had no room.
+/// Delay after a checkpoint for which the node had no space.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The files that each state in the store names. A restart may return to any of these states.
@@ -48,7 +48,7 @@ impl NamedFiles {
         self.0.lock().insert((partition, state), stored);
     }
 
-    /// The store has deleted these states.
+    /// Releases the files of states that the store has deleted.
     pub(super) fn release(&self, partition: PartitionId, states: RangeInclusive<u64>) {
         let keys = (partition, *states.start())..=(partition, *states.end());
         self.0.lock().extract_if(keys, |_, _| true).for_each(drop);
@@ -125,7 +125,7 @@ impl Disk {
         }
     }
 
-    /// The error with which the node ends.
+    /// The error with which the node shuts down.
     pub(in super::super) fn failure_of(&self, why: String) -> StoreError {
         StoreError::Failed { path: self.journal.dir.path_of(""), reason: why }
     }
@@ -136,7 +136,7 @@ impl Disk {
     }
 }
 
-/// Takes the checkpoints of replicas, and cuts their logs afterwards.
+/// Takes the checkpoints of replicas, and trims their logs afterwards.
 pub(in crate::replication) struct StateWriter {
     local: Arc<LocalNode>,
     replicas: Arc<ReplicaTable>,
@@ -240,7 +240,8 @@ impl StateWriter {
         }
     }
 
-    /// A replica's state was written. Its log keeps its share of the entries before it, unless a copy of the state is shorter.
+    /// Called after a replica's state was written. The log keeps its share of the earlier entries, unless a copy of the
+    /// state would be shorter.
     fn handle_checkpoint(&self, disk: &Disk, replica: &Arc<LocalReplica>, has_files: bool) {
         if has_files || disk.may_use_files(&self.replicas) {
             let share = self.capacity.budget().kept_logs() / self.replicas.len().max(1) as u64;

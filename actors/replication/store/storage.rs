@@ -1,4 +1,5 @@
-//! The disk as the rest of the node sees it. A node without one gets the answers that let it continue.
+//! The disk as the rest of the node sees it. On a node without a disk, the methods return whatever lets the caller
+//! continue.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -62,8 +63,8 @@ impl ReplicaStorage {
         result.is_ok()
     }
 
-    /// Yields to the other tasks, and then appends the changes of all replicas that were passed here meanwhile with one write.
-    /// It reports no failure, so the caller still needs [`Self::write_journal`] before a reply leaves.
+    /// Yields to the other tasks, and then appends the changes of all replicas that were passed here in the meantime
+    /// with one write. It reports no failure, so the caller still needs [`Self::write_journal`] before a reply is sent.
     pub(in crate::replication) async fn write_journal_together(&self, replica: &Arc<LocalReplica>) {
         self.gathered.lock().push(Arc::clone(replica));
         tokio::task::yield_now().await;
@@ -89,7 +90,7 @@ impl ReplicaStorage {
         self.disk.iter().flat_map(|disk| [disk.store.writes(), disk.journal.writes()]).collect()
     }
 
-    /// Age of the oldest change of a replica that the disk lacks.
+    /// Age of the oldest change to a replica that is not on disk yet.
     pub(crate) fn unsynced_age(&self) -> Duration {
         self.disk.as_ref().map_or(Duration::ZERO, |disk| disk.lag.age())
     }
@@ -130,9 +131,9 @@ impl ReplicaStorage {
         }
     }
 
-    /// Waits until the disk accepts no further writes, and returns the reason. Later requests receive an error that says
-    /// whether the outcome is unknown or nothing changed. Earlier promises hold: the next run or other nodes have these
-    /// changes.
+    /// Waits until the disk accepts no further writes, and returns the reason. Later requests get an error that states
+    /// whether the outcome is unknown or nothing changed. Earlier promises still hold: the next run or other nodes have
+    /// those changes.
     pub(crate) async fn disk_failed(&self) -> StoreError {
         let Some(disk) = &self.disk else { return std::future::pending().await };
         loop {
@@ -191,7 +192,7 @@ impl ReplicaStorage {
         .await
     }
 
-    /// As [`Self::set_aside`], for the replicas of these partitions.
+    /// Like [`Self::set_aside`], for the replicas of these partitions.
     pub(crate) async fn set_partitions_aside(
         &self,
         partitions: Vec<PartitionId>,
@@ -202,7 +203,8 @@ impl ReplicaStorage {
         disk.set_aside_together(self.local.clock, replicas, why.to_owned(), None).await
     }
 
-    /// Sets the replicas of another cluster aside. `false`: that failed, so the node ends and deletes nothing.
+    /// Quarantines the replicas of another cluster. Returns `false` if that failed, in which case the node shuts down
+    /// and deletes nothing.
     pub(in super::super) fn set_foreign_replicas_aside(&self, disk: &Disk) -> bool {
         // This blocks, because no snapshot may be applied before. The node serves nothing yet.
         let kept = disk.set_aside_blocking(

@@ -31,7 +31,7 @@ const SAVED_WITHIN: Duration = Duration::from_secs(8);
 const SAVED_EACH: Duration = Duration::from_millis(100);
 /// Both are prolonged by a second for this many bytes of the state snapshot that is written with it.
 const STATE_LEN_PER_SECOND: u64 = 1 << 20;
-/// A log that exceeds its state by this many bytes is cut within the same time.
+/// A log that exceeds its state by this many bytes is trimmed within the same time.
 const LONG_LOG_LEN: u64 = 64 << 10;
 /// Time without a checkpoint after which a table counts as idle.
 const IDLE_AFTER: Duration = Duration::from_secs(3);
@@ -193,10 +193,10 @@ impl<'a> TableUpkeep<'a> {
         let is_short = self.capacity.is_disk_short();
         let now = upkeep::now();
         if is_short && len_max <= SMALL_MERGE_LEN && self.capacity.room_for_files() < 2 * SMALL_MERGE_LEN {
-            // Two merges at once could take the journal's room.
+            // Two concurrent merges could use up the space that the journal needs.
             return None;
         }
-        // The other task may need room too.
+        // The other merge task may need space too.
         let len_max =
             len_max.min(self.capacity.room_for_files() / if len_max > SMALL_MERGE_LEN { 1 } else { 2 });
 

@@ -39,7 +39,8 @@ pub(super) struct Limits {
     /// The segments may have this size, plus twice the bytes that it takes to free all of them. So freeing at most
     /// doubles the written bytes.
     pub(super) spare_len: u64,
-    /// A longer log is cut by a state snapshot and not rewritten, because the journal waits during a rewrite.
+    /// A longer log is trimmed by a state snapshot instead of being rewritten, because the journal waits during a
+    /// rewrite.
     pub(super) rewrite_len: u64,
 }
 
@@ -80,8 +81,8 @@ impl Disk {
         self.has_segments().then(|| self.journal.segment_lens().values().sum())
     }
 
-    /// Continues the journal in the first segment. No batch may be on its way into the store. `false`: no file can be
-    /// opened now.
+    /// Continues the journal in the first segment. No batch may be in flight to the store. Returns `false` if no file
+    /// can be opened now.
     pub(super) async fn begin_segments(&self) -> Result<bool, StoreError> {
         let mut trimming = self.trimming.lock().await;
         let Some(file) = self.journal.run(|journal| journal.prepare_segment(1)).await? else {
@@ -159,7 +160,7 @@ impl Disk {
             batch = self.store.put_journal_position(None, records::delete_all_logs(batch));
         }
         self.store.write(next.put(batch)).await?;
-        // Until that write has ended, a restart may find these states, so their files are released only now (T2).
+        // Until that write has finished, a restart may find these states, so their files are released only now (T2).
         stale.into_iter().for_each(|(partition, numbers)| self.named_files.release(partition, numbers));
 
         let former = std::mem::replace(stored, next);
@@ -215,7 +216,7 @@ impl Disk {
                     self.journal
                         .run(move |journal| journal.write_with(|to| rewritten.rewrite_log(to)))
                         .await?;
-                    // The batch confirms the write to the replica, whose answers may wait for it.
+                    // The batch confirms the write to the replica, whose responses may be waiting for it.
                     self.queue_write(replica, false);
                 }
             }
@@ -252,7 +253,7 @@ impl Disk {
         let due = || upkeep::timeout(TRIM_EVERY, self.trim_wake.notified());
         let mut last_len = 0;
         while stopping.run_until_cancelled(due()).await.is_some() {
-            // Spare segments save work under load. Without it they only take room, and prolong a restart.
+            // Spare segments save work under load. Without load, they only take up space and prolong a restart.
             let is_quiet = self.journal.present_len().abs_diff(last_len) < QUIET_LEN;
             let spare_len = if is_quiet { 0 } else { self.limits().spare_len };
             self.trim_to(spare_len, || replicas.all()).await?;

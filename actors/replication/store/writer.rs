@@ -1,4 +1,5 @@
-//! The task that brings the queued changes of all replicas to the disk, and what must not run beside it.
+//! The task that writes the queued changes of all replicas to disk, and the operations that must not run concurrently
+//! with it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::replication::replica_table::ReplicaTable;
 use crate::store::{DataDir, StoreError};
 use crate::task;
 
-/// Maximum number of batches that are on their way into `copies.redb`. While one is being written, the next one fills.
+/// Maximum number of batches in flight to `copies.redb`. While one is being written, the next one fills.
 const BATCHES_MAX: usize = 2;
 
 /// Saves the changes of the replicas, and tells them when the disk has these.
@@ -25,9 +26,9 @@ pub(crate) struct DiskWriter {
     replicas: Arc<ReplicaTable>,
     storage: Arc<ReplicaStorage>,
     driver: Arc<Driver>,
-    /// One permit for each batch on its way. Whoever has all of them writes alone.
+    /// One permit for each batch in flight. A task that holds all permits writes alone.
     batches: Arc<Semaphore>,
-    /// Held for as long as `run_disk_writer` runs, so that `close` never saves beside it.
+    /// Held for as long as `run_disk_writer` runs, so that `close` never saves concurrently with it.
     write_lock: tokio::sync::Mutex<()>,
 }
 
@@ -48,8 +49,8 @@ impl DiskWriter {
         }
     }
 
-    /// Writes the changes of all replicas for as long as the node runs. Changes for which no answer waits linger, also
-    /// under load, because each batch costs an fsync.
+    /// Writes the changes of all replicas for the node's whole lifetime. Changes that no response is waiting for are
+    /// delayed, even under load, because each batch costs an fsync.
     pub(in crate::replication) async fn run_disk_writer(self: &Arc<Self>, disk: Arc<Disk>) {
         let stopping = self.local.stopping.clone();
         let _writing = self.write_lock.lock().await;
@@ -68,7 +69,7 @@ impl DiskWriter {
 
     /// Saves the queued changes, and migrates to segments if that has not happened yet.
     async fn save_to_segments(&self, disk: &Disk) -> Result<(), StoreError> {
-        // Copies into the store that are on their way must arrive before the segments begin.
+        // Batches that are in flight to the store must arrive before the segments begin.
         let _permits = self.batches.acquire_many(BATCHES_MAX as u32).await;
         self.handle_written(disk.save().await?);
         if !disk.has_segments() && disk.begin_segments().await? {
@@ -87,7 +88,7 @@ impl DiskWriter {
         }
     }
 
-    /// Writes all queued changes and copies the store's files into `dir`. No other write runs meanwhile.
+    /// Writes all queued changes, and copies the store's files into `dir`. No other write runs during this call.
     ///
     /// # Errors
     /// The error of the disk. Nothing changed here.
@@ -115,7 +116,8 @@ impl DiskWriter {
         let to = dir.to_owned();
         task::spawn_blocking_io(move || store.copy_to(&to)).await.unwrap_or(Err(StoreError::Closed))?;
 
-        // Taken after the store's copy and before the lock ends, this has the files of every copied state (T2).
+        // Take this after the store's copy and before the lock is released, so that it has the files of every copied
+        // state (T2).
         let tables = disk.named_files.all();
         let to = dir.to_owned();
         // Table files never change, and `tables` keeps them, so writes may continue.
@@ -129,8 +131,7 @@ impl DiskWriter {
         })
     }
 
-    /// Writes all changes that aren't on disk yet, and closes the store in good order. There must be no further
-    /// requests.
+    /// Writes all changes that aren't on disk yet, and closes the store cleanly. There must be no further requests.
     pub(crate) async fn close(&self) {
         let Some(disk) = self.storage.disk() else { return };
         // Changes that `run_disk_writer` has already taken must reach the store first.

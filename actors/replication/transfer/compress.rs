@@ -1,4 +1,4 @@
-//! Compresses states for their way to another node, if that makes them small enough.
+//! Compresses states before they are sent to another node, if that makes them sufficiently smaller.
 //!
 //! ```text
 //!  state ─ pack ─▶ smaller by an eighth at least? ─┬─ yes ─▶ compressed, with the original length ─▶ unpack ─▶ state
@@ -88,7 +88,7 @@ pub(super) async fn pack_parts(
         COMPRESS_LEN_MIN..BLOCKING_LEN_MIN => compress(&state, Layout::Block),
         _ => {
             let uncompressed = state.clone();
-            // The task is cancelled only if the process ends. The state is then sent uncompressed.
+            // The task is cancelled only if the process is exiting. The state is then sent uncompressed.
             task::spawn_blocking(move || compress(&uncompressed, layout)).await.ok().flatten()
         }
     };

@@ -1,4 +1,4 @@
-//! Passes the requests of other nodes' primaries to the replicas here, and answers each frame.
+//! Passes the requests from other nodes' primaries to the local replicas, and responds to each frame.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +59,8 @@ impl FrameReceiver {
         }
     }
 
-    /// Passes a frame's requests to their replicas, and adds those to `changed`. `None`: the primaries have to repeat them.
+    /// Passes a frame's requests to their replicas, and adds those replicas to `changed`. With `None`, the primaries
+    /// have to resend the requests.
     fn handle_frame(
         &self,
         from: &NodeBoot,
@@ -84,11 +85,11 @@ impl FrameReceiver {
         changed.reserve(requests.len());
         for request in requests {
             if !self.replicas.accepts_primary(&self.local, from, request.fence()) {
-                // The primary repeats its request, and this node may have a snapshot that lists it by then.
+                // The primary resends its request, and by then this node may have a snapshot that lists the primary.
                 continue;
             }
             if self.capacity.lacks_room_for(&request) {
-                // The primary repeats its request.
+                // The primary resends its request.
                 continue;
             }
 
@@ -132,7 +133,8 @@ impl FrameReceiver {
         requests
     }
 
-    /// Returns whether a request must stay unanswered, because its primary might overwrite given-up entries next.
+    /// Returns whether a request must be ignored, because its primary might next overwrite entries that have to be
+    /// quarantined first.
     fn must_ignore(&self, replica: &LocalReplica, request: &Request<Bytes>) -> bool {
         let Request::Seal { fence, in_sync_store_id } = request else { return false };
         let held = replica.contents();
@@ -146,7 +148,7 @@ impl FrameReceiver {
     }
 }
 
-/// An answer that waits for a write, with its place in the frame.
+/// A response that is waiting for a write, with its index in the frame.
 struct AwaitedReply {
     at: usize,
     replica: Arc<LocalReplica>,
@@ -154,7 +156,7 @@ struct AwaitedReply {
     reply: CopyReply<Bytes>,
 }
 
-/// The answers to one frame, which wait for the journal.
+/// The responses to one frame, which wait for the journal.
 struct Answers {
     replies: Vec<Option<CopyReply<Bytes>>>,
     awaited: Vec<AwaitedReply>,

@@ -1,5 +1,5 @@
-//! Frames between the replicas of two nodes: their encoding, and the answers to one frame, which leave together. Messages
-//! that every write sends are encoded by hand, all others with serde.
+//! The frames between the replicas of two nodes: their encoding, and the responses to one frame, which are sent
+//! together. Messages that every write sends are encoded by hand, and all others with serde.
 //!
 //! ```text
 //!  frame   item item item ..
@@ -116,7 +116,7 @@ pub(super) fn take_round(frame: &[u8]) -> Result<Option<RoundChanges>, Malformed
     codec::decode_body(round).map(Some).map_err(|_| MalformedMessage)
 }
 
-/// Encodes a replica's answer.
+/// Encodes a replica's response.
 pub(super) fn put_reply(into: &mut BytesMut, reply: &Reply<Bytes>) {
     let Reply::Acked { fence, replica: by, end } = reply else { return put_other(into, reply) };
     into.put_u8(ACKED);
@@ -125,7 +125,7 @@ pub(super) fn put_reply(into: &mut BytesMut, reply: &Reply<Bytes>) {
     into.put_u64_le(*end);
 }
 
-/// Decodes the answers of a node's replicas.
+/// Decodes the responses of a node's replicas.
 ///
 /// # Errors
 /// A part of the frame is invalid.
@@ -194,17 +194,17 @@ impl From<bytes::TryGetError> for MalformedMessage {
     }
 }
 
-/// Receives one answer.
+/// Receives one response.
 #[derive(Debug)]
 pub(crate) enum ReplySlot {
-    /// Position in a frame with other answers.
+    /// An index in a frame with other responses.
     Frame(Arc<ReplyFrame>, usize),
-    /// An answer of its own.
+    /// A response that is sent on its own.
     Single(oneshot::Sender<Reply<Bytes>>),
 }
 
 impl ReplySlot {
-    /// Sends the answer, whose changes are on disk now.
+    /// Sends the response, whose changes are now on disk.
     pub(crate) fn fill(self, reply: Reply<Bytes>) {
         match self {
             Self::Frame(frame, at) => frame.fill(at, reply),
@@ -214,14 +214,15 @@ impl ReplySlot {
     }
 }
 
-/// An answer, with the place to which it goes.
+/// A response with its destination.
 #[derive(Debug)]
 pub(crate) struct SlottedReply {
     pub(crate) slot: ReplySlot,
     pub(crate) reply: Reply<Bytes>,
 }
 
-/// Answers that are sent together. If one of them is never known, none is sent, and the primary repeats its requests.
+/// Responses that are sent together. If one of them never becomes available, none is sent, and the primary resends its
+/// requests.
 #[derive(Debug)]
 pub(crate) struct ReplyFrame(Mutex<Option<IncompleteFrame>>);
 
@@ -233,7 +234,7 @@ struct IncompleteFrame {
 }
 
 impl ReplyFrame {
-    /// Creates a frame in which some answers are still missing.
+    /// Creates a frame in which some responses are still missing.
     pub(super) fn new(replies: Vec<Option<Reply<Bytes>>>, to: Responder) -> Arc<Self> {
         let missing = replies.iter().filter(|reply| reply.is_none()).count();
         Arc::new(Self(Mutex::new(Some(IncompleteFrame { replies, missing, to }))))
@@ -255,7 +256,7 @@ impl ReplyFrame {
     }
 }
 
-/// Sends the answers of a frame.
+/// Sends the responses to a frame.
 pub(super) fn send_replies(to: Responder, replies: &[Reply<Bytes>]) {
     to.send_with(|buffer| replies.iter().for_each(|reply| put_reply(buffer, reply)));
 }

@@ -1,4 +1,4 @@
-//! The copies of tables that were interrupted, on both sides, so that the next transfer continues them.
+//! Keeps interrupted table transfers on both sides, so that the next transfer can resume them.
 
 use std::sync::Arc;
 use std::time::Duration;

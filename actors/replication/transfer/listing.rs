@@ -1,4 +1,4 @@
-//! Lists the state snapshots and missing entries that are on their way, for operators.
+//! Lists the state snapshots and missing entries that are being transferred, for operators.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl TransferList {
         transfers
     }
 
-    /// Transfers between these nodes, each listed once, and the nodes that did not answer.
+    /// Returns the transfers between these nodes, each listed once, and the nodes that did not respond.
     pub(crate) async fn transfers_of(&self, nodes: &[NodeName]) -> (Vec<Shown>, Vec<NodeName>) {
         let requests = nodes.iter().map(|node| async move {
             if *node == self.local.me {
@@ -86,7 +86,8 @@ impl TransferList {
 
         let mut all = Vec::new();
         for (node, transfers) in lists {
-            // A sender also lists the transfers that wait. A receiver's list counts only if the sender did not answer.
+            // A sender also lists the transfers that are waiting. A receiver's list is used only if the sender did not
+            // respond.
             let mut transfers = transfers.unwrap_or_default();
             transfers.retain(|transfer| {
                 transfer.handover.from == *node || silent.contains(&transfer.handover.from)
@@ -97,7 +98,8 @@ impl TransferList {
         (all, silent)
     }
 
-    /// Progress of the members that receive replicas. Senders that don't answer or have an older version are left out.
+    /// Returns the progress of the members that receive replicas. Senders that don't respond or have an older version
+    /// are left out.
     pub(crate) async fn catch_ups(&self, snapshot: &Snapshot) -> Vec<CatchUp> {
         let senders = snapshot.members.iter().filter(|member| member.info.release() >= Release::V0_1_2);
         let requests = senders.map(|member| async move {
@@ -112,7 +114,7 @@ impl TransferList {
         CatchUp::sum(task::join_all(requests).await.into_iter().flatten())
     }
 
-    /// Progress of the copies that this node sends, by receiver.
+    /// Returns the progress of the transfers that this node sends, by receiver.
     pub(in crate::replication) fn local_outgoing(&self) -> Vec<(NodeName, Outgoing)> {
         let mut transfers = self.local_transfers();
         transfers.retain(|transfer| transfer.handover.from == self.local.me);

@@ -7,7 +7,8 @@
 //!  entries of a replica that catches up ─ parked until the next burst ┘
 //! ```
 //!
-//! A lane delivers a frame or fails. So the queue knows whether an answer can still arrive, and nothing is repeated before.
+//! A lane either delivers a frame or fails. So the queue knows whether a response can still arrive, and nothing is
+//! resent before then.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,18 +40,19 @@ const BATCH_LEN_MAX: usize = 256 << 10;
 const FRAME_LEN_MAX: usize = 1 << 20;
 /// Maximum number of one partition's entries in a frame.
 const BATCH_ENTRIES_MAX: usize = 4096;
-/// Maximum wait for the answer to a frame, plus the time that all unanswered bytes take at [`BYTES_PER_SECOND_MIN`].
+/// Timeout for the response to a frame. The time that all unacknowledged bytes take at [`BYTES_PER_SECOND_MIN`] is
+/// added to it.
 const FRAME_WITHIN: Duration = Duration::from_secs(2);
 const BYTES_PER_SECOND_MIN: usize = 64 << 10;
-/// Maximum number of frames to one node that wait for their answers.
+/// Maximum number of frames to one node that are waiting for their responses.
 const FRAMES_MAX: usize = 16;
-/// Maximum number of fetches in a frame. Their answers must fit into one reply.
+/// Maximum number of fetches in a frame. Their responses must fit into one reply.
 const FETCHES_MAX: usize = 16;
-/// Maximum number of messages that wait for one node. Further ones are dropped, and the state machine repeats them.
+/// Maximum number of messages that wait for one node. Further ones are dropped, and the state machine resends them.
 const WAITING_MAX: usize = 1 << 16;
-/// Time for which a node that announced a state snapshot may serialise it before the fetch is repeated.
+/// How long a node that has announced a state snapshot may take to serialise it, before the fetch is retried.
 const ANNOUNCED_FOR: Duration = Duration::from_secs(1);
-/// A burst that is not used within this time says nothing about the link, so the next one starts small.
+/// A burst that isn't used up within this time reveals nothing about the link, so the next burst starts small.
 const BURST_EXPIRES_AFTER: Duration = Duration::from_secs(1);
 
 /// The queue of each node to which this one sends.
@@ -106,7 +108,8 @@ impl PeerQueues {
         Arc::clone(self.queues.lock().entry(node).or_insert_with_key(start))
     }
 
-    /// Releases the gathered heartbeats. They replace a round that still waits. Also ends the queues of former members.
+    /// Releases the gathered heartbeats. They replace a round that is still waiting. Also closes the queues of nodes
+    /// that are no longer members.
     pub(in crate::replication) fn send_heartbeats(&self) {
         let mut queues: Vec<_> = self.queues.lock().values().cloned().collect();
         queues.sort_unstable_by(|one, other| one.node.cmp(&other.node));
@@ -186,9 +189,9 @@ struct QueueState {
     /// The present burst of missing entries.
     burst: Option<Burst>,
     unanswered: Vec<SentFrame>,
-    /// Partitions whose fetch waits here or is on its way.
+    /// Partitions whose fetch is queued here or in flight.
     fetching: BTreeSet<PartitionId>,
-    /// Time at which the node last answered a fetch by announcing a state snapshot.
+    /// When the node last responded to a fetch by announcing a state snapshot.
     announced_at: Option<Moment>,
 }
 
@@ -307,7 +310,7 @@ impl PeerQueue {
     }
 }
 
-/// The task that empties one queue into frames, and passes the answers to the replicas.
+/// The task that drains one queue into frames, and passes the responses to the replicas.
 struct FrameSender<P> {
     queue: Arc<PeerQueue>,
     driver: P,
@@ -372,8 +375,8 @@ impl<P: Perform> FrameSender<P> {
         info.has(Feature::Batches).then_some(info.id.boot)
     }
 
-    /// Sends the seals and fetches, and returns the other requests. The node answers these two only after its disk has
-    /// written, in every mode. So they get frames of their own, and no other answer waits for them.
+    /// Sends the seals and fetches, and returns the other requests. In every mode, the node responds to these two only
+    /// after a disk write. So they get their own frames, and no other response waits for them.
     fn send_promise_requests(
         self: &Arc<Self>,
         mut requests: Vec<Request<Bytes>>,
@@ -502,7 +505,7 @@ impl<P: Perform> FrameSender<P> {
         let transport = self.peers.transport();
         transport.request(&self.queue.node, Service::Replication, within, encode, move |answer| {
             drop(permit);
-            // An answer may lead to the next fetch.
+            // A response may lead to the next fetch.
             if !fetched.is_empty() {
                 this.queue.with(|state| state.fetching.retain(|partition| !fetched.contains(partition)));
             }
@@ -516,7 +519,7 @@ impl<P: Perform> FrameSender<P> {
         });
     }
 
-    /// Handles the answer to a frame. Without an answer, the state machine repeats its messages.
+    /// Handles the response to a frame. Without a response, the state machine resends its messages.
     fn handle_replies(&self, answer: Result<Bytes, LaneError>) {
         let Ok(bytes) = answer else { return self.queue.with(|state| state.last_round.forget()) };
         let by = &self.queue.node;

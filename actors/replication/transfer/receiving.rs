@@ -157,7 +157,7 @@ impl StateReceiver {
         }
     }
 
-    /// Receives a state snapshot and answers the sender.
+    /// Receives a state snapshot, and responds to the sender.
     async fn receive_state_snapshot(&self, mut stream: BulkStream) -> Result<(), ReceiveError> {
         // Only its header tells a stream of rows from a state in one piece.
         let rows_header = codec::decode::<RowsHeader>(stream.header(), CHUNK_LEN_MAX).ok();
@@ -196,7 +196,8 @@ impl StateReceiver {
         Ok(())
     }
 
-    /// Builds a table from a stream, and returns it with the rest of its state. The replica stays as it is meanwhile.
+    /// Builds a table from a stream, and returns it with the rest of its state. The replica stays unchanged during the
+    /// transfer.
     async fn receive_rows(
         &self,
         header: &RowsHeader,
@@ -273,7 +274,7 @@ impl StateReceiver {
         Ok(written?)
     }
 
-    /// Installs a complete state snapshot and returns the answer. With a disk, the state is written first.
+    /// Installs a complete state snapshot, and returns the response. With a disk, the state is written first.
     async fn install_state_snapshot(
         &self,
         header: StateSnapshotHeader,
@@ -329,7 +330,7 @@ impl StateReceiver {
         if !replica.read_log(|log| log.would_accept_snapshot(&header)) {
             return TransferDecision::Obsolete;
         }
-        // Several copies at once could share the reserve so that none of them fits.
+        // Several concurrent transfers could split the reserve so that none of them fits.
         if self.capacity.is_full()
             && (replica.read_log(|log| log.last().sequence == 0)
                 || self.transfers.is_expecting_any(self.local.now()))

@@ -6,9 +6,9 @@
 //!                                └──────────────────────────────────────────────┘  moot: the primary decides again
 //! ```
 //!
-//! Each node applies its own limits, as sender and as receiver; no component counts for the whole cluster. A state is
-//! serialised only once both nodes have room, so the limits also bound the number of states in memory. No other transfer
-//! begins on a node while a stopping node waits for one there.
+//! Each node applies its own limits, both as a sender and as a receiver; there is no cluster-wide count. A state is
+//! serialised only once both nodes have capacity, so the limits also bound the number of states in memory. While a
+//! stopping node is waiting for a transfer on a node, no other transfer begins there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,9 +30,9 @@ use super::compress::{CompressionCounters, CompressionStats, Layout};
 use crate::clock::Clock;
 use crate::transport::CHUNK_LEN_MAX;
 
-/// Time for which a place is reserved for a state that was admitted and has not arrived yet.
+/// How long a slot is reserved for a state that was admitted but has not arrived yet.
 const RESERVED_FOR: Duration = Duration::from_secs(5);
-/// Time for which places are kept free for an urgent transfer that is about to be requested, or to be tried again.
+/// How long slots are kept free for an urgent transfer that is about to be requested or retried.
 const KEPT_FREE_FOR: Duration = Duration::from_millis(500);
 /// Number of events that are kept for a slow listener.
 const EVENTS_MAX: usize = 1024;
@@ -61,7 +61,7 @@ pub enum TransferEvent {
         /// Length of the state in bytes.
         bytes: u64,
     },
-    /// The transfer has ended.
+    /// The transfer has finished.
     Finished {
         /// The transfer.
         handover: Handover,
@@ -85,7 +85,7 @@ struct RequestedTransfer {
 #[derive(Debug)]
 struct OutgoingTransfers {
     scheduler: TransferQueue,
-    /// All transfers that wait, run, or pause because the receiver had no room.
+    /// All transfers that are waiting, running, or backing off because the receiver had no capacity.
     requested: BTreeMap<Handover, RequestedTransfer>,
     /// State snapshots that new primaries fetch.
     fetched: BTreeMap<Handover, TransferProgress>,
@@ -121,7 +121,7 @@ pub(crate) struct Transfers {
     pace: Pace,
     sending: Mutex<OutgoingTransfers>,
     receiving: Mutex<IncomingTransfers>,
-    /// Its lock comes after those two.
+    /// Lock order: after the two locks above.
     urgent: Mutex<UrgentTransfers>,
     bucket: Mutex<TokenBucket>,
     meters: Mutex<Meters>,
@@ -183,7 +183,7 @@ impl Transfers {
         drop(self.events.send(event));
     }
 
-    /// The number of members has changed. Returns the transfers that may begin.
+    /// Handles a change in the number of members. Returns the transfers that may begin.
     pub(crate) fn handle_members(&self, now: Moment, nodes: u32) -> Vec<Handover> {
         let share = self.pace.limits.share_of(nodes);
 
@@ -191,7 +191,7 @@ impl Transfers {
         self.sending.lock().scheduler.handle_limits(now, outgoing)
     }
 
-    /// Replaces the copies that go first.
+    /// Replaces the set of transfers that have priority.
     pub(crate) fn set_urgent(&self, now: Moment, copies: BTreeSet<(PartitionId, NodeName)>) {
         let mut urgent = self.urgent.lock();
         if !copies.is_subset(&urgent.copies) {
@@ -200,7 +200,7 @@ impl Transfers {
         urgent.copies = copies;
     }
 
-    /// Returns whether an outgoing transfer has to leave its place to an urgent one.
+    /// Returns whether an outgoing transfer has to yield its slot to an urgent one.
     pub(super) fn must_yield(&self, now: Moment, handover: &Handover) -> bool {
         let sending = self.sending.lock();
         let urgent = self.urgent.lock();
@@ -248,7 +248,8 @@ impl Transfers {
         }
     }
 
-    /// A new primary fetches a state snapshot. Returns false if that already waits or is being sent.
+    /// Records that a new primary is fetching a state snapshot. Returns false if that snapshot is already queued or
+    /// being sent.
     pub(super) fn handle_fetched(&self, now: Moment, handover: &Handover) -> bool {
         let mut sending = self.sending.lock();
         let is_new = !sending.fetched.contains_key(handover);
@@ -262,7 +263,7 @@ impl Transfers {
         is_new
     }
 
-    /// A state snapshot that a new primary fetched has ended, successfully or not.
+    /// Records that a transfer that a new primary fetched has finished, successfully or not.
     pub(super) fn handle_fetch_ended(&self, handover: &Handover) {
         self.sending.lock().fetched.remove(handover);
     }
@@ -272,8 +273,8 @@ impl Transfers {
         self.meters.lock()
     }
 
-    /// Frees the place of a transfer that pauses or has ended. If it was requested again with another header meanwhile,
-    /// it is queued again. Returns the transfers that may begin.
+    /// Frees the slot of a transfer that is backing off or has finished. If the transfer was requested again with
+    /// another header in the meantime, it is queued again. Returns the transfers that may begin.
     pub(super) fn handle_send_ended(
         &self,
         now: Moment,
@@ -327,7 +328,7 @@ impl Transfers {
             scheduler.handle_ended(now, &expired);
         }
         if reserved.contains_key(&handover) {
-            // The first answer was lost.
+            // The first response was lost.
             return TransferDecision::Admitted;
         }
 
@@ -343,14 +344,15 @@ impl Transfers {
             urgent.expected_until = now + KEPT_FREE_FOR;
         }
 
-        // The sender asks again. A request that stayed queued would later take a place that never expires.
+        // The sender will retry. A request that stayed queued would later take a slot that never expires.
         if !scheduler.is_running(&handover) {
             scheduler.handle_ended(now, &handover);
         }
         TransferDecision::Busy
     }
 
-    /// A state begins to arrive. If it wasn't admitted, this node requested it to become primary.
+    /// Records that a state begins to arrive. If it wasn't admitted, this node has requested it in order to become the
+    /// primary.
     pub(super) fn handle_receive_started(&self, now: Moment, handover: &Handover) {
         let mut receiving = self.receiving.lock();
         if receiving.reserved.remove(handover).is_none() {
@@ -363,7 +365,7 @@ impl Transfers {
         self.receiving.lock().scheduler.handle_progress(handover, done, Some(total));
     }
 
-    /// An incoming transfer has ended, successfully or not.
+    /// Records that an incoming transfer has finished, successfully or not.
     pub(super) fn handle_receive_ended(&self, now: Moment, handover: &Handover) {
         self.receiving.lock().scheduler.handle_ended(now, handover);
     }

@@ -108,9 +108,9 @@ impl Sender<'_> {
         let receiver = snapshot.as_ref().and_then(|snapshot| snapshot.member(to.as_str()));
         let has_streams = receiver.is_some_and(|member| member.info.release() >= Release::V0_1_2);
 
-        // A copy continues only under the same fence, or the receiver would combine two states (T5).
+        // A transfer resumes only under the same fence, or else the receiver would combine two states (T5).
         let kept = self.kept_copies.take_leaving(self.handover).filter(|kept| kept.fence == fence);
-        // The log may be cut as soon as the state is serialised.
+        // Keep the log, which could otherwise be trimmed as soon as the state is serialised.
         self.replica.keep_log_for(&fence, to, None, 0);
         let copy =
             serialise_state(driver, self.replica, move |replica, out| replica.copy_state(has_streams, out));

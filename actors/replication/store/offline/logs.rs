@@ -39,7 +39,7 @@ pub(super) struct Logs {
     pub(super) replicas: BTreeMap<PartitionId, Log>,
     /// True if all records of a replica may be lost.
     pub(super) has_gap: bool,
-    /// The damage that was found, for people.
+    /// Readable descriptions of the damage that was found.
     pub(super) damage: Vec<String>,
 }
 
@@ -154,7 +154,7 @@ impl Logs {
     }
 }
 
-/// Reads a file, with zeros in place of the sectors that the disk refuses.
+/// Reads a file, with zeros in place of the sectors that the disk fails to read.
 fn read_sectors(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let mut bytes = vec![0; file.metadata()?.len() as usize];

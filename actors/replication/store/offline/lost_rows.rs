@@ -1,4 +1,5 @@
-//! Reads the directories that nodes have set aside, and places their rows before or behind the cluster's losses.
+//! Reads the directories that nodes have quarantined, and determines whether their rows date from before or after the
+//! cluster's losses.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;

@@ -28,7 +28,7 @@ pub(super) struct Sources<'a> {
     pub(super) load_values: LoadValues,
 }
 
-/// A replica, and what it may lack.
+/// A replica, and what it may be missing.
 pub(super) struct Rebuilt {
     pub(super) state: DetachedState,
     pub(super) missing: Vec<String>,
