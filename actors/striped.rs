@@ -1,5 +1,5 @@
-//! A value of which threads use different copies. One that each call writes would otherwise move between the cores' caches
-//! with each call.
+//! A value with several copies, called *stripes*, of which each thread uses one. A single copy that every call writes
+//! would bounce between the cores' caches.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +33,7 @@ impl<T> Striped<T> {
 /// Returns the stripe of this thread.
 #[inline]
 pub(crate) fn own_stripe() -> usize {
-    // A simulated run follows from its seed, whichever thread runs it.
+    // A simulated run must depend only on its seed, whichever thread runs it.
     if clock::is_seeded() {
         return 0;
     }

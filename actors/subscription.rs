@@ -41,7 +41,7 @@ pub struct Subscription<M> {
     queue: Arc<SubscriberQueue<M>>,
 }
 
-/// The subscription has ended.
+/// The subscription is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the subscription ended: the node stopped, or this subscriber was too slow")]
 pub struct SubscriptionEnded;
@@ -56,8 +56,8 @@ impl<M> Subscription<M> {
         Self { provider: Box::new(provider), id, topic, queue }
     }
 
-    /// Waits for the next event. `None`: the subscription has ended, because the node stopped, or because this subscriber
-    /// was too slow for its queue. The call is cancel safe: a dropped future loses no event.
+    /// Waits for the next event. Returns `None` if the subscription is closed, because the node has stopped or this
+    /// subscriber was too slow for its queue. This method is cancel safe: a dropped future loses no event.
     pub async fn recv(&mut self) -> Option<SubscriptionEvent<M>> {
         loop {
             match self.try_recv() {

@@ -1,4 +1,5 @@
-//! Watches the application's code on one node.
+//! Supervises the application's code on one node: catches panics, enforces time limits, pauses code without a lease,
+//! and detects stuck handlers.
 //!
 //! ```text
 //!  actor ─ watch ─▶ Watched ─ run(handler) ─▶ Run: lease, time limit, panic, injected fault

@@ -9,7 +9,8 @@ use tokio::task::{Id, JoinHandle, try_id};
 pub use tumen_base::task::*;
 
 thread_local! {
-    /// It ends with its thread, which runs one seed. `None` stands for the future that the runtime blocks on.
+    /// This map is dropped with its thread, which runs one seed. `None` stands for the future that the runtime blocks
+    /// on.
     static NODES: RefCell<HashMap<Option<Id>, Arc<str>>> = RefCell::default();
 }
 

@@ -69,7 +69,7 @@ struct State {
     alive: usize,
     last_id: u64,
     inbox: Inbox,
-    /// Some of them may have ended.
+    /// Some of these streams may already be closed.
     streams: Vec<Arc<dyn LinkedStream>>,
     exit: Option<Result<(), Interrupted>>,
     /// True once no task begins and no message is accepted.
@@ -103,12 +103,12 @@ pub(crate) struct Owner {
 /// An event that the owner has to handle.
 pub(crate) enum News {
     Message(TaskMessage),
-    /// The owner has to end, in good order or with this failure.
+    /// The owner has to exit, either normally or with this failure.
     Exit(Result<(), Interrupted>),
 }
 
 impl Tasks {
-    /// Creates the tasks of an instance. `signal` asks them to finish.
+    /// Creates the tasks of an instance. `signal` tells them to finish.
     pub(crate) fn new(signal: StopSignal) -> Self {
         Self(Arc::new(StateAndSignals {
             signal,
@@ -125,7 +125,7 @@ impl Tasks {
         state.owner = Some(owner);
     }
 
-    /// Raised when the tasks should finish, and when their owner has ended.
+    /// Raised when the tasks should finish, and when their owner has exited.
     pub fn signal(&self) -> &StopSignal {
         &self.0.signal
     }
@@ -146,7 +146,7 @@ impl Tasks {
         self.0.has_news.load(Ordering::Acquire)
     }
 
-    /// The owner must handle or refuse each message before it takes the next one.
+    /// Takes the next event. The owner must handle or reject each message before it takes the next one.
     pub(crate) fn take_news(&self) -> Option<News> {
         self.update(|state| match state.inbox.take(self) {
             Some(message) => Some(News::Message(message)),
@@ -155,7 +155,7 @@ impl Tasks {
         })
     }
 
-    /// Returns whether no task runs, and all their messages are answered. Linked actors don't count.
+    /// Returns whether no task is running, and all messages from tasks got their responses. Linked actors don't count.
     pub(crate) fn is_idle(&self) -> bool {
         self.0.state.lock().is_idle()
     }
@@ -165,8 +165,8 @@ impl Tasks {
         self.wait_until(State::has_news).await;
     }
 
-    /// Asks the tasks to finish, and aborts those that still run after `limit`. The owner has to handle their messages
-    /// meanwhile.
+    /// Tells the tasks to finish, and aborts those that are still running after `limit`. The owner has to keep handling
+    /// their messages during this call.
     pub(crate) async fn finish_within(&self, limit: Duration) {
         self.begin_stop();
         self.0.signal.request();
@@ -202,7 +202,7 @@ impl Tasks {
         self.update(|state| state.exit = Some(Err(Interrupted::Restarted)));
     }
 
-    /// The owner has ended. Aborts everything.
+    /// Aborts everything, because the owner has exited.
     pub(crate) fn end(&self) {
         self.close();
         self.update(|state| {

@@ -7,9 +7,9 @@
 //!                 └── sessions, membership view
 //! ```
 //!
-//! At most one batch of messages is in flight to each node. The next batch carries all messages that were published meanwhile,
-//! so a slow or dead node costs one bounded buffer. The exchange belongs to the node and is no actor: the thread that
-//! publishes or receives a message also delivers it.
+//! At most one batch of messages is in flight to each node. The next batch carries all messages that were published in
+//! the meantime, so a slow or dead node costs one bounded buffer. The exchange belongs to the node and is not an actor:
+//! the thread that publishes or receives a message also delivers it.
 
 mod first_lists;
 mod group_watch;
@@ -52,10 +52,10 @@ use crate::subscription::{self, SubscriberQueue, Unsubscribe};
 use crate::transport::{Event, IncomingRequest, LaneError, Service, Transport};
 use crate::{task, watch};
 
-/// Deadline for the answer to a batch. The end of the session usually reports a dead node earlier.
+/// Timeout for the response to a batch. A closed session usually reveals a dead node sooner.
 const REPLY_WITHIN: Duration = Duration::from_secs(10);
 
-/// Answer to a batch that cannot be applied. The sender then starts a new stream and announces everything again.
+/// The response to a batch that cannot be applied. The sender then starts a new stream and announces everything again.
 const RESTART_STREAM: &[u8] = &[1];
 
 /// Event that a subscriber receives.
@@ -78,7 +78,7 @@ struct ExchangeParts {
     passed_barrier: watch::Sender<u64>,
     transport: Transport,
     clock: Clock,
-    /// Notified when a node may have room for more messages.
+    /// Notified when a node may have capacity for more messages.
     room_available: Notify,
     /// Number of messages that were dropped because a subscriber was too slow.
     overflowed: AtomicU64,
@@ -92,7 +92,7 @@ struct Inner {
     last_subscriber: u64,
     count_requests: SortedMap<u64, mpsc::UnboundedSender<(NodeBoot, Option<u32>)>>,
     last_count_request: u64,
-    /// Tasks that watch for the end of this node's group members.
+    /// Tasks that wait for this node's group members to exit.
     member_watches: SortedMap<(Name, u64), AbortHandle>,
     feeds: Feeds,
     first_lists: FirstLists,
@@ -133,11 +133,11 @@ pub struct Figures {
     pub counts: Counts,
     /// Messages that were dropped because a subscriber on this node was too slow.
     pub overflowed: u64,
-    /// The used part of the limits for retained values.
+    /// The utilisation of the limits on retained values.
     pub retained_ratio: f64,
     /// This node's entries in all rooms.
     pub room_entries: usize,
-    /// The used part of the limit for this node's entries in rooms.
+    /// The utilisation of the limit on this node's entries in rooms.
     pub rooms_ratio: f64,
 }
 
@@ -361,12 +361,13 @@ impl Exchange {
         }
     }
 
-    /// Returns whether published messages are still on their way to other nodes.
+    /// Returns whether published messages are still in flight to other nodes.
     pub(crate) fn is_sending(&self) -> bool {
         self.shared.inner.lock().logic.is_sending(self.shared.clock.now())
     }
 
-    /// Closes the exchange, because the node stops. Each subscription still yields its queued messages, and then ends.
+    /// Closes the exchange, because the node is stopping. Each subscription still yields its queued messages, and then
+    /// closes.
     pub(crate) fn close(&self) {
         let mut inner = self.shared.inner.lock();
         inner.closed = true;
@@ -424,7 +425,8 @@ impl Exchange {
         });
     }
 
-    /// Runs `what` under the lock, and its effects after it. Sending may report its result immediately, on this thread.
+    /// Runs `action` under the lock, and does the deferred sends afterwards. A send may report its result immediately,
+    /// on this thread.
     fn with_inner<T>(&self, action: impl FnOnce(&mut Inner, &mut DeferredSends) -> T) -> T {
         let _sending = self.shared.sending.lock();
         let mut deferred = DeferredSends::default();

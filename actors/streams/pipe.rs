@@ -1,4 +1,5 @@
-//! The items of one stream on one node, and what follows them. The first end counts, unless items are discarded.
+//! A *pipe* buffers the items of one stream on one node, and records how the stream terminates. The first termination
+//! counts, unless items are discarded.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,7 +24,7 @@ const HEADER_LEN: usize = size_of::<u32>();
 pub(super) struct Pipe {
     pub(super) streams: Arc<Streams>,
     pub(super) id: u64,
-    /// Notified when there is room, and at the end.
+    /// Notified when there is capacity, and when the stream terminates.
     pub(super) changed: Notify,
     state: Mutex<State>,
 }
@@ -33,7 +34,7 @@ pub(super) struct Pipe {
 pub(super) enum Peer {
     /// The opening handler still runs, in this task.
     Opening(Option<tokio::task::Id>),
-    /// The ticket is on its way.
+    /// The ticket is in flight to the caller.
     #[default]
     Unclaimed,
     LocalReader,
@@ -118,7 +119,7 @@ impl Pipe {
         })
     }
 
-    /// Ends the stream after the items that it has. Returns false if it had ended.
+    /// Closes the stream after the items that it already has. Returns false if it was already closed.
     pub(super) fn end(self: &Arc<Self>, end: End) -> bool {
         self.update(|state| {
             let was_open = state.end.is_none();
@@ -127,12 +128,12 @@ impl Pipe {
         })
     }
 
-    /// As [`Self::end`], for the runtime.
+    /// Like [`Self::end`], for when the runtime aborts the stream.
     pub(super) fn cut(self: &Arc<Self>, why: Cut) {
         self.update(|state| self.record_cut(state, why));
     }
 
-    /// Cuts the stream before its unread items.
+    /// Aborts the stream, and discards its unread items.
     pub(super) fn discard(self: &Arc<Self>, why: Cut) {
         self.update(|state| {
             if state.has_items() {
@@ -143,7 +144,7 @@ impl Pipe {
         });
     }
 
-    /// Nobody will read further items. Frees the pipe's room in its node.
+    /// Frees the pipe's share of the node's limits, because nobody will read further items.
     pub(super) fn release(self: &Arc<Self>) {
         self.update(|state| {
             state.clear();
@@ -193,7 +194,7 @@ impl Pipe {
                 }
             }),
             Message::Chunk(Chunk { number, items, end }) => self.update(|state| {
-                // A link repeats the frames whose answer it has missed.
+                // A link resends the frames whose response it has missed.
                 if state.end.is_none() && number == state.chunks + 1 {
                     state.chunks = number;
                     state.newer.extend_from_slice(&items);

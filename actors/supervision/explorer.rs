@@ -1,4 +1,5 @@
-//! The moments at which a test that explores may strike. The runtime asks at each, and carries out the answer.
+//! The points at which an exploring test may inject a fault. The runtime consults the test's `Explorer` at each point,
+//! and carries out its choice.
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
@@ -21,7 +22,7 @@ pub trait Explorer: Send + Sync {
     /// The first attempt of an effect with a result handler begins. Returns how the effect fails permanently, if it does.
     fn begin_effect(&self, entity: &str, effect: &str, policy: &EffectPolicy) -> Option<FinalFailure>;
 
-    /// Runs the last step of an attempt that was given up, at a later time.
+    /// Runs the last step of an abandoned attempt at a later time.
     fn run_late(&self, actor: &str, work: &str, step: BoxFuture<'static, ()>);
 }
 
@@ -29,7 +30,7 @@ pub trait Explorer: Send + Sync {
 pub struct CodeMoment<'a> {
     /// The actor.
     pub actor: &'a ActorName,
-    /// What the actor runs, for people.
+    /// A readable description of what the actor runs.
     pub work: &'a str,
     /// The number of the step that is about to run, from 1. `None`: the code has returned, and nobody has its result yet.
     pub step: Option<u32>,
@@ -41,15 +42,16 @@ pub struct CodeMoment<'a> {
 
 /// What happens to the code. Code that has returned can only be dropped.
 pub enum Choice {
-    /// It ends here, as on a node that has lost its lease.
+    /// The code is aborted here, as on a node that has lost its lease.
     Drop,
     /// Its step waits for this future, and then needs the lease as usual.
     Wait(BoxFuture<'static, ()>),
-    /// The process freezes after the check of the lease. The step runs when this future has ended, whatever has happened meanwhile.
+    /// The process freezes after the lease check. The step runs once this future has completed, whatever has happened
+    /// in the meantime.
     Freeze(BoxFuture<'static, ()>),
 }
 
-/// Something that gets lost on its way.
+/// Something that gets lost in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
     /// A call times out, and has not arrived.
@@ -60,9 +62,9 @@ pub enum Loss {
     Save,
     /// A call or a save times out, although it has succeeded.
     Reply,
-    /// An attempt of an effect or a projection, or a scheduled run, is repeated, although it has succeeded.
+    /// An attempt of an effect or a projection, or a scheduled run, runs again although it has succeeded.
     Success,
-    /// An attempt of an effect or a projection is given up, while its next request is still on its way.
+    /// An attempt of an effect or a projection is abandoned while its next request is still in flight.
     Attempt,
 }
 

@@ -8,7 +8,8 @@ use std::fmt::Display;
 pub struct Failure {
     /// The text that its supervisor reports.
     pub text: String,
-    /// True if it passes on a refusal of tumen, which a later try may not meet. That counts against no limit of restarts.
+    /// True if the failure only passes on a rejection by tumen, which may not recur. Such a failure doesn't count
+    /// against the restart limit.
     pub is_refusal: bool,
 }
 

@@ -3,7 +3,7 @@
 use tumen_core::SortedMap;
 use tumen_core::supervision::ActorName;
 
-/// Number of actors that failed last and are certain to be remembered. At most twice as many are.
+/// At least this many of the most recently failed actors are remembered, and at most twice as many.
 const ACTORS_MAX: usize = 2048;
 
 #[derive(Clone, Default)]

@@ -5,10 +5,10 @@ use std::time::Duration;
 use tumen_core::supervision::{ActorName, Case, Role, Streak, Trouble, shortened};
 use tumen_core::{Moment, SortedMap};
 
-/// Number of kinds of one role that are kept apart. Further ones share the kind [`OTHER_KINDS`].
+/// Number of kinds per role that are counted separately. Further kinds share the kind [`OTHER_KINDS`].
 const KINDS_MAX: usize = 1024;
 const OTHER_KINDS: &str = "(other)";
-/// Number of overloaded actors of one kind that are kept apart.
+/// Number of overloaded actors per kind that are tracked separately.
 const OVERLOADED_MAX: usize = 1024;
 /// Each count of each kind may cause [`LINES_MAX`] lines of the log within this time.
 const LINES_WINDOW: Duration = Duration::from_secs(10);
@@ -29,7 +29,7 @@ pub enum Count {
     Panic,
     /// A handler or hook exceeded its time limit.
     Timeout,
-    /// A handler or hook was dropped because its actor had to end.
+    /// A handler or hook was aborted because its actor had to stop.
     Kill,
     /// A handler, hook, task or effect was dropped because its node had no lease.
     LeaseDrop,
@@ -94,7 +94,7 @@ impl Ledger {
         total.lines <= LINES_MAX
     }
 
-    /// Adds a failure that amounts to `trouble` if it repeats.
+    /// Adds a failure, which is reported as the problem `trouble` if it recurs.
     pub(super) fn add_failure(&mut self, now: Moment, actor: &ActorName, trouble: Trouble, error: &str) {
         let first =
             || Failures { streak: Streak::new(now), last_name: String::new(), last_error: String::new() };
@@ -136,7 +136,8 @@ impl Ledger {
         counts
     }
 
-    /// The actors whose overload repeats. Other kinds whose failures repeat are listed with the actor that failed last.
+    /// Returns the actors that are repeatedly overloaded. Other kinds with recurring failures are listed with the actor
+    /// that failed last.
     pub(super) fn troubles(&mut self, now: Moment) -> Vec<(Trouble, Case)> {
         let mut found = Vec::new();
         for (&role, kinds) in &mut self.kinds {
@@ -170,7 +171,7 @@ impl KindRecord {
         }
     }
 
-    /// The names of the overloaded actors, each with the age of its trouble.
+    /// The names of the overloaded actors, each with how long it has been overloaded.
     fn overloaded(&self, now: Moment) -> Vec<(&String, Duration)> {
         self.overloads.iter().filter_map(|(name, streak)| Some((name, streak.troubled_for(now)?))).collect()
     }

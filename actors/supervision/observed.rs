@@ -129,7 +129,7 @@ impl RuntimeActor {
     }
 }
 
-/// Takes the name of a variant, and fails so that its fields are not formatted.
+/// Captures the name of an enum variant, and then returns an error so that the variant's fields are not formatted.
 struct FirstWord<'a>(&'a mut String);
 
 impl Write for FirstWord<'_> {

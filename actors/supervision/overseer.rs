@@ -1,4 +1,5 @@
-//! The list of a node's actors, and the place where their supervisors report and count.
+//! The node-wide registry of supervised actors. Their supervisors report problems and count events here, and the
+//! watchdog's checks read it.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,11 +43,11 @@ pub type Injector = Arc<dyn Fn(&ActorName, Activity) -> Option<Fault> + Send + S
 
 /// A fault that a test injects before a handler or hook runs.
 pub enum Fault {
-    /// It ends as if it had panicked with this text.
+    /// The code fails as if it had panicked with this text.
     Panic(String),
-    /// It ends as if it had returned this error.
+    /// The code fails as if it had returned this error.
     Fail(String),
-    /// It begins after this future has ended.
+    /// The code starts after this future has completed.
     Wait(BoxFuture<'static, ()>),
 }
 
@@ -102,7 +103,7 @@ pub(super) struct OverseerRecords {
 }
 
 impl Overseer {
-    /// Creates the overseer of the node whose lease guard maintains `lease_end`.
+    /// Creates the watchdog of the node whose lease guard maintains `lease_end`.
     pub(crate) fn new(clock: Clock, lease_end: Arc<AtomicU64>) -> Self {
         Self(Arc::new(OverseerRecords {
             lease_clock: clock,
@@ -133,7 +134,7 @@ impl Overseer {
         }))
     }
 
-    /// The pauses and holds of the node's application.
+    /// Whether the node's application is paused, for a restore or by an operator.
     #[inline]
     pub(crate) fn restore_pause(&self) -> &RestorePause {
         &self.0.restore_pause
@@ -151,7 +152,7 @@ impl Overseer {
         &self.0.usage
     }
 
-    /// How the node's background work ends.
+    /// The outcomes of the node's background work.
     #[inline]
     pub fn work(&self) -> &WorkOutcomes {
         &self.0.work
@@ -174,8 +175,8 @@ impl Overseer {
         self.usage().rates(view, &running.collect::<Vec<_>>())
     }
 
-    /// Counts a message that was refused, or has expired before its turn, and [records the overload](Self::record_overload).
-    /// For an entity, `actor` is the worker that runs it.
+    /// Counts a message that was rejected, or expired before its turn, and [records the
+    /// overload](Self::record_overload). For an entity, `actor` is the worker that runs it.
     #[cold]
     pub fn record_refusal(&self, actor: &ActorName, entity: Option<&str>, method: MessageId, limit: Limit) {
         self.usage().count_refusal(actor, entity, method, limit);
@@ -204,7 +205,8 @@ impl Overseer {
         })
     }
 
-    /// Reports a trouble until the result is dropped. A further report about it replaces the detail and keeps the age.
+    /// Reports a problem until the result is dropped. Another report of the same problem replaces the detail, and keeps
+    /// the age.
     pub fn report(&self, actor: ActorName, trouble: Trouble, detail: impl Into<String>) -> Reported {
         self.0.reported.add(self.0.clock.now(), actor, trouble, &detail.into())
     }
@@ -259,7 +261,8 @@ impl Overseer {
         }
     }
 
-    /// Records that a full mailbox refused a message, or that a call expired in it. Health reports it if it repeats.
+    /// Records that a full mailbox has rejected a message, or that a call has expired in it. Health reports this if it
+    /// recurs.
     pub fn record_overload(&self, actor: &ActorName) {
         let why = "its mailbox is full, or calls expire in it or are refused as too late, as at a full concurrency limit or on full threads";
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
@@ -278,7 +281,7 @@ impl Overseer {
         self.0.shedding.store(Arc::new(shedding));
     }
 
-    /// Returns whether a call to this kind may be refused because it would be late.
+    /// Returns whether a call to this kind may be shed because it would finish too late.
     pub(crate) fn sheds(&self, kind: &str) -> bool {
         self.0.shedding.load().is_on_for(kind)
     }
@@ -314,7 +317,8 @@ impl Overseer {
 
     /// Counts several events.
     pub fn count_many(&self, actor: &ActorName, count: Count, events: u64) {
-        // The primary of its directory counts for a child, and each node remembers its restarts separately.
+        // A child's restarts are counted by its directory's primary, and each node records them in its history
+        // separately.
         if count == Count::Restart && !matches!(actor.role, Role::Child | Role::Singleton) {
             self.0.history.lock().entry(actor).restarts += events;
         }
@@ -369,7 +373,8 @@ impl Overseer {
         !running.is_empty()
     }
 
-    /// Starts actors that pause, are suspended or are given up, for an operator. Returns whether this node reports any.
+    /// Immediately starts actors that are in backoff, suspended or permanently failed, for an operator. Returns whether
+    /// this node reports any such actor.
     pub fn start_waiting(&self, is_meant: impl Fn(&ActorName) -> bool) -> bool {
         self.0.reported.start_now(is_meant)
     }
@@ -400,7 +405,7 @@ impl Overseer {
         }
     }
 
-    /// Names a handler or hook for people.
+    /// Returns a readable name for a handler or hook.
     pub fn describe(&self, activity: Activity) -> String {
         match activity {
             Activity::Message(message) => format!("message {}", self.message_name(message)),
@@ -412,7 +417,7 @@ impl Overseer {
         }
     }
 
-    /// What the node knows about code that ends the process.
+    /// What the node knows about code that crashes the process.
     #[inline]
     pub fn crashes(&self) -> &Crashes {
         &self.0.crashes
@@ -453,7 +458,7 @@ impl Overseer {
         }
     }
 
-    /// Waits until the node has a lease. It may have ended again when the caller continues.
+    /// Waits until the node has a lease. The lease may have expired again by the time the caller continues.
     pub(crate) async fn wait_for_lease(&self) {
         // This future exists before the lease is read, so it misses no return.
         let returned = self.0.lease_returned.notified();
@@ -468,7 +473,7 @@ impl Overseer {
             return true;
         }
         self.0.is_lease_awaited.store(true, Ordering::SeqCst);
-        // A lease that arrived just now has not seen the flag.
+        // Check again, because a lease that has just arrived has not seen the flag.
         self.has_lease()
     }
 
@@ -476,12 +481,12 @@ impl Overseer {
         self.0.is_alone.store(is_alone, Ordering::SeqCst);
     }
 
-    /// Returns whether no other node can take over when the lease ends.
+    /// Returns whether no other node can take over when the lease expires.
     pub(crate) fn is_alone(&self) -> bool {
         self.0.is_alone.load(Ordering::SeqCst)
     }
 
-    /// Time until the lease ends. Zero without one.
+    /// Time until the lease expires. Zero if there is no lease.
     pub(crate) fn lease_left(&self) -> Duration {
         let end = self.0.lease_end.load(Ordering::SeqCst);
         Duration::from_nanos(end.saturating_sub(self.0.lease_clock.now().as_nanos()))

@@ -10,7 +10,7 @@ use tumen_core::names::Name;
 use tumen_core::names::children::shards;
 use tumen_core::supervision::shortened;
 
-/// Children that start alike.
+/// A group of children whose starts succeed or fail alike.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     /// The shards of this set.
@@ -63,7 +63,7 @@ impl OwnStarts {
         }
     }
 
-    /// Returns what is known about a family. `None`: no start has ended here.
+    /// Returns what is known about a family. Returns `None` if no start has completed on this node.
     pub fn of(&self, family: &Family) -> Option<Starts> {
         self.0.lock().get(family).cloned()
     }

@@ -7,7 +7,7 @@ use ractor::ActorCell;
 
 use super::watched::Instance;
 
-/// Code that runs beside the handlers of an actor, and ends with it.
+/// Code that runs alongside an actor's handlers, and stops with the actor.
 #[derive(Clone, Debug)]
 pub enum Part {
     /// A linked task.

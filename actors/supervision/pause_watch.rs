@@ -1,5 +1,6 @@
-//! Drops the application's code that has paused for too long, because it may hold a connection, a lock or a permit. The
-//! successor on another node may wait for these, and so may the arbiter, without which no lease returns.
+//! Aborts application code that has been paused without a lease for too long, because it may hold a connection, a lock
+//! or a permit. The successor on another node may be waiting for those. So may the arbiter, without which the lease
+//! never returns.
 
 use std::time::Duration;
 
@@ -34,7 +35,8 @@ impl PauseWatch {
             return;
         }
 
-        // All count from the end of the lease. Otherwise the waiters of a pool would hold its connections in turn.
+        // All handlers count from when the lease expired. Otherwise the waiters of a connection pool would hold its
+        // connections in turn.
         for instance in self.overseer.instances(Instance::is_busy) {
             for (_, waiter) in &mut instance.waiting.lock().waiters {
                 if waiter.may_hold && self.paused_for >= waiter.paused_limit.unwrap_or(self.default_limit) {

@@ -1,4 +1,5 @@
-//! Troubles that the supervisor of an actor reports. Each lasts as long as a value, so none outlives its supervisor.
+//! Problems that an actor's supervisor reports. Each report lasts as long as a guard value, so none outlives its
+//! supervisor.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use tumen_core::{Moment, SortedMap};
 
 type StartNow = Arc<dyn Fn() + Send + Sync>;
 
-/// The reported troubles of a node. Cheap to clone.
+/// The reported problems of a node. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct ReportedTroubles(Arc<Mutex<SortedMap<Subject, Entry>>>);
 
@@ -38,7 +39,7 @@ impl ReportedTroubles {
         Reported { troubles: self.clone(), subject }
     }
 
-    /// Summarises these troubles together with others.
+    /// Summarises these problems together with `others`.
     pub(super) fn report_with(&self, now: Moment, others: &[Finding<'_>]) -> TroubleReport {
         let entries = self.0.lock();
         let own = entries.iter().map(|(subject, entry)| Finding {
@@ -50,19 +51,19 @@ impl ReportedTroubles {
         TroubleReport::new(own.chain(others.iter().copied()))
     }
 
-    /// Starts actors that pause or are given up. Returns whether there are any.
+    /// Immediately starts actors that are in backoff or have permanently failed. Returns whether there are any.
     pub(super) fn start_now(&self, is_meant: impl Fn(&ActorName) -> bool) -> bool {
         let entries = self.0.lock();
         let meant = entries.iter().filter(|(subject, _)| is_meant(&subject.actor));
         let starts: Vec<_> = meant.filter_map(|(_, entry)| entry.start_now.clone()).collect();
-        // A function may end its trouble.
+        // Unlock first, because a start function may withdraw its own report.
         drop(entries);
         starts.iter().for_each(|start| start());
         !starts.is_empty()
     }
 }
 
-/// Keeps a trouble in health and metrics until it is dropped.
+/// Keeps a problem listed in health and metrics until it is dropped.
 #[must_use = "the trouble ends when this is dropped"]
 pub struct Reported {
     troubles: ReportedTroubles,

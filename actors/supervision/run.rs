@@ -1,12 +1,13 @@
-//! One run of a handler or hook.
+//! Runs one handler or hook under supervision. Before each poll, the run checks the lease and any commands to stop. It
+//! also enforces the time limit, and catches panics.
 //!
 //! ```text
 //!  first poll ─ ready ─▶ done, without a clock or an allocation
 //!      └ waits ─▶ at each wake: lease? ─▶ replaced, restarted or paused too long? ─▶ poll ─▶ over its limit?
 //! ```
 //!
-//! A handler that needs a permit, and each poll of a handler on full threads, first passes its gate. That wait counts against
-//! none of its time limits.
+//! A handler that needs a permit first passes its gate, and so does each poll of a handler while the threads are
+//! saturated. That wait counts against none of the handler's time limits.
 //!
 //! The stop hook runs without a lease and after a replacement, because it frees what the instance holds on this node.
 
@@ -47,22 +48,22 @@ pub enum Interrupted {
     /// An operator restarted its actor.
     #[error("an operator restarted it")]
     Restarted,
-    /// It was not run: it ends the process, or a test injected this error.
+    /// The code was not run, because it crashes the process or because a test has injected this error.
     #[error("{0}")]
     Failed(String),
-    /// A linked task or actor has ended with this [refusal](Failure::is_refusal).
+    /// A linked task or actor has failed with this [rejection by tumen](Failure::is_refusal).
     #[error("{0}")]
     PassedOn(String),
-    /// It was not run, because its node's threads or its concurrency limit are full.
+    /// The code was not run, because the node's threads are saturated or its concurrency limit is reached.
     #[error("its node is overloaded")]
     Refused,
-    /// Another instance may run.
+    /// The instance was replaced, so another instance may be running.
     #[error("another instance has replaced it")]
     Replaced,
-    /// Its actor's time to stop is over.
+    /// The actor's stop timeout has passed.
     #[error("it was killed, because it did not stop in time")]
     Killed,
-    /// It could not pause any longer. The actor is not at fault.
+    /// The code was paused without a lease for too long. The actor is not at fault.
     #[error("{}", Blameless::LeaseLost)]
     LeaseLost,
 }
@@ -73,7 +74,7 @@ impl Interrupted {
         matches!(self, Self::Panicked(_) | Self::TimedOut(_) | Self::Failed(_))
     }
 
-    /// The answer for the handler's caller.
+    /// The error for the handler's caller.
     pub fn call_error(&self) -> CallError {
         match self {
             Self::Replaced | Self::Killed | Self::LeaseLost => CallError::Timeout { maybe_applied: true },
@@ -122,9 +123,9 @@ struct Guard<'a> {
     sample: Option<Box<Sample>>,
     /// Set until its next poll may run.
     gate: Option<Box<Gate>>,
-    /// Set if its method names a concurrency limit.
+    /// Set if the run's method uses a concurrency limit.
     held: Option<Box<Held>>,
-    /// Set if its later polls may wait for full threads.
+    /// Set if the run's later polls may have to wait for saturated threads.
     handler: Option<Box<Handler>>,
     /// Set if its next poll is timed.
     line: Option<RunQueueId>,
@@ -181,7 +182,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         self
     }
 
-    /// Tells this message from others of its type, so that they are not blamed if it ends the process.
+    /// Distinguishes this message from others of its type, so that they are not blamed if it crashes the process.
     #[inline]
     pub fn content(mut self, fingerprint: u64) -> Self {
         self.guard.content = fingerprint;
@@ -209,7 +210,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         self
     }
 
-    /// Sets the gate of its message, which may end it with [`Interrupted::Refused`] before its first poll.
+    /// Sets the message's gate, which may fail the run with [`Interrupted::Refused`] before its first poll.
     #[inline]
     pub(crate) fn behind(mut self, gate: Option<Box<Gate>>) -> Self {
         self.guard.gate = gate;
@@ -323,7 +324,7 @@ impl Guard<'_> {
             Activity::HandOver | Activity::Stop | Activity::Other => false,
         };
 
-        // A replacement precedes the next lease, so it is read after the lease.
+        // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
         self.check_replaced()?;
         if self.watched.overseer().crashes().is_alert() {
             self.check_crashes()?;
@@ -361,7 +362,7 @@ impl Guard<'_> {
         match turn {
             Poll::Pending => Ok(false),
             Poll::Ready(false) => {
-                // It must not count as a handler too.
+                // A shed call must not also be measured as a handler.
                 self.sample = None;
                 self.held = None;
                 if let Some(key) = self.waiter.take() {
@@ -385,7 +386,7 @@ impl Guard<'_> {
 
     /// Tells the threads that the handler begins, or that one of its later steps waits.
     fn record_turn(&mut self, line: RunQueueId, turn: Poll<bool>) {
-        // It may have begun before the threads were full.
+        // The handler may have begun before the threads became saturated.
         if self.handler.is_none() && (self.has_begun || turn == Poll::Ready(true)) {
             let deadline = self.gate.as_ref().and_then(|gate| gate.deadline());
             self.handler = self.watched.overseer().threads().count_handler(line, deadline);
@@ -416,7 +417,8 @@ impl Guard<'_> {
             Poll::Ready(true) => self.held = self.held.take().or_else(|| gate.take_permit()),
             Poll::Ready(false) => return Poll::Ready(false),
             Poll::Pending => {
-                // The next primary runs the message of an entity. The cast or timer of another actor would be lost.
+                // A stop cancels the wait. The next primary runs an entity's message, but another actor's cast or timer
+                // would be lost, so it still runs.
                 ready!(gate.poll_stop(cx, || signal.stopping()));
                 return Poll::Ready(self.entity.is_none() && !gate.has_caller());
             }
@@ -467,7 +469,7 @@ impl Guard<'_> {
         Ok(())
     }
 
-    /// Leaves the waker for later orders, and reads the present ones.
+    /// Registers the waker for later commands, and reads the current commands.
     fn take_turn(&mut self, cx: &Context<'_>, is_open: bool) -> Result<Turn, Interrupted> {
         let instance = self.watched.instance();
         let key = *self.waiter.get_or_insert_with(|| {
@@ -490,7 +492,7 @@ impl Guard<'_> {
         let waiter = &mut waiting.waiters[key];
         waiter.waker.clone_from(cx.waker());
 
-        // A replacement precedes the next lease, so it is read after the lease.
+        // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
         let may_poll = is_open && (!self.needs_lease || self.watched.overseer().has_or_awaits_lease());
         self.check_replaced()?;
         match waiter.order {
@@ -507,7 +509,8 @@ impl Guard<'_> {
             waiter.may_hold = self.entity.is_some() || !self.watched.actor().is_built_in();
         }
 
-        // The time without a lease or at the gate is not the handler's fault. A stop must end in time all the same.
+        // Time without a lease or at the gate doesn't count against the handler's limit. A stop must still finish in
+        // time.
         if !may_poll && !is_stop_hook {
             waiter.held_since.get_or_insert_with(Instant::now);
             return Ok(Turn { may_poll, limit_at: None, kill_at });

@@ -74,7 +74,7 @@ impl Overseer {
             now: Instant::now(),
         };
 
-        // Of an actor's troubles the first one counts.
+        // If an actor has several problems, the first one is shown.
         let mut troubles: SortedMap<_, _> = troubles.iter().rev().map(|it| (it.actor, it)).collect();
         let mut kinds: SortedMap<(Role, &str), Vec<Candidate<'_>>> = SortedMap::new();
         for instance in instances.iter().map(Arc::as_ref) {

@@ -1,4 +1,4 @@
-//! Finds the handlers that are stuck or block their thread, and logs the beginning and the end of each trouble.
+//! Finds the handlers that are stuck or block their thread, and logs when each problem begins and clears.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use super::overseer::Overseer;
 use super::part::Part;
 use super::watched::Instance;
 
-/// A poll of this length blocks its thread. A node whose threads are all blocked ends its sessions after 10 s, and the report
-/// must leave before that.
+/// A poll of this length counts as blocking its thread. A node whose threads are all blocked closes its sessions after
+/// 10 s, and the report must be sent before that.
 const BLOCKING_AFTER: Duration = Duration::from_secs(3);
 /// Number of actors of one kind that one check logs.
 const LINES_MAX: usize = 5;
@@ -40,7 +40,7 @@ impl Watchdog {
         Self { overseer, polls: Vec::new(), last: Arc::default() }
     }
 
-    /// Returns the node's present troubles, and logs what has changed.
+    /// Returns the node's current problems, and logs what has changed.
     pub fn check(&mut self) -> Arc<TroubleReport> {
         let busy = self.overseer.instances(Instance::is_busy);
         self.follow_polls(&busy);
@@ -103,7 +103,7 @@ impl Watchdog {
 fn log_changes(before: &TroubleReport, after: &TroubleReport) {
     for kind in &after.kinds {
         let former = before.kinds.iter().find(|it| it.has_subject_of(kind));
-        // The actors that these two name keep changing.
+        // Don't log these two problems again, because the actors that they list keep changing.
         if former.is_some() && matches!(kind.trouble, Trouble::KeepsFailing | Trouble::Overloaded) {
             continue;
         }
@@ -118,7 +118,8 @@ fn log_changes(before: &TroubleReport, after: &TroubleReport) {
 
 fn log_case(TroubledKind { trouble, actors, .. }: &TroubledKind, Case { actor, detail, age }: &Case) {
     let for_ms = age.as_millis() as u64;
-    // The log limits the lines of each call site, and a flood of one trouble must not hide another.
+    // Use a separate call site for each problem. The log is rate-limited by call site, and a flood of one problem must
+    // not hide another.
     match trouble {
         Trouble::Blocking => tracing::warn!(%actor, detail, for_ms, actors, "actor blocks its thread"),
         Trouble::Stuck => tracing::warn!(%actor, detail, for_ms, actors, "actor is stuck"),

@@ -1,4 +1,5 @@
-//! One instance of an actor: what it runs, and the orders that must reach it while it does not read its mailbox.
+//! One supervised instance of an actor: what it is running, and the commands that must reach it even while it doesn't
+//! read its mailbox.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -24,7 +25,7 @@ use crate::overload::gate::{Claim, Gate};
 
 type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 
-/// One instance of an actor. The overseer knows it until the last clone is dropped.
+/// One supervised instance of an actor. The watchdog knows it until the last clone is dropped.
 #[derive(Clone)]
 pub struct Watched(Arc<Registration>);
 
@@ -43,14 +44,14 @@ struct Registration {
 #[derive(Debug)]
 pub(crate) struct KeptCall(Watched);
 
-/// The part of a [`Watched`] that the overseer sees.
+/// The part of a [`Watched`] that the watchdog sees.
 pub(super) struct Instance {
     pub(super) actor: ActorName,
     /// Set if this is a task or a linked actor of the actor.
     pub(super) link: Option<Box<Link>>,
     pub(super) polls: Polls,
     pub(super) waiting: Mutex<Waiting>,
-    /// Lets the watchdog pass an idle actor without its lock.
+    /// Lets the watchdog skip an idle actor without taking its lock.
     has_waiters: AtomicBool,
     is_replaced: AtomicBool,
     is_restart_wanted: AtomicBool,
@@ -70,7 +71,7 @@ pub(super) struct Polls {
     entity: Mutex<Option<Arc<str>>>,
 }
 
-/// The handlers and hooks that did not end at their first poll.
+/// The handlers and hooks that did not complete at their first poll.
 #[derive(Default)]
 pub(super) struct Waiting {
     pub(super) waiters: Slab<Waiter>,
@@ -80,7 +81,7 @@ pub(super) struct Waiting {
 pub(super) struct Waiter {
     pub(super) activity: Activity,
     pub(super) entity: Option<Arc<str>>,
-    /// Time of its first wait, plus the time that it was held.
+    /// When it first had to wait, shifted by the time for which it was paused.
     pub(super) since: Instant,
     /// Set while it waits for the lease.
     pub(super) held_since: Option<Instant>,
@@ -93,7 +94,7 @@ pub(super) struct Waiter {
     pub(super) waker: Waker,
 }
 
-/// Why one waiter has to end.
+/// Why one waiter has to be aborted.
 #[derive(Clone, Copy)]
 pub(super) enum Order {
     /// An operator has restarted its entity.
@@ -108,7 +109,7 @@ pub(super) struct Handling {
     entity: Option<Arc<str>>,
     /// Zero during its first poll.
     pub(super) age: Duration,
-    /// True if it holds up the whole actor, and not only an entity, for longer than its limit.
+    /// True if it has blocked the whole actor, and not only an entity, for longer than its limit.
     pub(super) is_stuck: bool,
 }
 
@@ -173,7 +174,8 @@ impl Watched {
         self.0.signal.request();
     }
 
-    /// Raises the stop signal, and drops all but stop hooks that still wait at this time. The earliest time counts.
+    /// Raises the stop signal, and aborts everything but stop hooks that is still waiting at `at`. If this is called
+    /// several times, the earliest time counts.
     pub fn kill_at(&self, at: Instant) {
         self.request_stop();
         let mut waiting = self.instance().waiting.lock();
@@ -186,8 +188,8 @@ impl Watched {
         self.instance().waiting.lock().kill_at.is_some_and(|at| at < Instant::now() + time)
     }
 
-    /// Another instance may run from now on, so nothing but the stop hook is polled again. Call it before the node's next
-    /// lease is valid.
+    /// Marks the instance as replaced. Another instance may run from now on, so nothing but the stop hook is polled
+    /// again. Call this before the node's next lease is valid.
     pub fn replace(&self) {
         self.instance().is_replaced.store(true, Ordering::SeqCst);
         self.request_stop();
@@ -201,12 +203,12 @@ impl Watched {
         }
     }
 
-    /// Counts the end of a run of this instance's background work.
+    /// Records the outcome of a run of this instance's background work.
     pub(crate) fn record_work(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
         self.overseer().work().record(run.hosted_by(&self.0.signal), outcome);
     }
 
-    /// Counts the end of the timer with this name, of a worker or a child.
+    /// Records the outcome of a worker's or child's timer with this name.
     pub(crate) fn record_timer(&self, name: &str, handled: &Result<Reply, Interrupted>) {
         let run = WorkRun::new(supervision::Work::Timer, self.actor(), name);
         match handled {
@@ -219,7 +221,7 @@ impl Watched {
         }
     }
 
-    /// Counts that this instance of a worker or a child ends, if that is its fault.
+    /// Counts a restart of this worker or child, if the instance was at fault.
     pub(crate) fn record_restart(&self, why: &Interrupted) {
         if why.is_fault() && !self.actor().is_built_in() {
             let run = WorkRun::new(supervision::Work::Restart, self.actor(), "").endless();
@@ -255,14 +257,14 @@ impl Watched {
         self.instance().task_messages.fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Names the handler or hook that has run longest, for people.
+    /// Returns a readable name for the handler or hook that has run longest.
     pub fn running(&self) -> Option<String> {
         let handling = self.instance().handling(Instant::now())?;
         let name = handling.describe(self.overseer());
         Some(if handling.age.is_zero() { name } else { format!("{name} for {:.1?}", handling.age) })
     }
 
-    /// Returns whether this handler must not run now, because it may end the process.
+    /// Returns whether this handler must not run now, because it may crash the process.
     pub fn is_suspended(&self, activity: Activity) -> bool {
         self.overseer().crashes().must_wait(&Work::of(self.actor(), activity, 0))
     }
@@ -318,7 +320,7 @@ impl Watched {
         (self.actor().role != Role::Worker).then_some(self.actor().name.as_str())
     }
 
-    /// Returns the gate of a timer whose method names this limit.
+    /// Returns the gate for a timer whose method uses this limit.
     pub(crate) fn gate_of_timer(&self, limit: Option<&str>) -> Option<Box<Gate>> {
         let limit = self.overseer().limits().named(limit?)?;
         Some(Gate::of_claim(Claim::without_caller(limit, self.key(), self.backlog())))
@@ -330,7 +332,7 @@ impl Watched {
         &self.0.policy
     }
 
-    /// Overseer of its node.
+    /// The watchdog of the instance's node.
     #[inline]
     pub fn overseer(&self) -> &Overseer {
         &self.0.overseer
@@ -366,7 +368,7 @@ impl Instance {
     pub(super) fn add_waiter(&self, waiter: Waiter) -> usize {
         let mut waiting = self.waiting.lock();
         self.has_waiters.store(true, Ordering::Release);
-        // Most actors never have a second one, and a node may run 100,000 of them.
+        // Reserve only one slot. Most actors never have a second waiter, and a node may run 100,000 actors.
         if waiting.waiters.capacity() == 0 {
             waiting.waiters.reserve_exact(1);
         }

@@ -1,4 +1,5 @@
-//! Counts how the background work of one node ends, by sort, kind and method, and passes the failures to the [`streaks`].
+//! Counts the outcomes of one node's background work by type, kind and method, and passes the failures to the
+//! [`streaks`].
 //!
 //! The number of counters is limited, because they are metrics. A success takes no lock, unless its kind has failed before.
 
@@ -47,7 +48,7 @@ pub struct WorkRun<'a> {
     host: Option<&'a StopSignal>,
 }
 
-/// How a run has ended.
+/// The outcome of a run.
 #[derive(Clone, Debug)]
 pub enum WorkOutcome {
     /// It has succeeded.
@@ -58,7 +59,7 @@ pub enum WorkOutcome {
     Failed(String),
 }
 
-/// The figures of one sort, kind and method, since the node's start.
+/// The totals for one type of work, kind and method, since the node's start.
 #[derive(Clone, Debug)]
 pub struct WorkTotals {
     /// The sort.
@@ -139,7 +140,8 @@ impl<'a> WorkRun<'a> {
         Self { work, kind, method, key, is_of_entity: true, recovery: Recovery::Success, host: None }
     }
 
-    /// The work can run for ever without a success, so only the end of its failures shows that it has recovered.
+    /// Marks work that can run forever without a success. Only the absence of further failures shows that it has
+    /// recovered.
     pub(crate) const fn endless(self) -> Self {
         Self { recovery: Recovery::Silence, ..self }
     }
@@ -149,8 +151,8 @@ impl<'a> WorkRun<'a> {
         Self { host: Some(host), ..self }
     }
 
-    /// The actors whose success ends its failures. Among a million entities one always has a bad record, so they count
-    /// together. Each worker or child counts alone, because no other one does its work.
+    /// The actors whose success clears this work's failures. Among a million entities, one always has a bad record, so
+    /// entities count together. Each worker or child counts separately, because no other one does its work.
     const fn unit(&self) -> &'a str {
         if self.is_of_entity { "" } else { self.key }
     }
@@ -179,18 +181,18 @@ impl WorkOutcomes {
         Self { clock, counters: ArcSwap::default(), adding: Mutex::new(()), streaks: Streaks::new(clock) }
     }
 
-    /// Counts the end of a run.
+    /// Records the outcome of a run.
     pub fn record(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
         let counters = self.counters.load();
         let find = |method| counters.get(&hash_of(run, method));
-        // A kind has this counter only once it gets no further ones.
+        // A kind has the counter `OTHER` only once it gets no further counters.
         match find(run.method).or_else(|| find(OTHER)) {
             Some(counter) => counter.record(self.clock, run, outcome),
             None => self.add_counter(run).record(self.clock, run, outcome),
         }
     }
 
-    /// The figures, sorted by sort, kind and method.
+    /// The totals, sorted by type of work, kind and method.
     pub fn totals(&self) -> Vec<WorkTotals> {
         let now = self.clock.now();
         let mut totals: Vec<_> = self.counters.load().values().map(|it| it.totals(now)).collect();

@@ -28,7 +28,7 @@ impl TaskGroup {
         let mut entries = self.entries.lock();
         if entries.len() == entries.capacity() {
             entries.retain(|entry| entry.tasks.strong_count() > 0);
-            // Otherwise a list that stays nearly full is searched at each call.
+            // Reserve spare capacity, or else a list that stays nearly full would be searched on each call.
             let len = entries.len();
             entries.reserve(len);
         }
@@ -68,7 +68,7 @@ impl TaskGroup {
         self.all().iter().for_each(Tasks::close);
     }
 
-    /// Ends the wait of [`Self::finish`].
+    /// Interrupts the wait in [`Self::finish`].
     pub(crate) fn close_finishing(&self) {
         self.all().iter().filter(|tasks| tasks.signal().is_stopping()).for_each(Tasks::close);
     }

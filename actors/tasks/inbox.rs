@@ -21,7 +21,7 @@ use crate::{call_chain, task, upkeep};
 
 /// Number of messages that can wait for one owner. Further ones return `Overloaded`.
 const INBOX_LEN_MAX: usize = 4096;
-/// The same once the messages that wait have this many bytes.
+/// The inbox also counts as full once the waiting messages have this many bytes.
 const INBOX_BYTES_MAX: usize = 32 << 20;
 
 tokio::task_local! {
@@ -35,11 +35,11 @@ pub(super) struct Inbox {
     waiting_bytes: usize,
     /// `None` until the tasks have an owner.
     budget: Option<Arc<QueueBudget>>,
-    /// Changes only with this inbox, so no other actor takes the room for which a task has waited.
+    /// Changes only together with this inbox, so no other actor can take the capacity that a task has waited for.
     is_over_budget: bool,
     /// The length that the owner's mailbox includes.
     reported_len: usize,
-    /// Number of messages that the owner has taken and not answered.
+    /// Number of messages that the owner has taken but not responded to.
     unanswered: usize,
     stage: Stage,
 }
@@ -73,7 +73,7 @@ impl Sent {
     }
 }
 
-/// A message that the owner has taken, and has to answer.
+/// A message that the owner has taken, and has to respond to.
 pub(crate) struct TaskMessage {
     sent: Sent,
     tasks: Tasks,
@@ -101,13 +101,13 @@ impl Tasks {
     /// Sends the owner a message without waiting for its handler.
     ///
     /// # Errors
-    /// The inbox is full, or the owner has ended.
+    /// The inbox is full, or the owner has exited.
     pub fn cast(&self, message: MessageId, body: Bytes) -> Result<(), CallError> {
         self.push(Sent { cause: call_chain::cause(), message, body, caller: None, sender: None })
             .inspect(|()| changes::add())
     }
 
-    /// Sends the owner a message once there is room, and waits for the reply.
+    /// Sends the owner a message once there is capacity, and waits for the reply.
     pub async fn call(&self, message: MessageId, body: Bytes) -> Reply {
         loop {
             self.wait_for_room().await?;
@@ -121,17 +121,17 @@ impl Tasks {
                 sender,
             }) {
                 Ok(()) => return reply.await.unwrap_or_else(|_| Err(owner_ended())),
-                // Another task has taken the room.
+                // Another task has taken the capacity.
                 Err(CallError::Overloaded) => {}
                 Err(why) => return Err(why),
             }
         }
     }
 
-    /// Waits until the inbox has room.
+    /// Waits until the inbox has capacity.
     ///
     /// # Errors
-    /// The owner has ended, or its own handler would wait for it.
+    /// The owner has exited, or its own handler would wait for it.
     pub async fn wait_for_room(&self) -> Result<(), CallError> {
         self.check_caller()?;
         self.wait_until(|state| state.is_closed || state.inbox.has_room()).await;
@@ -172,7 +172,7 @@ impl Tasks {
         }
         self.update(|state| state.inbox.unanswered -= 1);
         match (sent.caller, reply) {
-            // The task may have ended.
+            // The task may have exited.
             (Some(caller), reply) => drop(caller.send(reply)),
             (None, Err(error)) => {
                 let Some(owner) = self.0.state.lock().owner.clone() else { return };
@@ -184,7 +184,7 @@ impl Tasks {
     }
 
     fn put_back(&self, sent: Sent) {
-        // The owner refuses in its own task. Only a late answer comes from a thread without a runtime.
+        // The owner rejects a message on its own task. Only a late response comes from a thread without a runtime.
         let runtime = Handle::try_current().ok();
         let is_paused = self.update(|state| state.inbox.put_back(sent, runtime.is_some()));
         if !is_paused {

@@ -1,7 +1,8 @@
 //! Runs an unchanged ractor actor below an owner. A wrapper with the same types passes each of its functions through
 //! [`Watched::run`], so it pauses without a lease.
 //!
-//! The actors that it spawns itself have no such wrapper. So it is killed together with them when the lease ends.
+//! The actors that the linked actor spawns itself have no such wrapper. So if it has any, it is killed together with
+//! them when the lease expires.
 
 mod registry;
 
@@ -65,7 +66,8 @@ struct Wrapper<A> {
     actor: A,
     read_error: fn(&ActorProcessingErr) -> Failure,
     shared: Arc<LinkState>,
-    /// The failure of an actor below it, if that was the last event. ractor's default is to stop in good order then.
+    /// The failure of an actor below this one, if that was the last event. By default, ractor then stops this actor
+    /// normally.
     failure_below: Mutex<Option<Failure>>,
     lease_watch: OnceLock<AbortOnDropHandle<()>>,
 }
@@ -109,19 +111,20 @@ impl<M: ractor::Message> LinkedActor<M> {
         Err(SpawnError::Failed(Failure { text, is_refusal }))
     }
 
-    /// Returns a channel that closes once the actor has handled the messages that are in its mailbox now, or has ended.
-    /// `None`: it has ended already.
+    /// Returns a channel that closes once the actor has handled the messages that are in its mailbox now, or has
+    /// exited. Returns `None` if it has already exited.
     pub fn send_marker(&self) -> Option<oneshot::Receiver<Vec<u8>>> {
         send_marker(&self.actor.get_cell())
     }
 
-    /// Returns whether the actor handles messages now: it has not ended, is not replaced, and its node has a lease.
+    /// Returns whether the actor is handling messages now: it has not exited, is not replaced, and its node has a
+    /// lease.
     pub fn is_active(&self) -> bool {
         let owner = &self.shared.owner;
         self.exit().is_none() && !owner.is_replaced() && !owner.overseer().lease_left().is_zero()
     }
 
-    /// Returns how the actor has ended, if it has.
+    /// Returns how the actor has exited, if it has.
     pub fn exit(&self) -> Option<Result<(), Interrupted>> {
         let has_ended =
             self.shared.exit.get().is_some() || self.actor.get_status() >= ractor::ActorStatus::Stopping;
@@ -149,7 +152,7 @@ impl KillOnDrop {
         let shared = Arc::clone(&self.shared);
         async move {
             if shared.owner.is_replaced() || shared.owner.overseer().lease_left().is_zero() {
-                // This ends a handler that waits for the lease.
+                // This aborts a handler that is waiting for the lease.
                 shared.watched(&cell).replace();
             } else {
                 wait_until_handled(cell.clone()).await;
@@ -182,7 +185,7 @@ impl LinkState {
         self.exit.get().cloned().unwrap_or_else(|| Err(Interrupted::Failed("it was killed".into())))
     }
 
-    /// Kills the actor at the first end of a lease at which it has actors below it, and another node may take over.
+    /// Kills the actor the first time that a lease expires while it has actors below it and another node may take over.
     async fn guard_lease(&self, cell: &ActorCell) {
         if self.owner.policy().runs_without_lease() {
             return;

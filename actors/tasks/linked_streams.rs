@@ -1,4 +1,5 @@
-//! The streamed replies of an instance. They are cut as soon as it begins to stop, so no reader delays that.
+//! The streamed replies of an instance. They are aborted as soon as the instance begins to stop, so no reader can delay
+//! the stop.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ pub(crate) trait LinkedStream: Send + Sync {
 }
 
 impl Tasks {
-    /// Returns false once the owner has begun to end, so that a new stream would be cut.
+    /// Returns false once the owner has begun to stop, because a new stream would be aborted.
     pub fn accepts_streams(&self) -> bool {
         let state = self.0.state.lock();
         !state.is_closed && state.stop == Stop::NotBegun && !self.signal().is_stopping()
@@ -34,7 +35,7 @@ impl Tasks {
         let streams = &mut state.streams;
         if streams.len() == streams.capacity() {
             streams.retain(|stream| stream.is_open());
-            // Otherwise a list that stays nearly full is searched at each call.
+            // Reserve spare capacity, or else a list that stays nearly full would be searched on each call.
             streams.reserve(streams.len());
         }
         streams.push(stream);
@@ -59,7 +60,7 @@ pub(super) fn stream_of_task(name: &str) -> Option<u64> {
 }
 
 impl State {
-    /// The task of this stream has failed. The owner may hold its sender, so no drop ends it.
+    /// Aborts a stream whose task has failed. The owner may hold the stream's sender, so no drop would close it.
     pub(super) fn cut_stream(&mut self, id: u64) {
         if let Some(at) = self.streams.iter().position(|stream| stream.id() == id) {
             self.streams.swap_remove(at).handle_task_failed();

@@ -1,4 +1,5 @@
-//! Starts each task, and passes its failure to the owner. A linked actor has a task that waits for its end.
+//! Starts each *member*, which is a linked task or actor, and passes its failure to the owner. For a linked actor, a
+//! task waits for it to exit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::call_chain::as_part_of;
 use crate::supervision::{Count, Failure, Interrupted, Overseer, Part, StopSignal, WorkOutcome, WorkRun};
 use crate::task;
 
-/// Age from which a task counts as one that never ends.
+/// A task of this age counts as one that never finishes.
 const ENDLESS_FROM: Duration = Duration::from_secs(300);
 /// Age from which the return of a task is logged.
 const LONG_LIVED_FROM: Duration = Duration::from_secs(60);
@@ -60,7 +61,7 @@ struct TaskCounter {
 }
 
 impl Tasks {
-    /// Starts a member in place of the one with this name. Does nothing if the owner is ending.
+    /// Starts a member, replacing any member with the same name. Does nothing if the owner is stopping.
     pub(super) fn start(&self, name: Arc<str>, job: Job) {
         let Some(owner) = self.0.state.lock().owner.clone() else { return };
         match job {
@@ -87,12 +88,13 @@ impl Tasks {
         }
     }
 
-    /// The owner has started. The next instance begins these tasks again, so no move waits for them.
+    /// Called once the owner has started. The next instance would start the same tasks again, so no move waits for
+    /// them.
     pub(crate) fn handle_owner_started(&self) {
         self.0.state.lock().members.values_mut().for_each(|member| member.spared_until = None);
     }
 
-    /// Returns whether a stop would cut a stream, or abort a task that may end by itself.
+    /// Returns whether a stop would abort a stream, or a task that may finish on its own.
     pub(crate) fn have_work(&self) -> bool {
         let now = Instant::now();
         let state = self.0.state.lock();
@@ -100,7 +102,7 @@ impl Tasks {
             || state.members.values().any(|member| member.spared_until.is_some_and(|until| now < until))
     }
 
-    /// Aborts the tasks, runs the owner's stop hook, and stops the linked actors in good order.
+    /// Aborts the tasks, runs the owner's stop hook, and gracefully stops the linked actors.
     pub(crate) async fn stop_after(&self, hook: impl Future<Output = ()>) {
         self.close();
         hook.await;
@@ -144,7 +146,7 @@ impl Alive {
         self.tasks.wait_for_aborted().await;
         let actor = owner.name();
         let Owner { watched, label, entity_policy, .. } = owner;
-        // The task of a stream answers a call, so it doesn't act by itself.
+        // A stream's task serves a call, so it isn't background work and isn't paused.
         let pause = watched.overseer().restore_pause();
         if pause.holds_work() && stream_of_task(&self.name).is_none() {
             tokio::select! {
@@ -204,7 +206,8 @@ impl Alive {
         state.members.get(&self.name).is_some_and(|member| member.spared_until.is_none())
     }
 
-    /// Ends the owner, unless it has cancelled this member or is stopping anyway. The task of a stream ends only that stream.
+    /// Makes the owner exit, unless it has cancelled this member or is stopping anyway. A stream's task aborts only its
+    /// stream.
     fn report(&self, noun: &str, exit: Result<(), Interrupted>) {
         let name = &*self.name;
         let exit = match exit {
@@ -263,7 +266,7 @@ impl TaskCounter {
         self.overseer.work().record(if self.has_watchdog { run } else { run.endless() }, outcome);
     }
 
-    /// A consumer that returns by mistake leaves no other trace.
+    /// Logs the return of a long-lived task, because a consumer that returns by mistake leaves no other trace.
     fn log_return(&self, age: Duration) {
         let Self { overseer, actor, name, work, .. } = self;
         if *work == Work::Task
@@ -274,7 +277,7 @@ impl TaskCounter {
         }
     }
 
-    /// The task of a stream answers a call.
+    /// Returns false for tumen's own tasks, and for a stream's task, which serves a call.
     fn is_background_work(&self) -> bool {
         !self.name.starts_with(OWN_PREFIX) && stream_of_task(&self.name).is_none()
     }

@@ -14,7 +14,7 @@ pub enum SpawnError {
     /// The owner no longer runs.
     #[error("its owner has ended")]
     OwnerEnded,
-    /// The holder of this name has not ended in time.
+    /// The holder of this name has not exited in time.
     #[error("another actor has the name {0:?} in ractor's registry; stop it, or choose another name")]
     NameTaken(String),
     /// The actor's own start has failed.

@@ -28,7 +28,7 @@ pub struct Spawner {
     staged: Mutex<SortedMap<Arc<str>, Option<Job>>>,
 }
 
-// A panic ends the instance with its tasks.
+// A panic terminates the instance together with its tasks.
 impl UnwindSafe for Spawner {}
 impl RefUnwindSafe for Spawner {}
 
@@ -68,8 +68,9 @@ impl Spawner {
         Ok(())
     }
 
-    /// Starts an actor now. It is killed unless [`Self::commit`] follows. If it `is_owner`, the owner also ends when it stops
-    /// in good order. `read_error` converts the actor's errors, because only the API knows tumen's own type.
+    /// Starts an actor now. It is killed unless [`Self::commit`] follows. With `is_owner`, the owner also exits when
+    /// the actor stops normally. `read_error` converts the actor's errors, because only the API knows tumen's own error
+    /// type.
     ///
     /// # Errors
     /// As [`Self::spawn`], or its start failed.
@@ -98,7 +99,7 @@ impl Spawner {
         exists
     }
 
-    /// The handler has succeeded.
+    /// Applies the staged spawns and cancellations, because the handler has succeeded.
     #[inline]
     pub fn commit(&mut self) {
         if self.has_staged() {
@@ -106,7 +107,7 @@ impl Spawner {
         }
     }
 
-    /// The handler has failed.
+    /// Discards the staged spawns and cancellations, because the handler has failed.
     pub fn roll_back(&mut self) {
         // The futures' destructors are the application's code.
         drop(catch_panic(|| self.staged.get_mut().clear()));
@@ -121,7 +122,7 @@ impl Spawner {
     fn apply_staged(&mut self) {
         let staged = std::mem::take(self.staged.get_mut());
         let tasks = self.tasks();
-        // All are aborted first, so that no new task runs beside one of them.
+        // Abort all of them first, so that no new task runs concurrently with one of them.
         tasks.update(|state| staged.keys().for_each(|name| drop(state.members.remove(name))));
         for (name, job) in staged {
             if let Some(job) = job {
@@ -141,7 +142,7 @@ impl Spawner {
         self.tasks.get_or_init(Tasks::default)
     }
 
-    /// Returns whether the tasks were asked to finish, or have ended with their owner.
+    /// Returns whether the tasks were told to finish, or have stopped with their owner.
     pub fn is_stopping(&self) -> bool {
         self.used().is_some_and(|tasks| tasks.signal().is_stopping())
     }

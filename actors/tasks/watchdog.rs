@@ -1,4 +1,4 @@
-//! Tells a task that hangs from one that is idle, as systemd's `WatchdogSec` does for a service.
+//! Distinguishes a hanging task from an idle one, as systemd's `WatchdogSec` does for a service.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -48,7 +48,7 @@ impl Watchdog {
         self.has_progress.store(true, Ordering::Relaxed);
     }
 
-    /// Runs a task until it ends or hangs. It calls `on_progress` at each check that finds progress.
+    /// Runs a task until it finishes or hangs. Calls `on_progress` at each check that finds progress.
     pub(super) async fn watch(
         &self,
         task: impl Future<Output = Result<(), Failure>>,

@@ -1,4 +1,5 @@
-//! Asks a test's [`Explorer`](crate::supervision::Explorer) before each step of the application's code, and at its end.
+//! Consults a test's [`Explorer`](crate::supervision::Explorer) before each step of the application's code, and after
+//! its last step.
 
 use std::any::Any;
 use std::sync::{Arc, OnceLock};

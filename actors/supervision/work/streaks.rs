@@ -129,7 +129,7 @@ impl KindStreaks {
     pub(super) fn record(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
         match outcome {
             WorkOutcome::Failed(error) => self.record_failure(run, error),
-            // Rejected work has run to its end, so it doesn't fail any more.
+            // Rejected work has run to completion, so it no longer counts as failing.
             WorkOutcome::Succeeded | WorkOutcome::Rejected(_) if self.awaits_success.load(Relaxed) => {
                 self.record_success(run);
             }

@@ -1,5 +1,6 @@
-//! Waits for names in ractor's registry. An actor frees its name only when it has noticed its end, which may be long after the end of
-//! the actor above it. A successor that spawned the same name before that would fail.
+//! Waits for names in ractor's registry to become free. An actor frees its name only once it has noticed that it was
+//! stopped, which may be long after its parent has exited. A successor that spawned the same name before then would
+//! fail.
 
 use std::time::Duration;
 
@@ -12,7 +13,8 @@ use crate::tasks::SpawnError;
 
 const FREE_WITHIN: Duration = Duration::from_secs(5);
 
-/// The actors below a linked actor that have a name. ractor forgets the links when that actor ends.
+/// The named actors below a linked actor. They are recorded because ractor forgets the links when the linked actor
+/// exits.
 #[derive(Default)]
 pub(super) struct NamedActors(Mutex<Vec<ActorCell>>);
 
@@ -30,7 +32,7 @@ impl NamedActors {
         self.0.lock().extend(named);
     }
 
-    /// Waits for their ends. The wait is bounded, because one of them may have unlinked itself.
+    /// Waits for these actors to exit. The wait is bounded, because one of them may have unlinked itself.
     pub(super) async fn wait_until_ended(&self) {
         let mut named = std::mem::take(&mut *self.0.lock());
         // ractor lists links in the order of a hash map.
@@ -42,7 +44,7 @@ impl NamedActors {
     }
 }
 
-/// Waits for the end of the actor that has this name, if there is one.
+/// Waits for the actor that has this name to exit, if there is one.
 pub(super) async fn wait_until_free(name: &str) -> Result<(), SpawnError> {
     let Some(holder) = ractor::registry::where_is(name) else { return Ok(()) };
     holder.wait(Some(FREE_WITHIN)).await.map_err(|_| SpawnError::NameTaken(name.to_owned()))
