@@ -25,12 +25,12 @@ pub static EXPORTER: OnceLock<Exporter> = OnceLock::new();
 /// Name of the node that this process has on the network.
 pub(crate) static NODE: OnceLock<NodeName> = OnceLock::new();
 
-/// The end of a call or of an HTTP request.
+/// The outcome of a call or of an HTTP request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// It succeeded.
     Ok,
-    /// The application or a check refused it.
+    /// The application or a check rejected it.
     Rejected,
     /// No node could serve it, or a queue was full.
     Unavailable,
@@ -129,7 +129,8 @@ pub(crate) fn begin(step: Step, name: &str, parent: Option<&TraceContext>) -> (S
     (span, context)
 }
 
-/// Records the end of a span's work. As OpenTelemetry specifies, a refusal is an error of the caller and not of the server.
+/// Records the outcome of a span's work. As OpenTelemetry specifies, a rejection is an error of the caller and not of
+/// the server.
 pub(crate) fn end(span: &Span, step: Step, outcome: Outcome) {
     span.record("outcome", outcome.name());
     if outcome != Outcome::Ok && (outcome != Outcome::Rejected || step == Step::Call) {

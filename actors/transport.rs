@@ -1,4 +1,5 @@
-//! Transport: the connections between nodes. A port with two adapters.
+//! Transport: the connections between nodes. `Transport` is the interface, and there are two implementations, called
+//! *adapters*: the real network and the simulated one.
 //!
 //! ```text
 //!                    Transport (this file: a cheap handle, the same over both)
@@ -16,10 +17,11 @@
 //!       └ bulk          one connection per transfer: replicas              chunks, credits
 //! ```
 //!
-//! Two connected nodes share one *session*, which consists of a control lane and a data lane. It begins when both lanes are
-//! ready ([`Event::SessionUp`]), and ends when either of them ends ([`Event::SessionDown`]). Everything that a peer sends in
-//! a session arrives between these two events, in order within a lane, at most once. A session that has ended never resumes;
-//! the next one has another number. Nodes that cannot connect to each other have a session through a third one (`relay`).
+//! Two connected nodes share one *session*, which consists of a control lane and a data lane. The session begins when
+//! both lanes are ready ([`Event::SessionUp`]), and closes when either lane closes ([`Event::SessionDown`]). Everything
+//! that a peer sends in a session arrives between these two events, in order within a lane, and at most once. A closed
+//! session never resumes; the next session has another number. Nodes that cannot connect to each other have a session
+//! through a third node (`relay`).
 
 mod blocked_threads;
 mod bulk;
@@ -186,8 +188,8 @@ impl Transport {
         self.backend.start();
     }
 
-    /// Ends every session and stops dialling. Messages that were sent before still reach every peer that reads them. The
-    /// listening socket stays with its owner.
+    /// Closes every session and stops dialling. Messages that were already sent still reach every peer that reads them.
+    /// The listening socket stays with its owner.
     pub async fn stop(&self) {
         self.on_relay(Relay::stop);
         self.backend.stop().await;
@@ -242,8 +244,9 @@ impl Transport {
         self.backend.on_control(channel, handler);
     }
 
-    /// Sends `body` to `to` over the control lane: in order, at most once, and without waiting. `Ok` means that the message
-    /// was queued, not that it arrived. A sender that needs a confirmation must number its messages and have them answered.
+    /// Sends `body` to `to` over the control lane: in order, at most once, and without waiting. `Ok` means that the
+    /// message was queued, not that it arrived. A sender that needs a confirmation must number its messages and have
+    /// them acknowledged.
     pub fn cast(&self, to: &NodeName, channel: Channel, body: &[u8]) -> Result<(), SendError> {
         if body.len() > CONTROL_LEN_MAX {
             return Err(SendError::TooLong { len: body.len(), max: CONTROL_LEN_MAX });
@@ -380,7 +383,7 @@ impl Transport {
         self.backend.remember(node, address);
     }
 
-    /// Names the members of the cluster. The dials of other nodes become rare if they keep failing.
+    /// Sets the members of the cluster. Nodes that are not members are dialled only rarely if their dials keep failing.
     pub fn set_members(&self, members: BTreeSet<NodeName>) {
         self.backend.set_members(members);
     }
@@ -396,7 +399,7 @@ impl Transport {
         self.backend.forget(node);
     }
 
-    /// Ends the session with this boot of a node, if there is one.
+    /// Closes the session with this boot of a node, if there is one.
     pub fn disconnect(&self, peer: &NodeBoot) {
         self.on_relay(|relay| relay.disconnect(peer));
         self.backend.disconnect(peer);
@@ -417,8 +420,8 @@ impl Transport {
         self.backend.before_replacing(listener);
     }
 
-    /// Ends all sessions on the real network and allows no new ones, or allows them again. It serves demonstrations; the
-    /// simulated network has faults of its own.
+    /// Closes all sessions on the real network and blocks new ones, or allows them again. This is for demonstrations;
+    /// the simulated network has its own faults.
     pub fn cut_off(&self, is_cut_off: bool) {
         self.backend.cut_off(is_cut_off);
     }
@@ -439,9 +442,9 @@ impl Transport {
         self.backend.unreached()
     }
 
-    /// Dials `address` once, sends nothing, and returns the result. A process opens its listener first and closes it last.
-    /// [`Probe::Refused`] from its address therefore proves that the process is gone, if the network does not refuse
-    /// connections itself.
+    /// Dials `address` once, sends nothing, and returns the result. A process opens its listener first and closes it
+    /// last. [`Probe::Refused`] from its address therefore proves that the process is gone, unless the network itself
+    /// rejects connections.
     pub async fn probe(&self, address: &str, within: Duration) -> Probe {
         self.backend.probe(address.to_owned(), within).await
     }

@@ -5,7 +5,7 @@
 //!  slow handlers, refusals ───┴▶ under one lock ──┴ totals of each method ────────▶ metrics
 //! ```
 //!
-//! A quick handler that is no sample only counts down a number of its thread. It takes no lock, and reads no clock.
+//! A fast handler that isn't sampled only decrements a per-thread counter. It takes no lock, and reads no clock.
 
 mod sampler;
 mod table;
@@ -34,13 +34,13 @@ pub(crate) const COUNTED_FROM: Duration = Duration::from_millis(10);
 const METHODS_MAX: usize = 1024;
 /// Number of bytes of a worker's or shard's key that are kept.
 const KEY_LEN_MAX: usize = 256;
-/// No entity has a longer id, but a refused message may name one.
+/// No entity has a longer id, but a rejected message may name one.
 const ID_LEN_MAX: usize = 2 * tumen_core::entities::KEY_LEN_MAX;
-/// A node is full if it refuses this share of a method's messages.
+/// A node counts as saturated if it sheds this share of a method's messages.
 const FULL_FROM: f64 = 0.01;
-/// If this many actors of a kind refuse messages, they probably wait for something that they share.
+/// If this many actors of a kind shed messages, they are probably waiting for a shared resource.
 const MANY_FROM: usize = 5;
-/// Callers retry, so a higher fullness would overstate the demand.
+/// Callers retry, so a higher utilisation would overstate the demand.
 const FULLNESS_MAX: f64 = 2.0;
 
 /// A copy of a key. A short one needs no allocation.
@@ -51,9 +51,9 @@ pub type KeyBytes = SmallVec<[u8; 40]>;
 pub struct Usage {
     sampler: Sampler,
     records: Mutex<Records>,
-    /// The bits of the highest utilisation among the declared limits.
+    /// The highest utilisation among the declared limits, as the bits of an `f64`.
     limits_busy: AtomicU64,
-    /// The bits of [`Self::threads_busy`].
+    /// The value of [`Self::threads_busy`], as the bits of an `f64`.
     threads_busy: AtomicU64,
 }
 
@@ -63,19 +63,19 @@ struct Records {
     totals: Table,
 }
 
-/// What has refused a message.
+/// Which limit has shed a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
     /// Its actor is too busy. Further nodes wouldn't help.
     Actor,
-    /// The node's threads are full, or a concurrency limit is.
+    /// The node's threads are saturated, or a concurrency limit is reached.
     Node,
 }
 
 /// The receiver of a message.
 #[derive(Clone, Copy)]
 pub(crate) struct Receiver<'a> {
-    /// The actor, or the worker that runs the entity. `None` for a query that a replica answers.
+    /// The actor, or the worker that runs the entity. `None` for a query that a replica serves.
     pub(crate) actor: Option<&'a ActorName>,
     /// The id of the entity.
     pub(crate) entity: Option<&'a str>,
@@ -91,14 +91,14 @@ pub(crate) struct Sample {
 }
 
 impl Usage {
-    /// A handler begins. Returns its sample, if it is one.
+    /// Called when a handler starts. Returns a sample if this handler is to be measured.
     #[inline]
     pub(crate) fn sample(&self, method: Activity) -> Option<Sample> {
         let weight = self.sampler.pick(method.to_bits())?;
         Some(Sample { weight, begun_at: Instant::now() })
     }
 
-    /// The handler of a sample has ended.
+    /// Records a sampled handler that has finished.
     #[cold]
     pub(crate) fn record(&self, receiver: Receiver<'_>, sample: Sample, arrived_at: Option<Instant>) {
         let now = Instant::now();
@@ -110,7 +110,7 @@ impl Usage {
         self.add(receiver, tally, sample, now);
     }
 
-    /// A message was refused, or has expired before its turn. For an entity, `actor` is the worker that runs it.
+    /// Counts a message that was shed, or expired before its turn. For an entity, `actor` is the worker that runs it.
     #[cold]
     pub(crate) fn count_refusal(
         &self,
@@ -125,7 +125,8 @@ impl Usage {
         self.add(receiver, tally, Sample { weight: 0, begun_at: now }, now);
     }
 
-    /// This node sends a message to the worker or shard that owns a key. Most receivers never see the key.
+    /// Counts a message that this node sends to the worker or shard that owns a key. The sender counts it because most
+    /// receivers never see the key.
     #[inline]
     pub fn count_key(&self, key: &[u8], owner: impl FnOnce() -> Option<ActorName>) {
         if let Some(weight) = self.sampler.pick(Activity::Other.to_bits()) {
@@ -161,8 +162,8 @@ impl Usage {
         f64::from_bits(self.threads_busy.load(Ordering::Relaxed))
     }
 
-    /// How full the node is, from 0 to 2. It is [`Self::threads_busy`] until the node or many of its actors refuse a
-    /// method, and then the ratio of that method's messages to the admitted ones.
+    /// The node's utilisation, from 0 to 2. It equals [`Self::threads_busy`] until the node, or many of its actors,
+    /// shed a method. From then on, it is the ratio of that method's messages to the admitted ones.
     pub fn fullness(&self) -> f64 {
         let now = Instant::now();
         let methods = self.records.lock().recent.read(View::Methods, now);
@@ -180,7 +181,8 @@ impl Usage {
         fullness.max(f64::from_bits(self.limits_busy.load(Ordering::Relaxed))).min(FULLNESS_MAX)
     }
 
-    /// Returns whether the node has lately refused any method because its threads or a concurrency limit are full.
+    /// Returns whether the node has recently shed any method, because its threads are saturated or a concurrency limit
+    /// is reached.
     pub(crate) fn is_full(&self) -> bool {
         self.records.lock().recent.count(View::Methods, &is_refused_by_node) > 0
     }
@@ -194,18 +196,18 @@ impl Usage {
         self.records.lock().recent.count(View::Methods, &matches) > 0
     }
 
-    /// Returns the number of actors with this role and kind that refuse messages.
+    /// Returns the number of actors with this role and kind that shed messages.
     fn refusing_actors(&self, like: &ActorName) -> usize {
         let view = if like.role == Role::Entity { View::Entities } else { View::Placed };
         let matches = |row: &Row<Tally>| {
-            // A sender also counts its refused casts to the actors of other nodes.
+            // A sender also counts its rejected casts to actors on other nodes.
             let runs_here = row.figures.messages > 0;
             runs_here && row.figures.refused > 0 && row.actor.role == like.role && row.actor.kind == like.kind
         };
         self.records.lock().recent.count(view, &matches)
     }
 
-    /// The rates of one view. `running` has the handlers that have not ended, with their ages.
+    /// The rates for one view. `running` has the handlers that have not finished, with their ages.
     pub(crate) fn rates(&self, view: View, running: &[(Receiver<'_>, Duration)]) -> Vec<Row<Rates>> {
         let now = Instant::now();
         let mut recent = self.records.lock().recent.read(view, now);

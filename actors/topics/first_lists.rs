@@ -1,4 +1,5 @@
-//! Keeps a starting node from being ready while it has only a part of the others' entries and members.
+//! Keeps a starting node from becoming ready until it has received the other nodes' complete lists of presence entries
+//! and group members.
 //!
 //! ```text
 //!  a node with entries or members:  session up ─▶ BEGIN ─▶ batches ─▶ all accepted ─▶ END
@@ -49,7 +50,7 @@ impl Exchange {
         awaited
     }
 
-    /// Receives the beginnings and ends of lists from now on.
+    /// Starts receiving the marks with which peers begin and finish their lists.
     pub(super) fn serve_first_lists(&self) {
         let shared = Arc::downgrade(&self.shared);
         let serve = move |batch: &mut Vec<IncomingRequest>| {
@@ -101,7 +102,7 @@ impl Exchange {
         });
     }
 
-    /// An older node refuses it, and is ready without the list.
+    /// Sends a mark. An older node rejects the request, and becomes ready without the list.
     fn send_mark(&self, to: &NodeName, mark: &'static [u8]) {
         let encode = |buffer: &mut bytes::BytesMut| buffer.extend_from_slice(mark);
         self.shared.transport.request(to, Service::FirstLists, REPLY_WITHIN, encode, drop);

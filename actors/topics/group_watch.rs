@@ -16,7 +16,7 @@ pub struct GroupWatch {
     feed: MemberFeed,
     /// The members after all changes that were returned.
     known: BTreeSet<ActorAddress>,
-    /// Each of these has joined, or has left if it is known.
+    /// Each of these actors has left if it is in `known`, and has joined otherwise.
     changed: VecDeque<ActorAddress>,
 }
 

@@ -1,4 +1,4 @@
-//! Groups of actors. Every node knows the members, and can ask all of them in parallel.
+//! Groups of actors. Every node knows the members, and can call all of them in parallel.
 //!
 //! ```text
 //!  join ─▶ this node's members ─ announced ─▶ members on every node
@@ -30,8 +30,9 @@ pub struct GroupInfo {
 }
 
 impl Exchange {
-    /// Adds an actor of this node to a group, until it leaves or ends. `actor` is its number from [`Names::host`]. This node
-    /// knows the member immediately, the others shortly after. Returns false if it was a member already.
+    /// Adds an actor on this node to a group, until the actor leaves or exits. `actor` is its number from
+    /// [`Names::host`]. This node knows the member immediately, and the other nodes shortly afterwards. Returns false
+    /// if the actor was already a member.
     pub fn join(&self, names: &Names, group: &Name, actor: u64) -> bool {
         self.with_inner(|inner, deferred| {
             if inner.closed {
@@ -97,8 +98,8 @@ impl Exchange {
         groups.collect()
     }
 
-    /// Asks all members of a group in parallel, and waits until each has answered or the deadline has passed. Returns the
-    /// results in the order of [`Self::members`].
+    /// Calls all members of a group in parallel, and waits until each has replied or the deadline has passed. Returns
+    /// the results in the order of [`Self::members`].
     pub async fn call_members(
         &self,
         names: &Names,

@@ -9,7 +9,8 @@ use tumen_core::ids::NodeName;
 use super::Exchange;
 use crate::cluster::snapshots::Snapshots;
 
-/// Interval at which the members are checked without an answer, because a snapshot may have removed one.
+/// Interval at which the members are checked again while a confirmation is missing, because a snapshot may have removed
+/// a member.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 impl Exchange {

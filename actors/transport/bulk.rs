@@ -110,7 +110,7 @@ async fn send(
     }
 }
 
-/// Reads one message from the receiver. Returns the answer if it is one.
+/// Reads one message from the receiver. Returns the final response, if the message is that.
 async fn read_message(
     socket: &mut Socket,
     kind: u8,
@@ -174,9 +174,9 @@ async fn receive_chunks(network: &Network, link: &Link, socket: &mut Socket) -> 
             break;
         }
 
-        // One acknowledgement per `CHUNK_LEN_MAX` bytes. One per chunk could fill the way back if the chunks are tiny,
-        // because the sender reads it only when it must wait. Fewer would stall the sender, whose window has room for at
-        // least two chunks.
+        // Send one acknowledgement per `CHUNK_LEN_MAX` bytes. One per chunk could fill the return path if the chunks
+        // are tiny, because the sender reads acknowledgements only when it has to wait. Fewer would stall the sender,
+        // whose window holds at least two chunks.
         if total - acknowledged >= CHUNK_LEN_MAX as u64 {
             acknowledged = total;
             let mut ack = [ACK; 9];

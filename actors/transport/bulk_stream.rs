@@ -44,7 +44,7 @@ impl BulkSink {
         Self { chunks, outcome }
     }
 
-    /// Sends one chunk of at most [`CHUNK_LEN_MAX`] bytes. The call waits while the receiver is behind. An error ends the
+    /// Sends one chunk of at most [`CHUNK_LEN_MAX`] bytes. Waits while the receiver is behind. An error aborts the
     /// transfer.
     pub async fn send(&mut self, chunk: Bytes) -> Result<(), LaneError> {
         if chunk.len() > CHUNK_LEN_MAX {
@@ -56,7 +56,7 @@ impl BulkSink {
         }
     }
 
-    /// Ends the data, and waits for the receiver's answer.
+    /// Marks the end of the data, and waits for the receiver's response.
     pub async fn finish(mut self) -> Result<Bytes, LaneError> {
         match self.chunks.send(Chunk::End).await {
             Ok(()) => self.outcome.await.unwrap_or(Err(LaneError::Lost { maybe_delivered: true })),
@@ -109,7 +109,8 @@ impl BulkStream {
         &self.header
     }
 
-    /// Returns the next chunk, or `None` after the last one. An error ends the transfer, and the data so far is incomplete.
+    /// Returns the next chunk, or `None` after the last one. An error aborts the transfer, and means that the data so
+    /// far is incomplete.
     pub async fn next(&mut self) -> Option<Result<Bytes, LaneError>> {
         if self.ended {
             return None;
@@ -127,9 +128,9 @@ impl BulkStream {
         }
     }
 
-    /// Answers the sender. Call it after the last chunk.
+    /// Responds to the sender. Call this after the last chunk.
     pub fn reply(self, body: Bytes) {
-        // A sender that is gone needs no answer.
+        // A sender that is gone needs no response.
         drop(self.reply_to.send(body));
     }
 }

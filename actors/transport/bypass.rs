@@ -1,4 +1,5 @@
-//! A connection of its own for the control lane's batches, in a process whose application uses `ractor::pg`.
+//! The *bypass*: a separate connection for the control lane's batches, in a process whose application uses
+//! `ractor::pg`.
 //!
 //! ```text
 //!  outbox ─▶ ractor's session, behind the application's messages ─▶ gateway      until `BypassBegins`
@@ -45,12 +46,12 @@ pub(super) async fn open_when_needed(network: Arc<Network>, link: Arc<Link>) {
     }
 }
 
-/// Passes the peer's batches to the gateway until the session ends.
+/// Passes the peer's batches to the gateway until the session closes.
 pub(super) async fn receive(network: Arc<Network>, link: Arc<Link>, socket: Socket) {
     let reading = async {
         link.ractor.bypass_begun.cancelled().await;
         let mut socket = BufReader::new(socket);
-        // A connection that the peer has given up ends without a batch, and without ending the session.
+        // If the peer has abandoned this connection, it closes before any batch, and that must not close the session.
         let mut is_used = false;
         while let Ok(batch) = read_batch(&mut socket).await {
             is_used = true;

@@ -52,7 +52,7 @@ pub enum Service {
     Partition = 1,
     /// Requests to the leader, and requests for a newer snapshot.
     Coordinator = 2,
-    /// Raft messages that need an answer, or are too long for the control lane.
+    /// Raft messages that need a response, or are too long for the control lane.
     Raft = 3,
     /// A primary's log to its replicas.
     Replication = 4,
@@ -64,7 +64,7 @@ pub enum Service {
     Supervision = 7,
     /// Requests of the users' own code.
     Application = 8,
-    /// Reads that any replica may answer.
+    /// Reads that any replica may serve.
     Replica = 9,
     /// The cluster configuration: writes, and missing changes.
     Configuration = 10,
@@ -88,8 +88,8 @@ pub enum Service {
 pub(crate) const SERVICES: usize = 18;
 
 impl Service {
-    /// Returns whether a request may enter a lane that is full with `waiting` requests. The report of a dropped call may,
-    /// because that call keeps its place until the report has arrived.
+    /// Returns whether a request may enter a lane that is full with `waiting` requests. The report of a dropped call
+    /// may, because the dropped call keeps its slot until the report has arrived.
     pub const fn passes_full_lane(self, waiting: usize, requests_max: usize) -> bool {
         matches!(self, Self::Callers) && waiting < requests_max + requests_max / 4
     }

@@ -11,12 +11,12 @@ pub(super) type Report = Vec<(u64, u64)>;
 /// The open connections of a session.
 pub(super) struct Connections {
     open: Vec<Entry>,
-    /// Bytes that were read from the connections that have ended.
+    /// Bytes that were read from the connections that have closed.
     read_before: u64,
 }
 
 struct Entry {
-    /// Both nodes use the same one.
+    /// Identifies the connection. Both nodes use the same number.
     number: u64,
     lane: Lane,
     socket: Socket,
@@ -59,11 +59,12 @@ impl Connections {
         let mut samples = Vec::new();
         for Entry { number, lane, socket } in &self.open {
             let written = report.iter().find(|(reported, _)| reported == number).map(|(_, bytes)| *bytes);
-            // Only a transfer ends before its session.
+            // Only a bulk connection closes before its session.
             if written.is_none() && *lane != Lane::Bulk {
                 continue;
             }
-            // In this order, bytes that are read meanwhile don't look missing.
+            // Check for unread bytes before reading the count, so that bytes that are read in between don't look
+            // missing.
             let has_unread = socket.has_unread();
             samples.push(Sample { connection: *number, written, read: socket.bytes_read(), has_unread });
         }

@@ -7,8 +7,8 @@
 //! Properties of version 0.16.5 that this module works around:
 //! - ractor announces every remotable actor to every peer, where it has a proxy of 12 KB. So there is only one, the gateway.
 //! - ractor chooses between two sessions by node name, and then by a random number. A restarted node could lose to the
-//!   session of its former process. So the name contains the boot id, and ractor gets a session only after its predecessor
-//!   has ended on this side.
+//!   session of its previous process. So the name contains the boot id, and ractor gets a session only after the
+//!   previous session has closed on this side.
 //! - A forced close can leak a blocked socket. So ractor gets a stream that this module can shut down itself.
 //! - Names, pids and groups are statics of the process. So a process has only one networked node.
 //! - `BytesConvertable` panics on invalid bytes, and cannot answer. So the gateway receives opaque bytes.
@@ -57,7 +57,7 @@ pub(super) enum GatewayMsg {
     Foreign,
     /// Both lanes of a session are ready.
     SessionUp(Arc<Link>),
-    /// A session has ended.
+    /// A session has closed.
     SessionDown(Arc<Link>),
     /// An event for the subscriber.
     Event(Event),
@@ -152,7 +152,7 @@ impl GatewayState {
     fn handle_batch(&mut self, bytes: Vec<u8>) {
         let Some(network) = self.network.upgrade() else { return };
         let Some(batch) = Batch::open(bytes) else { return };
-        // The session has ended already.
+        // The session is already closed.
         let Some(link) = network.link(batch.connection) else { return };
         if !link.outbox.handle_confirmed(batch.confirmed) {
             return link.close(DownReason::Broken("it acknowledged more data than was sent".to_owned()));
@@ -219,8 +219,8 @@ impl GatewayState {
         if link.closing.is_cancelled() || link.up.is_cancelled() {
             return;
         }
-        // `Ready` must precede all other messages, or the acceptor drops them. The gateway sends it, so that it has
-        // recorded the session before it handles the first answer.
+        // `Ready` must precede all other messages, or the acceptor drops them. The gateway sends it, so that the
+        // gateway has recorded the session before it handles the first response.
         if link.agreement.dialled.is_some() {
             link.send(&SystemMessage::Ready);
         }
@@ -315,7 +315,7 @@ impl ControlLane {
         })
     }
 
-    /// Waits until ractor's node or the gateway ends. That is correct only after [`ControlLane::stop`].
+    /// Waits until ractor's node or the gateway exits. That is expected only after [`ControlLane::stop`].
     pub(super) async fn ended(&self) {
         while self.server.get_status() < ractor::ActorStatus::Stopping
             && self.gateway.get_status() < ractor::ActorStatus::Stopping
@@ -381,7 +381,7 @@ pub(super) fn start_session(network: &Network, link: &Link) -> bool {
     accepted.is_ok()
 }
 
-/// Sends the contents of the session's outbox, batch by batch, until the session ends.
+/// Sends the contents of the session's outbox, batch by batch, until the session closes.
 pub(super) async fn send(link: Arc<Link>) {
     let Some(gateway) = link.ractor.gateway.get() else { return };
     let cast = |args| {

@@ -1,5 +1,5 @@
-//! The cookies of a node. It proves the first one to other nodes, and accepts all of them, so a cluster can change its
-//! cookie node by node.
+//! A node's cookies. The node proves the first cookie to other nodes, and accepts all of them, so a cluster can rotate
+//! its cookie node by node.
 //!
 //! ```text
 //!            accepts      proves    a dial that is refused for its cookie is repeated with the next one
@@ -52,8 +52,8 @@ impl Cookies {
         Self(Arc::new(ArcSwap::from_pointee(or_none(cookies))))
     }
 
-    /// Replaces the cookies for all connections that are opened from now on. Returns true if they differ from the former
-    /// ones.
+    /// Replaces the cookies for all connections that are opened from now on. Returns true if they differ from the
+    /// previous ones.
     pub fn replace(&self, cookies: Vec<Cookie>) -> bool {
         let cookies = Arc::new(or_none(cookies));
         let before = self.0.swap(Arc::clone(&cookies));

@@ -41,7 +41,7 @@ const REQUEST: u8 = 1;
 const REPLY: u8 = 2;
 const FAILURE: u8 = 3;
 const TIME: u8 = 4;
-/// Times are cut to milliseconds, so this part of a delay is not certain.
+/// Timestamps are truncated to milliseconds, so this much of a delay is uncertain.
 const TIME_STEP: Duration = Duration::from_millis(1);
 /// Kind and id.
 const HEADER_LEN: usize = 9;
@@ -94,7 +94,7 @@ struct LaneState {
     writes_soon: bool,
     /// Number of the peer's requests that are being served.
     serving: usize,
-    /// The time that the peer has last been sent. `None`: it reads no such frames.
+    /// The last timestamp that was sent to the peer. `None` if the peer can't read timestamps.
     sent_time: Option<u64>,
     closed: bool,
 }
@@ -138,7 +138,8 @@ impl DataLane {
         }
     }
 
-    /// Lets the peer know when each request was made. The first frame shows it how long one takes that hasn't waited.
+    /// Starts telling the peer when each request was made. The first frame shows the peer the latency of a request that
+    /// hasn't waited.
     pub(super) fn send_times(&self) {
         let mut state = self.state.lock();
         state.sent_time = Some(0);
@@ -163,7 +164,8 @@ impl DataLane {
             return Err((SendError::NoSession, done));
         }
         let is_full = state.waiting.len() >= self.requests_max || state.waiting_bytes >= self.window;
-        // A dead control lane makes calls pile up, and must still be found. That takes one request for each heartbeat.
+        // Progress requests may enter a full lane. A dead control lane makes calls pile up, and must still be detected,
+        // which takes one request for each heartbeat.
         if is_full
             && service != Service::Progress
             && !service.passes_full_lane(state.waiting.len(), self.requests_max)
@@ -208,7 +210,7 @@ impl DataLane {
         self.socket.bytes_read()
     }
 
-    /// Ends the lane. Every waiting request fails, because its session was lost.
+    /// Closes the lane. Every waiting request fails, because its session was lost.
     pub(super) fn close(&self) {
         let waiting = {
             let mut state = self.state.lock();
@@ -519,10 +521,10 @@ impl ReplyTo for DataLane {
     }
 }
 
-/// Runs the lane until its connection ends, and returns the reason.
+/// Runs the lane until its connection closes, and returns the reason.
 ///
-/// It is a single task, which reads before it writes. The answer to a request that is served immediately is thus written in
-/// the same turn, without a task switch.
+/// This is a single task, which reads before it writes. The response to a request that is served immediately is
+/// therefore written in the same turn, without a task switch.
 pub(super) async fn run(servers: &impl Servers, lane: &Arc<DataLane>) -> DownReason {
     tokio::select! {
         biased;
@@ -551,7 +553,7 @@ struct ReceivedFrames {
 }
 
 impl ReceivedFrames {
-    /// Time for which the requests have waited that are read at this age of the lane.
+    /// Returns how long the requests have waited in buffers, if they are read when the lane has this age.
     fn delay(&mut self, age: Duration) -> Duration {
         let Some(made_at) = self.made_at else { return Duration::ZERO };
         self.delays.handle_read(Moment::ZERO + age, made_at).saturating_sub(TIME_STEP)

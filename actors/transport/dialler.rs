@@ -48,7 +48,7 @@ pub(super) async fn run(network: &Arc<Network>) {
 pub(super) struct DialError {
     /// Information about the process at the address.
     pub(super) probe: Probe,
-    /// The cause as part of a sentence, for people.
+    /// A readable cause, phrased as part of a sentence.
     cause: String,
 }
 

@@ -12,7 +12,8 @@
 //! ```
 //!
 //! A proof is an HMAC-SHA256, keyed with the cookie, over both nonces, the sender's role and the message. So the cookie
-//! never crosses the wire, and no message can be replayed. Only proven messages are decoded, with one exception: a refusal.
+//! never crosses the wire, and no message can be replayed. Only proven messages are decoded, with one exception: a
+//! rejection.
 //!
 //! A pass opens each later connection of the same session. The accepting side sends it over the control lane, and it is
 //! valid once. It consists of a number and a proof, which is keyed with the session's own key.
@@ -67,12 +68,12 @@ pub(super) struct Opening {
 /// The dialler's introduction.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Introduction {
-    /// The dialler's number for this connection, greater than its former ones.
+    /// The dialler's number for this connection, which is greater than all its earlier numbers.
     pub(super) number: u64,
     pub(super) greeting: Box<Greeting>,
 }
 
-/// The acceptor's answer.
+/// The acceptor's response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Verdict {
     Welcome {
@@ -105,7 +106,7 @@ pub(super) enum HandshakeError {
     /// The received data is no valid handshake.
     #[error("{0}")]
     Hostile(String),
-    /// One of the two nodes refuses the other.
+    /// One of the two nodes rejects the other.
     #[error("{refusal}")]
     Refused { refusal: PeerRefusal, by_us: bool },
 }

@@ -1,4 +1,4 @@
-//! The state of a session that two nodes have agreed on: its connections, its lanes, and why it ends.
+//! The state of a session that two nodes have agreed on: its connections, its lanes, and why it closes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -27,7 +27,8 @@ use crate::codec;
 /// Number of the request for the data lane's pass. Those for bulk transfers start at 1.
 pub(super) const DATA_PASS_REQUEST: u64 = 0;
 
-/// Answer to a request for a pass: its number and token, or `None` if the peer accepts no further connections.
+/// The response to a request for a pass: the pass's number and token, or `None` if the peer accepts no further
+/// connections.
 pub(super) type Pass = Option<(u64, Secret)>;
 
 /// Message between two transports on the control lane.
@@ -105,7 +106,7 @@ struct PassRequests {
 /// ractor's part of a session.
 #[derive(Default)]
 pub(super) struct RactorSession {
-    /// The actor for this session, once it exists. `actor_gone` is cancelled when it has ended.
+    /// The actor for this session, once it exists. `actor_gone` is cancelled when the actor has exited.
     pub(super) actor: OnceLock<ActorRef<NodeSessionMessage>>,
     pub(super) actor_gone: CancellationToken,
     /// Proxy of the peer's gateway, once it is known.
@@ -149,13 +150,13 @@ impl Link {
         format!("{} session {} ({:x})", self.session.peer, self.session.number, self.agreement.connection.id)
     }
 
-    /// Ends the session, for which only the first reason counts. The session's task does the rest.
+    /// Closes the session. Only the first reason is recorded. The session's task does the rest.
     pub(super) fn close(&self, reason: DownReason) {
         self.set_reason(reason);
         self.closing.cancel();
     }
 
-    /// Records why the session ends. Returns false for a second reason, which is a consequence of the first.
+    /// Records why the session closes. Returns false for a second reason, which is only a consequence of the first.
     pub(super) fn set_reason(&self, reason: DownReason) -> bool {
         self.reason.set(reason).is_ok()
     }
@@ -164,7 +165,7 @@ impl Link {
         self.reason.get().cloned().unwrap_or(DownReason::Closed)
     }
 
-    /// Adds a further connection to this session. It is shut when the session ends.
+    /// Adds another connection to this session. The connection is shut down when the session closes.
     pub(super) fn add_socket(&self, socket: &Socket, lane: Lane, pass: PassNumber) {
         // The passes of the session's dialler give odd numbers, on both nodes.
         let is_dialler = self.agreement.dialled.is_some();

@@ -1,4 +1,4 @@
-//! The task of a session, from the moment when two nodes have agreed on it until it has ended.
+//! The task that runs a session, from the moment when two nodes have agreed on it until it is closed.
 //!
 //! ```text
 //!  admitted ─predecessor gone─▶ control lane opens ─▶ data lane opens with a pass ─▶ up ─▶ closing ─▶ gone
@@ -19,8 +19,8 @@ use super::network::Network;
 use super::{DownReason, bypass, control_lane, data_lane, progress};
 use crate::{task, upkeep};
 
-/// Time for which the application's runtime may be blocked. Without this limit the control threads would renew the lease of a
-/// node that answers no call.
+/// How long the application's runtime may be blocked. Without this limit, the control threads would keep renewing the
+/// lease of a node that handles no calls.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// Makes a connection, on which both nodes have agreed, the session with that peer. Returns false if another connection that
@@ -33,8 +33,8 @@ pub(super) fn start(network: &Arc<Network>, agreement: Agreement, replaces: Opti
 
 /// Runs a session from its start to its end.
 async fn run(network: Arc<Network>, link: Arc<Link>, predecessor: Option<Arc<Link>>) {
-    // The predecessor must have ended first, for two reasons. Otherwise it would take part in ractor's choice between
-    // sessions, and might win. And the subscriber must receive its end before the start of this one.
+    // Wait for the previous session to close, for two reasons. It would take part in ractor's choice between sessions,
+    // and might win. And the subscriber must see it close before this session opens.
     if let Some(predecessor) = predecessor {
         predecessor.gone.cancelled().await;
     }
@@ -90,7 +90,7 @@ async fn open(network: &Arc<Network>, link: &Arc<Link>, data_pass: Option<onesho
     link.up.cancelled().await;
 }
 
-/// Runs the data lane, and closes the session when it ends.
+/// Runs the data lane, and closes the session when the lane closes.
 async fn run_data_lane(network: &Arc<Network>, link: &Arc<Link>) {
     let Some(lane) = link.lane.get() else { return };
     link.close(data_lane::run(&**network, lane).await);
@@ -112,8 +112,8 @@ fn spawn_heartbeats(network: &Arc<Network>, link: &Arc<Link>) {
     }));
 }
 
-/// Sends a message at every heartbeat. Ends the session when the peer or one of its lanes has been silent for too many of
-/// them, or when the application's runtime no longer sets `is_running`.
+/// Sends a message at every heartbeat. Closes the session when the peer or one of its lanes has been silent for too
+/// many heartbeats, or when the application's runtime no longer sets `is_running`.
 async fn send_heartbeats(network: Arc<Network>, link: Arc<Link>, is_running: Arc<AtomicBool>) {
     link.up.cancelled().await;
     let every = network.settings.heartbeat_every;

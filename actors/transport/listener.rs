@@ -25,7 +25,8 @@ use crate::task;
 
 /// Interval between log lines about one address.
 const LOG_EVERY: Duration = Duration::from_secs(10);
-/// The most refusals per second that the subscriber receives. An unknown caller can connect as often as it likes.
+/// Maximum number of rejections per second that the subscriber receives. An unknown caller can connect as often as it
+/// likes.
 const REFUSAL_EVENTS_MAX: u32 = 32;
 
 /// Accepts connections until this future is dropped.
@@ -41,7 +42,8 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
             // A port for both families reports an IPv4 caller as `::ffff:…`.
             Ok((stream, address)) => (stream, SocketAddr::new(address.ip().to_canonical(), address.port())),
             Err(error) => {
-                // The usual cause is a lack of file descriptors. It passes, or the log informs the operator.
+                // The usual cause is running out of file descriptors. Either that passes, or the log informs the
+                // operator.
                 refused_connections.log(IpAddr::from([0, 0, 0, 0]), &format!("cannot accept: {error}"));
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
@@ -226,7 +228,7 @@ async fn refuse(proofs: &Proofs, mut socket: Socket, refusal: PeerRefusal) -> Re
     Err(HandshakeError::Refused { refusal, by_us: true })
 }
 
-/// Limits the log lines and the events about refused callers.
+/// Limits the log lines and the events about rejected callers.
 struct RefusedConnections {
     limit: LogLimit,
     wrong_cookies: LogLimit,
@@ -239,7 +241,7 @@ impl RefusedConnections {
         Self { limit: limit(), wrong_cookies: limit(), recent_events: Mutex::new(None) }
     }
 
-    /// Returns true if the subscriber may receive one more refusal.
+    /// Returns true if the subscriber may receive one more rejection.
     fn may_notify(&self) -> bool {
         let now = Instant::now();
         let mut recent_events = self.recent_events.lock();

@@ -34,8 +34,8 @@ use super::{
     Service, Session, Settings, SettingsError, Transport, progress,
 };
 
-/// Delay before data from the holder of a name counts as a sign of life. A process that was killed a moment ago may leave
-/// unread bytes, but its connections end.
+/// Delay before data from the session that holds a node name counts as a sign of life. A process that was just killed
+/// may leave unread bytes behind, but its connections close.
 const STALE_DATA_WAIT: Duration = Duration::from_millis(50);
 
 /// Why the network could not be opened. Nothing was started.
@@ -58,9 +58,9 @@ pub enum OpenError {
     Start(String),
 }
 
-/// Opens the network for this process's only node. `listener` is bound already, and stays with the caller. The caller opens
-/// it first and closes it last, so that a refusal at its address proves that the process is gone. `cookies` is one
-/// [`Cookie`](super::Cookie), or [`Cookies`] that can be replaced while the node runs.
+/// Opens the network for this process's only node. `listener` is already bound, and stays with the caller. The caller
+/// opens it first and closes it last, so that "connection refused" at its address proves that the process is gone.
+/// `cookies` is one [`Cookie`](super::Cookie), or [`Cookies`] that can be replaced while the node runs.
 ///
 /// # Panics
 /// Outside a tokio runtime.
@@ -211,7 +211,7 @@ impl Network {
         Moment::ZERO + self.origin.elapsed()
     }
 
-    /// Returns the silence after which a session ends.
+    /// Returns how long a session may be silent before it is closed.
     pub(super) fn silent_after(&self) -> Duration {
         silence_limit(self.settings.silent_after, *self.lease.lock())
     }
@@ -232,8 +232,8 @@ impl Network {
         }
     }
 
-    /// Returns a number for a connection that this node dials. It is greater than the former ones, and differs from those of
-    /// other nodes.
+    /// Returns a number for a connection that this node dials. It is greater than all earlier numbers, and differs from
+    /// those of other nodes.
     pub(super) fn new_connection_id(&self) -> u64 {
         let count = self.dials.connection_count.fetch_add(1, Ordering::Relaxed) + 1;
         (count << 32) | (crate::clock::random_u64() & 0xffff_ffff)
@@ -296,15 +296,15 @@ impl Network {
         Some((link, predecessor))
     }
 
-    /// Checks that `peer` may use its name here. If another boot of it has a session, that session is observed for a while.
-    /// If data arrives on it, it keeps the name, and `peer` is refused. Otherwise it ends.
+    /// Checks that `peer` may use its name here. If another boot with that name has a session, that session is observed
+    /// for a while. If data arrives on it, it keeps the name, and `peer` is rejected. Otherwise it is closed.
     pub(super) async fn check_name(&self, peer: &NodeBoot) -> Result<(), PeerRefusal> {
         loop {
             let Holder::Another(link) = self.holder(peer) else { return Ok(()) };
             tokio::select! {
                 () = link.closing.cancelled() => {}
                 () = wait_for_data(&link) => return Err(PeerRefusal::NameTaken(peer.node.clone())),
-                // The limit under a long lease would outlast the handshake.
+                // Use the configured limit, because the limit under a long lease would outlast the handshake.
                 () = tokio::time::sleep(self.settings.silent_after) => link.close(DownReason::Silence),
             }
             // The session releases its name before it is gone.

@@ -1,5 +1,5 @@
-//! Exchanges the reports by which each connection [proves its progress](tumen_core::cluster::transport::progress), and ends
-//! a dead one.
+//! Exchanges the reports by which each connection [proves its progress](tumen_core::cluster::transport::progress), and
+//! closes dead connections.
 //!
 //! ```text
 //!  each heartbeat         ── Written ─▶ control lane
@@ -24,7 +24,8 @@ use crate::{codec, task};
 
 /// Silence of the data lane after which it gets a request. That also keeps it in the tables of firewalls.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
-/// Shortest silence of a lane that ends the session without a report as evidence. A blocked node has closed its sessions by then.
+/// Without a report as evidence, a lane must be silent for at least this long before the session is closed. A blocked
+/// node has closed its sessions by then.
 const UNPROVEN_AFTER: Duration = Duration::from_secs(16);
 
 /// Requests a report when a lane is silent, and limits the silence that no report explains.
@@ -60,7 +61,7 @@ impl LaneSilence {
             self.idle.handle_received();
         }
 
-        // A peer without reports answers with an error, which shows that the data lane works.
+        // A peer that doesn't support reports responds with an error, which still shows that the data lane works.
         if self.idle.handle_heartbeat() || (link.has_reports && !has_heartbeat) {
             request_report(network, link, None);
         }
@@ -78,7 +79,7 @@ impl LaneSilence {
     }
 }
 
-/// Requests a report over the data lane. `dead` is a connection that the peer has to end too.
+/// Requests a report over the data lane. `dead` is a connection that the peer has to close too.
 fn request_report(network: &Arc<Network>, link: &Arc<Link>, dead: Option<u64>) {
     let Some(lane) = link.lane.get() else { return };
     let deadline = Deadline::after(network.silent_after());
@@ -161,7 +162,8 @@ fn handle_dead(network: &Arc<Network>, link: &Arc<Link>, number: u64) {
     });
 }
 
-/// The peer has found a connection dead. The lanes promise order without gaps, so each takes its session with it.
+/// Handles the peer's verdict that a connection is dead. The lanes promise order without gaps, so a dead lane closes
+/// the whole session.
 pub(super) fn handle_verdict(network: &Network, link: &Link, number: u64) {
     mark_dead(network, link, number);
     let lane = link.connections.lock().lane(number);
@@ -171,7 +173,8 @@ pub(super) fn handle_verdict(network: &Network, link: &Link, number: u64) {
     }
 }
 
-/// Ends a transfer, or records why the session will end. Returns the connection's lane, unless that has happened already.
+/// Aborts a bulk transfer, or records why the session will close. Returns the connection's lane, unless it was already
+/// marked as dead.
 fn mark_dead(network: &Network, link: &Link, number: u64) -> Option<Lane> {
     // Both lanes deliver a verdict. The lock lets it count once.
     let mut connections = link.connections.lock();

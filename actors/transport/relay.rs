@@ -35,7 +35,7 @@ pub(super) struct Relay {
     backend: Arc<dyn Backend>,
     greet: GreetingFactory,
     origin: Instant,
-    /// The adapter owns them, and drops them when it ends, because they may own the transport.
+    /// The adapter owns the receivers, and drops them when it stops, because they may own the transport.
     receivers: Weak<Mutex<Receivers>>,
     state: Mutex<State>,
     /// False while there is no relayed session, so that messages take no lock.
@@ -235,7 +235,7 @@ impl Relay {
         result
     }
 
-    /// `None`: the adapter has ended.
+    /// Returns `None` if the adapter has stopped.
     fn with_receivers<T>(&self, act: impl FnOnce(&mut Receivers) -> T) -> Option<T> {
         self.receivers.upgrade().map(|receivers| act(&mut receivers.lock()))
     }
@@ -251,7 +251,7 @@ impl Drop for Relay {
     }
 }
 
-/// Wakes the decision logic, until the adapter has ended.
+/// Wakes the decision logic until the adapter has stopped.
 async fn tick(relay: Weak<Relay>, wake: Arc<Notify>) {
     while let Some(relay) = relay.upgrade() {
         if relay.receivers.strong_count() == 0 {

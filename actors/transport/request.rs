@@ -14,7 +14,7 @@ use super::{SendError, Session};
 /// The longest wait, 100 years. A longer one would exceed the clock's range.
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
-/// Deadline of a request: the time at which it ends, and the length of the wait.
+/// The deadline of a request: when it expires, and the length of the wait.
 ///
 /// It is created once per attempt, with one read of the clock. That read is expensive compared with a call, which takes half
 /// a microsecond.
@@ -25,13 +25,13 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// Ends after `within` from now.
+    /// Creates a deadline that expires `within` from now.
     pub fn after(within: Duration) -> Self {
         let within = within.min(WAIT_MAX);
         Self { at: Instant::now() + within, within }
     }
 
-    /// Ends at this time, or immediately if that has passed.
+    /// Creates a deadline that expires at this time, or immediately if that has passed.
     pub fn at(at: Instant) -> Self {
         Self { at, within: at.saturating_duration_since(Instant::now()) }
     }
@@ -47,7 +47,7 @@ impl Deadline {
         self.at - self.within
     }
 
-    /// Returns the time at which the wait ends.
+    /// Returns when the deadline expires.
     pub const fn instant(self) -> Instant {
         self.at
     }
@@ -77,7 +77,7 @@ impl<F: Fn(&mut Vec<IncomingRequest>) + Send + Sync + 'static> Serve for F {
 pub struct IncomingRequest {
     /// Bytes that the caller encoded.
     pub body: Bytes,
-    /// Time at which the caller stops waiting, by this node's clock. Later answers are useless.
+    /// When the caller stops waiting, by this node's clock. Later responses are useless.
     pub deadline: Instant,
     /// Sends the reply.
     pub reply: Responder,
@@ -96,9 +96,9 @@ pub trait ReplyTo: Send + Sync {
     fn session(&self) -> &Session;
     /// Sends the reply to request `id`.
     fn reply(&self, id: u64, encode: &mut dyn FnMut(&mut BytesMut));
-    /// Answers request `id` with an error.
+    /// Fails request `id` with an error.
     fn fail(&self, id: u64, failure: ServeError);
-    /// Returns whether the session is known to have ended, so that no reply arrives.
+    /// Returns whether the session is known to be closed, so that no reply can arrive.
     fn is_closed(&self) -> bool {
         false
     }
@@ -141,7 +141,7 @@ impl From<ServeError> for LaneError {
     }
 }
 
-/// The right to answer one request, once. Dropped unused, it answers with [`LaneError::Unanswered`].
+/// The right to respond to one request, once. If it is dropped unused, it responds with [`LaneError::Unanswered`].
 pub struct Responder {
     to: Arc<dyn ReplyTo>,
     id: u64,
@@ -176,7 +176,7 @@ impl Responder {
         });
     }
 
-    /// Answers with an error. [`ServeError::Overloaded`] guarantees that the request was not handled.
+    /// Responds with an error. [`ServeError::Overloaded`] guarantees that the request was not handled.
     pub fn fail(mut self, failure: ServeError) {
         self.open = false;
         self.to.fail(self.id, failure);
@@ -250,7 +250,7 @@ pub enum LaneError {
     /// The peer handled the request. Its reply was too long for the lane or for its buffer.
     #[error("the node carried the request out, but its reply could not be sent")]
     ReplyLost,
-    /// The session ended before the reply arrived, or the request was [abandoned](super::Transport::abandon_requests).
+    /// The session closed before the reply arrived, or the request was [abandoned](super::Transport::abandon_requests).
     #[error(
         "contact with the node was lost before the reply arrived; {}",
         if *maybe_delivered { "the request may have been carried out" } else { "nothing changed; retry" }

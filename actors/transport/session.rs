@@ -26,17 +26,17 @@ pub enum Event {
         /// This node's number of the session.
         session: u64,
     },
-    /// Both lanes of the session have ended. No message of this session is delivered after this.
+    /// Both lanes of the session have closed. No message of this session is delivered after this event.
     SessionDown {
         /// Name and boot id of the peer.
         peer: NodeBoot,
         /// This node's number of the session.
         session: u64,
-        /// Why it ended.
+        /// Why the session closed.
         reason: DownReason,
     },
-    /// The peer answers on the data lane, while bytes of its control lane are missing. This repeats at each heartbeat, until they
-    /// arrive or the session is replaced.
+    /// The peer responds on the data lane, while bytes on its control lane are missing. This event recurs at each
+    /// heartbeat, until the bytes arrive or the session is replaced.
     ControlStalled {
         /// Name and boot id of the peer.
         peer: NodeBoot,
@@ -45,12 +45,12 @@ pub enum Event {
     Refused {
         /// The address that was dialled, or the caller's address.
         address: String,
-        /// Reason of the refusal.
+        /// The reason for the rejection.
         refusal: PeerRefusal,
-        /// True if this node refused the other one, false if it was refused.
+        /// True if this node rejected the other node, and false if it was rejected.
         by_us: bool,
     },
-    /// A dial did not reach a node of the cluster. It is repeated later.
+    /// A dial did not reach a node of the cluster. It is retried later.
     DialFailed {
         /// The address that was dialled.
         address: String,
@@ -63,16 +63,16 @@ pub enum Event {
     },
 }
 
-/// Why a session ended.
+/// Why a session closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DownReason {
-    /// The peer closed its connection: its process stopped or crashed, or it ended this session for a reason of its own.
+    /// The peer closed its connection: its process stopped or crashed, or it closed this session for its own reasons.
     Closed,
     /// No data arrived for at least [`Settings::silent_after`](super::Settings::silent_after). This is a suspicion, not a proof that the peer is gone.
     Silence,
     /// A newer session with the same peer has replaced this one, or is about to because one connection is dead.
     Replaced,
-    /// This node ended the session on request.
+    /// This node closed the session on request.
     Disconnected,
     /// This node's transport stopped.
     Stopped,
@@ -100,7 +100,7 @@ pub enum Probe {
     Refused,
     /// A process listens there. It may be frozen, or another program.
     Accepted,
-    /// There was no answer within the deadline, or no route. Nothing is known about the address.
+    /// There was no response within the deadline, or no route. Nothing is known about the address.
     Silent,
 }
 
@@ -119,7 +119,7 @@ pub type GreetingFactory = Arc<dyn Fn() -> Greeting + Send + Sync>;
 pub struct Counts {
     /// Connections that were closed because of invalid data, or because no data came.
     pub hostile: u64,
-    /// Connections that were refused with a reason.
+    /// Connections that were rejected with a reason.
     pub refused: u64,
     /// Control-lane messages without a handler on this node.
     pub unhandled: u64,

@@ -12,9 +12,9 @@ use super::tls::Tls;
 pub struct Settings {
     /// Longest interval between two messages to a peer. Default 250 ms.
     pub heartbeat_every: Duration,
-    /// Silence after which a session is ended. Default 1.5 s. At least three times `heartbeat_every`, or one
-    /// slow heartbeat ends a session. A [long lease](super::Transport::set_lease) raises it. The end of a session is a suspicion,
-    /// never a proof.
+    /// A session is closed after this much silence. Default 1.5 s. Must be at least three times `heartbeat_every`, or
+    /// else one slow heartbeat would close a session. A [long lease](super::Transport::set_lease) raises it. A closed
+    /// session is only a suspicion that the peer is gone, never a proof.
     pub silent_after: Duration,
     /// Time in which a new connection must identify itself. Default 3 s. Longer than `silent_after`: a new node waits that
     /// long if a session that may be dead still has its name.

@@ -115,8 +115,8 @@ impl Socket {
         checked.map_err(|why| tls::refusal(format!("its certificate {why}")))
     }
 
-    /// Reads without waiting. A read that leaves room has emptied the socket, so it clears the readiness, as tokio's own
-    /// reads do with epoll and kqueue. That saves the system call that would only find nothing.
+    /// Reads without waiting. A read that doesn't fill the buffer has drained the socket, so it clears the readiness,
+    /// as tokio's own reads do with epoll and kqueue. That saves a system call that would find nothing.
     fn try_read(tcp: &TcpStream, into: &mut ReadBuf<'_>) -> io::Result<usize> {
         let mut result = Err(io::ErrorKind::WouldBlock.into());
         drop(tcp.try_io(Interest::READABLE, || {

@@ -36,7 +36,7 @@ pub use self::expiry::format_minute;
 
 /// First byte that a TLS client sends. Neither tumen's handshake nor an HTTP request begins with it.
 pub const TLS_HANDSHAKE: u8 = 0x16;
-/// The fatal alert `certificate_required`, as the answer to a caller without TLS.
+/// The fatal alert `certificate_required`, which is sent to a caller without TLS.
 pub(super) const TLS_REQUIRED: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 116];
 /// Maximum length of a PEM file, in bytes.
 const FILE_LEN_MAX: u64 = 1 << 20;
@@ -83,9 +83,9 @@ impl TlsFiles {
 pub struct Credentials {
     /// The trusted authorities.
     pub authorities: Vec<CertificateDer<'static>>,
-    /// Configuration of the HTTP port, which asks for no certificate.
+    /// The configuration of the HTTP port, which requires no client certificate.
     pub http: Arc<ServerConfig>,
-    /// The earliest end of the certificate, its intermediate ones and its authority.
+    /// The earliest expiry among the certificate, its intermediates and its authority.
     pub expiry: Expiry,
     chain: Vec<CertificateDer<'static>>,
     pub(super) dialler: Arc<ClientConfig>,
@@ -96,7 +96,7 @@ impl Credentials {
     /// Reads the files, and checks the certificate as other nodes will.
     ///
     /// # Errors
-    /// A file is unreadable or invalid, or other nodes would refuse the certificate.
+    /// A file is unreadable or invalid, or other nodes would reject the certificate.
     pub fn read(files: &TlsFiles, node: &NodeName) -> Result<Self, CredentialsError> {
         Self::read_for(files, Some(node))
     }

@@ -1,7 +1,7 @@
 //! Chooses the messages that are measured, without a clock.
 //!
-//! In each round a thread measures the first 128 messages of a method, then 128 of the next 256, and so on. So a rare method is
-//! counted exactly beside one that gets millions of messages.
+//! In each round, a thread measures the first 128 messages of a method, then 128 of the next 256, and so on. So a rare
+//! method is counted exactly, even alongside one that gets millions of messages.
 
 use std::sync::atomic::AtomicU16;
 use std::sync::atomic::Ordering::Relaxed;

@@ -10,7 +10,8 @@ use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{Activity, ActorName, Role};
 
 const ROWS_MAX: usize = 4096;
-/// A full table keeps this many rows by their messages, as many by their refusals, and as many by their time.
+/// A full table keeps this many rows with the most messages, as many with the most rejections, and as many with the
+/// most time.
 const ROWS_KEPT: usize = ROWS_MAX / 4;
 
 /// The rows by the hash of their subject, so that a lookup allocates nothing.
@@ -41,10 +42,10 @@ pub struct Row<T> {
     pub figures: T,
 }
 
-/// Sums over some time. All but the refusals are estimates.
+/// Sums over a period. All but the rejections are estimates.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
-    /// Number of handlers that have ended.
+    /// Number of handlers that have finished.
     pub messages: u64,
     /// Their time, including what they have awaited.
     pub busy: Duration,
@@ -52,9 +53,9 @@ pub struct Tally {
     pub waits: u64,
     /// The time from the arrival of these messages to their handlers.
     pub waited: Duration,
-    /// Number of messages that were refused, or have expired before their turn.
+    /// Number of messages that were shed, or expired before their turn.
     pub refused: u64,
-    /// Number of them that were refused because the node is full.
+    /// Number of those that were shed because the node is saturated.
     pub refused_by_node: u64,
 }
 
@@ -63,7 +64,7 @@ pub struct Tally {
 pub struct Rates {
     /// Handled messages per second.
     pub per_second: f64,
-    /// Messages per second that were refused, or have expired before their turn.
+    /// Messages per second that were shed, or expired before their turn.
     pub refused_per_second: f64,
     /// Seconds in handlers per second.
     pub busy: f64,
@@ -166,7 +167,7 @@ impl Row<Tally> {
 }
 
 impl Tally {
-    /// Returns the share that this number has among its handled and refused messages.
+    /// Returns `number` as a share of the row's handled and shed messages.
     pub(super) fn share_of(&self, number: u64) -> f64 {
         number as f64 / (self.messages + self.refused).max(1) as f64
     }

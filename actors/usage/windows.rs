@@ -44,7 +44,8 @@ pub(super) struct Recent {
 }
 
 impl Windows {
-    /// Adds counts, and the time of a sample that ends now. Each window gets the part of that time that lies in it.
+    /// Adds counts, and the time of a sample that has just finished. Each window gets the part of that time that falls
+    /// into it.
     pub(super) fn add(
         &mut self,
         view: View,

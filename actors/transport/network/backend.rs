@@ -56,7 +56,7 @@ impl Backend for Arc<Network> {
     fn stop(&self) -> BoxFuture<'_, ()> {
         async {
             self.stopping.cancel();
-            // A peer that reads all messages up to the goodbye then ends the session itself.
+            // A peer that reads all messages up to the goodbye then closes the session itself.
             let links: Vec<_> = self.routes.load().values().cloned().collect();
             for link in &links {
                 link.send(&SystemMessage::Goodbye);
@@ -136,7 +136,7 @@ impl Backend for Arc<Network> {
     }
 
     fn resolve(&self, address: String) -> BoxFuture<'_, Vec<SocketAddr>> {
-        // The dials of the name report the cause of a failure.
+        // Ignore a failed lookup here. Dialling the host name fails too, and reports the cause.
         async move { dialler::look_up(&address).await.unwrap_or_default() }.boxed()
     }
 

@@ -5,7 +5,8 @@
 //!  the relay's reply:              the server's bytes · 0,  or the number of an error
 //! ```
 //!
-//! A relay sends each request once, and never repeats one. Its errors say whether the server may have received the request.
+//! A relay sends each request once, and never retries. Its errors state whether the server may have received the
+//! request.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,8 +25,8 @@ use crate::transport::{
 };
 use crate::{codec, task};
 
-/// The most requests that wait at a relay for their replies. This and the next limit are half of a data lane's default ones,
-/// which leaves room for the relay's own requests.
+/// Maximum number of requests that wait at a relay for their replies. This limit and the next are half of a data lane's
+/// defaults, which leaves capacity for the relay's own requests.
 const FORWARDED_MAX: usize = 8_192;
 /// A relay accepts no further request while those that wait have this many bytes.
 const FORWARDED_BYTES_MAX: usize = DATA_LEN_MAX;
@@ -180,7 +181,7 @@ pub(super) struct Forwarded {
     bytes: AtomicUsize,
 }
 
-/// The place of one request among them.
+/// One request's slot among the forwarded requests.
 struct ForwardPermit(Arc<Forwarded>, usize);
 
 impl Forwarded {
@@ -271,7 +272,7 @@ impl Relay {
     }
 }
 
-/// Passes a transfer on, one chunk at a time. After an error both ends learn that it is incomplete.
+/// Forwards a transfer, one chunk at a time. After an error, both sender and receiver learn that it is incomplete.
 async fn forward_bulk(backend: Arc<dyn Backend>, envelope: Envelope, header: Bytes, mut stream: BulkStream) {
     let (to, envelope) = envelope.forwarded(&stream.from().node);
     let forwarding = async {

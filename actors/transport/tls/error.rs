@@ -1,4 +1,4 @@
-//! Why a PEM file or the certificate of a node is refused.
+//! Why a PEM file or a node's certificate is rejected.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The time at which a node's certificate stops being valid: the earliest end on its path to an authority.
+//! When a node's certificate stops being valid: the earliest expiry on its path to an authority.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ pub struct Expiry {
     pub at: u64,
     /// True if it is the authority.
     pub is_authority: bool,
-    /// Its role and its file, for people.
+    /// A readable description of the certificate's role and file.
     subject: String,
 }
 
 impl Expiry {
-    /// Finds the end of a chain that is valid `now`. Certificates that the chain does not depend on are ignored, such as the
-    /// former authority during a change to a new one.
+    /// Finds the expiry of a chain that is valid `now`. Certificates that the chain does not depend on are ignored,
+    /// such as the previous authority during a change to a new one.
     pub(super) fn of(
         files: &TlsFiles,
         chain: &[CertificateDer<'static>],
