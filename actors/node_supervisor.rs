@@ -348,12 +348,12 @@ impl NodeSupervisorState {
         let child = self.logic.name(id).to_owned();
         match self.logic.handle_exit(self.spec.clock.now(), id, exit) {
             Verdict::Ignore => {
-                tracing::info!(%child, %exit, "child ended, not restarted");
+                tracing::info!(%child, %exit, "child exited, not restarted");
                 Ok(())
             }
             Verdict::Restart { stop, at, start } => {
                 let wait = self.spec.clock.until(at);
-                tracing::warn!(%child, %exit, retry_in = ?wait, restarting = start.len(), "child ended, restarting");
+                tracing::warn!(%child, %exit, retry_in = ?wait, restarting = start.len(), "child exited, restarting");
                 self.stop_children(&stop).await;
 
                 self.directive_count += 1;

@@ -370,7 +370,7 @@ impl AssignmentCoordinator {
             Urgency::Optional => CoordinatorFrame::RequestOptionalRelease(partitions),
         });
         if let Err(error) = self.transport.cast(&to.node, Channel::Coordinator, &frame) {
-            tracing::debug!(%to, %error, "release request not sent, the coordinator repeats it");
+            tracing::debug!(%to, %error, "release request not sent, the coordinator resends it");
         }
     }
 
@@ -929,7 +929,7 @@ fn log_outcome(version: Version, outcome: &ProposalOutcome) {
             tracing::debug!(%version, "snapshot committed");
         }
         ProposalOutcome::Committed(reason) => {
-            tracing::debug!(%version, ?reason, "proposed snapshot refused, computing it again");
+            tracing::debug!(%version, ?reason, "proposed snapshot rejected, computing it again");
         }
         ProposalOutcome::Unknown => {
             tracing::debug!(%version, "no majority confirmed the proposed snapshot in time, proposing it again");
@@ -949,7 +949,7 @@ fn log_failure(state: &mut AssignmentCoordinatorState) {
     }
     let error = state.coordinator.last_error();
     if error != state.logged.as_deref() {
-        tracing::debug!(error, "snapshot not proposed or refused, retrying");
+        tracing::debug!(error, "snapshot not proposed or rejected, retrying");
         state.logged = error.map(str::to_owned);
     }
 }

@@ -333,7 +333,7 @@ impl Actor for LeaseKeeper {
                 Decision::Refused(_) => None,
             };
             if let Decision::Refused(refusal) = answer {
-                tracing::debug!(%refusal, "lease refused");
+                tracing::debug!(%refusal, "lease request denied");
             }
             if let Some(newest) = newest.filter(|newest| *newest > self.lease.applied_version()) {
                 (self.on_newer_snapshot)(newest);

@@ -385,7 +385,7 @@ impl RegistryActor {
         let registry = self.registry.clone();
         task::spawn(async move {
             if let Err(why) = registry.send_release(&name, actor, reason, RELEASE_WITHIN).await {
-                tracing::debug!(%name, error = %why, "name not released yet, its directory asks for it later");
+                tracing::debug!(%name, error = %why, "name not released yet, its directory releases it later");
             }
         });
     }

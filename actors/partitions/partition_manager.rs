@@ -495,7 +495,7 @@ impl PartitionManager {
             for (kind, reason) in
                 state.held_kinds.iter().filter(|(kind, why)| former.get(*kind) != Some(*why))
             {
-                tracing::info!(%kind, reason, "kind does not run yet, its messages are refused");
+                tracing::info!(%kind, reason, "kind does not run yet, its messages are rejected");
             }
         }
 

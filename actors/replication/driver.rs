@@ -175,7 +175,7 @@ impl Driver {
         let partition = replica.partition;
         tracing::warn!(
             %partition, epoch = %fence.epoch,
-            "replica has entries that were given up when the loss was accepted: it is set aside and starts empty"
+            "replica has entries whose loss was accepted: it is quarantined and starts empty"
         );
         self.set_aside_and_renew(replica, *fence, "its entries were given up in an accepted loss");
     }
@@ -195,7 +195,7 @@ impl Driver {
                 // A later primary has taken the replica over, and may count on it.
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::error!(partition = %fence.partition, %error, "replica stays until it can be set aside");
+                    tracing::error!(partition = %fence.partition, %error, "replica stays until it can be quarantined");
                     tokio::time::sleep(RETRY_AFTER).await;
                 }
             }

@@ -317,7 +317,7 @@ impl Pipe {
 
     fn record_cut(&self, state: &mut State, why: Cut) {
         if state.end.is_none() {
-            tracing::debug!(pipe = self.id, peer = ?state.peer, %why, "stream cut");
+            tracing::debug!(pipe = self.id, peer = ?state.peer, %why, "stream aborted");
             self.streams.cut.fetch_add(1, Ordering::Relaxed);
             state.end = Some(End::Cut(why.to_string()));
         }

@@ -112,7 +112,7 @@ fn log_changes(before: &TroubleReport, after: &TroubleReport) {
     }
     for ended in before.kinds.iter().filter(|kind| !after.kinds.iter().any(|it| it.has_subject_of(kind))) {
         let actor = &ended.oldest.actor;
-        tracing::info!(role = %actor.role, kind = actor.kind, trouble = ended.trouble.as_str(), "trouble of actors ended");
+        tracing::info!(role = %actor.role, kind = actor.kind, trouble = ended.trouble.as_str(), "actors' problem cleared");
     }
 }
 

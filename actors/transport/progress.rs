@@ -141,7 +141,7 @@ fn handle_dead(network: &Arc<Network>, link: &Arc<Link>, number: u64) {
     let Some(lane) = mark_dead(network, link, number) else { return };
     tracing::warn!(
         peer = %link.session.peer, ?lane,
-        "connection delivers nothing while others do, replacing it; check firewalls and proxies if this repeats"
+        "connection delivers nothing while others do, replacing it; check firewalls and proxies if this recurs"
     );
 
     if lane != Lane::Bulk {

@@ -51,7 +51,7 @@ pub(super) async fn append(
     *shared.refused_leader.lock() = Some(vote);
     tracing::error!(
         %leader, ?lease, ?needed,
-        "leader refused, its lease is not the cluster's: start it with tumen 0.1.6 or later, or with the needed --lease"
+        "leader rejected, its lease differs from the cluster's: start it with tumen 0.1.6 or later, or with the needed --lease"
     );
     Err(other_lease(lease))
 }

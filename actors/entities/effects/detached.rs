@@ -142,7 +142,7 @@ impl Detached {
                 }
 
                 let letter = effect.letter();
-                tracing::warn!(entity = ?letter.from, effect = letter.name, "attempt given up, its node is gone or silent");
+                tracing::warn!(entity = ?letter.from, effect = letter.name, "attempt of an effect abandoned, its node is gone or silent");
                 steps.push_back(outcome::of_interruption(effect));
                 false
             });

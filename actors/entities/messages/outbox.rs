@@ -195,7 +195,7 @@ async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) 
     match &reply {
         Ok(_) => {}
         Err(CallError::Rejected(error)) if error.refusal() != Some(Refusal::NodeFull) => {
-            tracing::warn!(%source, %partition, error = error.text, "partition refuses sent messages, they are offered again later");
+            tracing::warn!(%source, %partition, error = error.text, "partition rejects sent messages, retrying later");
         }
         Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),
     }

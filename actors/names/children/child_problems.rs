@@ -53,7 +53,7 @@ impl ChildTroubles {
                 (name, number, Count::Restart)
             }
             Change::Released { name, number, reason: Reason::GivenUp(why) } => {
-                tracing::error!(%name, error = why, "child given up, it does not run until it is started again");
+                tracing::error!(%name, error = why, "child permanently failed, it does not run until it is started again");
                 (name, number, Count::GiveUp)
             }
             _ => return,

@@ -106,7 +106,7 @@ fn log_placement(change: &Change) {
     match change {
         Change::Assigned { name, node, .. } => tracing::debug!(%name, %node, "child placed"),
         Change::Unassigned { name, reason, .. } => {
-            tracing::debug!(%name, %reason, "child ended, selecting a node for its next start");
+            tracing::debug!(%name, %reason, "child exited, selecting a node for its next start");
         }
         _ => {}
     }

@@ -37,7 +37,7 @@ impl RollCall {
             return;
         }
 
-        tracing::info!(%directory, "directory may have lost entries, its children start once their former instances have ended");
+        tracing::info!(%directory, "directory may have lost entries, its children start once their previous instances have stopped");
         let mut answers = Vec::new();
         for member in snapshot.servers() {
             if member.info.has(Feature::Singletons) {

@@ -63,7 +63,7 @@ impl DirectoryClient {
                 Err(error) if self.reclaims.left_count() != left_count && Instant::now() < deadline => {
                     tracing::debug!(
                         name = %request.name(), %directory, %error,
-                        "directory request failed in the former cluster, retrying"
+                        "directory request failed in the previous cluster, retrying"
                     );
                     continue;
                 }

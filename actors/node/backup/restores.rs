@@ -19,7 +19,7 @@ pub(crate) async fn follow(pause: RestorePause, worker_table: WorkerTable, healt
             Some(Restore { backup, stage, .. }) => {
                 tracing::info!(backup, ?stage, "restore is unfinished, application pauses");
             }
-            None => tracing::info!("restore ended, application continues"),
+            None => tracing::info!("restore finished, application continues"),
         }
         worker_table.wake_workers();
         health.request_check();

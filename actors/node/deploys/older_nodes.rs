@@ -63,7 +63,7 @@ pub(crate) async fn repeat_on_other_sides(parts: Arc<Opaque<NodeParts>>) {
             && let Err(error) =
                 parts.leader_requests.send_to_leader(ClusterRequest::Upgrade, REPEAT_WITHIN).await
         {
-            tracing::debug!(target: LOG_TARGET, %error, "switch of formats not repeated on this side, retrying");
+            tracing::debug!(target: LOG_TARGET, %error, "data format not switched on this side, retrying");
         }
     }
 }

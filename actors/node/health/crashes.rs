@@ -33,7 +33,7 @@ const WRITE_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) fn log_last_crash(overseer: &Overseer) {
     for Finding { work, .. } in overseer.crashes().process().iter().flat_map(|process| &process.found) {
         let running = describe(overseer, work);
-        tracing::warn!(actor = %work.actor, running, "last process of this node ended in the application's code");
+        tracing::warn!(actor = %work.actor, running, "previous process of this node crashed in the application's code");
     }
 }
 

@@ -127,7 +127,7 @@ pub(crate) async fn found(
     if let Err(error) =
         parts.raft.consensus().found_cluster(founding, &configuration, &BTreeMap::new(), deadline).await
     {
-        tracing::error!(%error, "cluster not founded");
+        tracing::error!(%error, "cluster not bootstrapped");
     }
 }
 
@@ -299,7 +299,7 @@ pub(crate) async fn dial_members(parts: Arc<Opaque<NodeParts>>, members: Vec<Str
     if members.is_empty() {
         return;
     }
-    tracing::info!(members = members.len(), "contacting the members of the former cluster");
+    tracing::info!(members = members.len(), "contacting the members of the previous cluster");
     for address in &members {
         parts.transport.add_seed(address);
     }

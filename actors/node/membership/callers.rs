@@ -54,7 +54,7 @@ pub(crate) fn accept_leader(parts: &Arc<Opaque<NodeParts>>, leader: &NodeBoot, c
     }
 
     if lease_guard.force_leaving() {
-        tracing::warn!(ours = %ours.cluster, theirs = %cluster, "cluster was founded anew, this caller joins it");
+        tracing::warn!(ours = %ours.cluster, theirs = %cluster, "cluster was bootstrapped again, this caller joins it");
         parts.identity.client_writes.force_leaving();
         parts.view.forget_leader();
         let node = Arc::clone(parts);

@@ -230,7 +230,7 @@ impl ClusterAdmission {
         if let FoundingAction::WaitForMembers(members) = &action
             && previous.as_ref() != Some(&action)
         {
-            tracing::warn!(?members, "members of the former cluster do not answer, waiting for them");
+            tracing::warn!(?members, "members of the previous cluster do not respond, waiting for them");
         }
         action
     }

@@ -105,7 +105,7 @@ fn read(path: &Path) -> Option<MembersFile> {
         Err(error) => {
             tracing::warn!(
                 file = %path.display(), %error,
-                "list of former members cannot be read, starting without it"
+                "list of previous members cannot be read, starting without it"
             );
             None
         }

@@ -215,7 +215,7 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
         }
         Session::Refused { address, refusal, by_us } => {
             // The transport logs the first rejection, but not later ones.
-            tracing::debug!(%address, %refusal, by_us, "session refused");
+            tracing::debug!(%address, %refusal, by_us, "session rejected");
             handle_refused(parts, &address, &refusal);
             parts.admission.record_rival(&address, &refusal, by_us);
             let is_vacant = matches!(refusal, PeerRefusal::Cluster { .. } | PeerRefusal::Itself);
@@ -279,6 +279,6 @@ async fn replace_crashed_leader(parts: Arc<Opaque<NodeParts>>, node: NodeBoot, a
             return;
         }
     }
-    tracing::info!(leader = %node, "leader process has ended, starting an election");
+    tracing::info!(leader = %node, "leader process has exited, starting an election");
     parts.raft.consensus().leader_crashed(&node.node);
 }

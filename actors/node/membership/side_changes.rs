@@ -191,7 +191,7 @@ async fn found_side(parts: &Arc<Opaque<NodeParts>>) {
     if let Err(error) =
         parts.raft.consensus().found_cluster(founding, &configuration, &BTreeMap::new(), deadline).await
     {
-        tracing::warn!(%error, "cluster for this side not founded, retrying");
+        tracing::warn!(%error, "cluster for this side not bootstrapped, retrying");
     }
 }
 

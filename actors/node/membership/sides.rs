@@ -93,7 +93,7 @@ impl Sides {
         if let Some(first) = differing.first() {
             tracing::warn!(
                 node = %self.identity.info.id, keys = differing.len(), %first, version = %now.version(),
-                "cluster configuration of the joined side differs from the former one, and its values apply: set \
+                "cluster configuration of the joined side differs from the previous one, and its values apply: set \
                  missing values again"
             );
         }

@@ -175,7 +175,7 @@ pub(crate) fn in_sync_update_sender(parts: &Arc<Opaque<NodeParts>>) -> InSyncUpd
             match parts.leader_requests.send_to_leader(ClusterRequest::UpdateInSync(updates), within).await {
                 Ok(ClusterReply::Records(records)) => records,
                 Ok(other) => {
-                    tracing::warn!(answer = ?other, "unexpected answer of the leader to a change of replica sets");
+                    tracing::warn!(answer = ?other, "unexpected response from the leader to a change of replica sets");
                     Vec::new()
                 }
                 Err(error) => {

@@ -308,7 +308,7 @@ impl LackReports {
             let kinds: Vec<&str> = lacking.iter().map(|actor| actor.kind.as_str()).collect();
             tracing::warn!(
                 ?kinds,
-                "this program lacks kinds that other nodes have, so partitions avoid this node; outside a deploy, register \
+                "this program is missing kinds that other nodes have, so partitions avoid this node; outside a deploy, register \
                  them, or set `caller` if the node only calls"
             );
         }

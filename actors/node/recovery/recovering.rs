@@ -322,7 +322,7 @@ async fn set_outdated_aside(parts: &NodeParts, survey: &Survey) {
     let why = "the cluster was recovered from these replicas, although other nodes had newer ones";
     // No data depends on the copy, so a full disk must not keep the cluster down.
     if let Err(error) = parts.runtime.replication.storage().set_partitions_aside(outdated, why).await {
-        tracing::warn!(%error, "outdated replicas not set aside, `tumen set-aside restore` may take their keys for changed");
+        tracing::warn!(%error, "outdated replicas not quarantined, `tumen set-aside restore` may take their keys for changed");
     }
 }
 
@@ -383,7 +383,7 @@ fn begin_joining(parts: &Arc<Opaque<NodeParts>>, theirs: Lineage, version: Versi
     tracing::warn!(
         node = %parts.id, cluster = %ours.cluster, ours = ours.recoveries(), theirs = theirs.recoveries(),
         aside = ?aside.as_deref().unwrap_or(Path::new("nowhere: this node has no --data-dir")),
-        "cluster was recovered without this node, which sets its data aside and rejoins as a new node"
+        "cluster was recovered without this node, which quarantines its data and rejoins as a new node"
     );
 
     let lifecycle = Arc::clone(&parts.lifecycle);

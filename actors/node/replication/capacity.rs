@@ -83,7 +83,7 @@ impl CapacityReports {
             let usage;
             (usage, meter) = match measuring.await {
                 Ok(measured) => measured,
-                Err(error) => return tracing::debug!(%error, "measuring of disk and memory ended"),
+                Err(error) => return tracing::debug!(%error, "measuring of disk and memory stopped"),
             };
 
             log_changes(&self.replication.usage().budgets, &usage.budgets);
@@ -215,7 +215,7 @@ fn log_changes(former: &[Budget], present: &[Budget]) {
                 tracing::warn!(resource, %room, %limit, "node is almost full: {advice}");
             }
             (Level::Full, Level::Enough | Level::Low) | (Level::Low, Level::Enough) => {
-                tracing::info!(resource, %room, %limit, "node has room again");
+                tracing::info!(resource, %room, %limit, "node has free capacity again");
             }
             _ => {}
         }

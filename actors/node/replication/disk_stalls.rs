@@ -110,7 +110,7 @@ impl DiskStalls {
         match stall {
             Some(Stall::Hung) => tracing::error!(
                 data_dir,
-                "disk is stalled, a write has not ended for 3 s: this node hands over what other nodes can take; check the disk"
+                "disk is stalled, a write has not finished for 3 s: this node hands over what other nodes can take; check the disk"
             ),
             Some(Stall::Recovering) => tracing::info!(data_dir, "disk responds again"),
             None => tracing::info!(data_dir, "disk has recovered, this node takes its share again"),

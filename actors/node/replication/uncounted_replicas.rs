@@ -51,7 +51,7 @@ pub(crate) async fn set_given_up_aside(replication: Replication) {
         if let Err(error) = replication.uncounted().set_given_up_aside().await {
             tracing::error!(
                 %error,
-                "replica with given-up writes cannot be set aside, so it is kept and not used; check this node's disk"
+                "replica with writes from an accepted loss cannot be quarantined, so it is kept and not used; check this node's disk"
             );
             upkeep::sleep(RETRY_DELAY).await;
         }

@@ -79,7 +79,7 @@ impl DamageReports {
         let DamageReport { stage, detail } = report;
         match stage {
             Stage::ReadErrors => {
-                tracing::warn!(%partition, detail, "disk refuses to read a table file, retrying");
+                tracing::warn!(%partition, detail, "disk fails to read a table file, retrying");
             }
             Stage::Waiting => {
                 tracing::warn!(%partition, detail, "replica is damaged, and waits for the rows of other nodes");

@@ -121,7 +121,7 @@ impl UncountedReplicas {
             .storage
             .set_aside(replica, "it has writes that were given up when a loss was accepted")
             .await?;
-        tracing::warn!(%partition, set_aside = ?path, "replica has writes that an accepted loss gave up, it starts empty");
+        tracing::warn!(%partition, set_aside = ?path, "replica has writes whose loss was accepted, it starts empty");
         let fence = replica.primary_status().borrow().fence;
         self.driver.renew_replica(replica, fence);
         // If this node was made primary in the meantime, it has not begun that epoch.

@@ -50,7 +50,7 @@ impl DiskLag {
         let is_too_old = age >= if was_too_old { AGE_MAX / 2 } else { AGE_MAX };
         self.is_too_old.store(is_too_old, Ordering::Relaxed);
         match (was_too_old, is_too_old) {
-            (false, true) => tracing::warn!(?age, "disk lags, replicas acknowledge only what it has"),
+            (false, true) => tracing::warn!(?age, "disk lags, replicas acknowledge only what is on disk"),
             (true, false) => tracing::info!("disk has caught up"),
             _ => {}
         }

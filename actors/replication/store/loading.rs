@@ -310,7 +310,7 @@ impl Reader {
         if std::mem::take(&mut self.is_whole) {
             tracing::warn!(
                 data_dir = %self.dir.path_of("").display(), error = why,
-                "replica journal is not usable: replicas that may lack acknowledged entries get new store ids"
+                "replica journal is not usable: replicas that may be missing acknowledged entries get new store ids"
             );
         }
     }
@@ -517,7 +517,7 @@ impl Reader {
                     replicas.insert(partition, Arc::new(replica));
                     continue;
                 }
-                tracing::warn!(%partition, "rest of a damaged replica is unreadable, it is only set aside");
+                tracing::warn!(%partition, "rest of a damaged replica is unreadable, it is only quarantined");
                 self.named_files.release(partition, 0..=u64::MAX);
             }
 

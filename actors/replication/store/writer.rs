@@ -75,7 +75,7 @@ impl DiskWriter {
         if !disk.has_segments() && disk.begin_segments().await? {
             disk.trim(|| self.replicas.all()).await?;
             tracing::info!(
-                "replica logs moved to the journal's segments, versions before 0.1.2 refuse this data"
+                "replica logs moved to the journal's segments, versions before 0.1.2 reject this data"
             );
         }
         Ok(())

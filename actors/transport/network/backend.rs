@@ -43,7 +43,7 @@ impl Backend for Arc<Network> {
                 () = listener::accept(&network, listener) => {}
                 () = dialler::run(&network) => {}
                 () = network.control().ended() => {
-                    tracing::error!("ractor node ended, closing all sessions");
+                    tracing::error!("ractor node exited, closing all sessions");
                     network.stopping.cancel();
                     network.close_all();
                 }

@@ -232,7 +232,7 @@ impl Maintained {
         {
             tracing::error!(
                 kind = self.index.kind.name, index = self.index.info().name, ?key, %error,
-                "entity cannot be indexed, lookups are refused: change or delete it, or deploy a version that can index it"
+                "entity cannot be indexed, lookups are rejected: change or delete it, or deploy a version that can index it"
             );
         }
         self.failed = failed;

@@ -73,7 +73,7 @@ impl Mover {
                 if outcome.moved > 0 {
                     tracing::info!(children = outcome.moved, "children moved, to rebalance the nodes");
                 }
-                tracing::debug!(?outcome, "round of a rebalance ended");
+                tracing::debug!(?outcome, "rebalance round finished");
                 was_exact &= outcome.busy == 0;
                 sleep(rests.after(&outcome)).await;
             }

@@ -87,7 +87,7 @@ impl Mover {
                 reported = outcome.hurried;
                 tracing::warn!(
                     children = outcome.hurried, needed = ?Duration::from_secs(outcome.needed.as_secs() + 1),
-                    "stop_deadline is too short for the pace at which children start, the rest move at once"
+                    "stop_deadline is too short for the pace at which children start, the rest move concurrently"
                 );
             }
         }

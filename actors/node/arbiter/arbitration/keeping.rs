@@ -339,7 +339,7 @@ async fn record_outcome(
         return true;
     }
     if let Err(why) = outcome {
-        tracing::warn!(%why, "copy of the children not stored, changes are lost if all nodes end");
+        tracing::warn!(%why, "copy of the children not stored, changes are lost if all nodes stop");
     }
 
     let mut store = arbitration.store.lock().await;

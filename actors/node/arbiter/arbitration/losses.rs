@@ -33,7 +33,7 @@ pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbit
             match parts.leader_requests.send_to_leader(ClusterRequest::AcceptLoss { partition }, window).await
             {
                 Ok(_) => {
-                    tracing::warn!(%partition, "loss of a partition accepted, its last changes may have gone back");
+                    tracing::warn!(%partition, "loss of a partition accepted, its last changes may be lost");
                     arbitration.state.lock().watch.handle_lost_partitions();
                     since.remove(&partition);
                 }

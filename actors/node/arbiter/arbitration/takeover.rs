@@ -73,7 +73,7 @@ async fn bootstrap(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitration) ->
     let (claim, configuration) = claim_record(parts, arbitration, None, Claimant::Node).await?;
     if let Some((loss, _)) = claim.loss {
         let loss = reports::describe_loss(loss, claim.copy_status);
-        tracing::warn!(%loss, "former cluster has ended with a loss");
+        tracing::warn!(%loss, "previous cluster has stopped and lost data");
     }
 
     // The record decides which cluster stays, so this one must not yield to an older one.
@@ -189,7 +189,7 @@ pub(super) async fn leave(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arbitrat
         return;
     }
 
-    tracing::warn!(cluster = %lineage.cluster, "cluster has lost the arbiter's record, this node sets its data aside and leaves it");
+    tracing::warn!(cluster = %lineage.cluster, "cluster has lost the arbiter's record, this node quarantines its data and leaves the cluster");
     parts.identity.client_writes.force_leaving();
     parts.view.forget_leader();
     if let Some(aside) = recovering::set_aside_dir(parts, lineage)

@@ -240,7 +240,7 @@ impl Store {
     fn note_refusal(&self, failure: &CopyFailure) {
         let CopyFailure::Store(why) = failure else { return };
         if self.refusal.lock().replace((Instant::now(), why.clone())).is_none() {
-            tracing::warn!(target: LOG_TARGET, %why, "part of the copy refused, each change writes the whole copy meanwhile");
+            tracing::warn!(target: LOG_TARGET, %why, "arbiter rejected a part of the copy, each change writes the whole copy for now");
         }
     }
 
