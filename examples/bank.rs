@@ -89,8 +89,8 @@ impl Account {
     }
 }
 
-/// Adds up the balances. The accounts are read one after the other, so the sum is the bank's money only while nobody transfers
-/// and no deposit is under way. `tumen backup` reads all accounts and messages at one moment.
+/// Adds up the balances. The accounts are read one after the other, so the sum is the bank's money only while nobody
+/// transfers and no deposit is in flight. `tumen backup` takes a consistent snapshot of all accounts and messages.
 async fn total(node: Node) -> Result<Json<Value>> {
     let backlog = node.admin().message_backlog().await?;
     let accounts = node.entities::<Account>().export("");

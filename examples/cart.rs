@@ -25,7 +25,7 @@ impl Cart {
         count: u64,
         #[default(900)] hold_seconds: u32,
     ) -> Result<()> {
-        // After a failover this handler may run again. That repeats the call, but not the message.
+        // After a failover, this handler may run again. The call is then made again, but the message is sent only once.
         let left = cx.entity::<Stock>(&item).available().await?;
         if left < count {
             return Err(Error::rejected(format!("only {left} of {item} are left")));

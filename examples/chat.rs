@@ -72,7 +72,7 @@ enum Request {
     Appear { name: String, status: Status },
 }
 
-/// A line from a page. The page repeats it with the same key until it is answered.
+/// A line from a page. The page resends it with the same key until it gets a response.
 #[derive(Deserialize)]
 struct Said {
     key: String,
@@ -111,7 +111,7 @@ async fn talk(
 ) -> Option<()> {
     let mut lines = room.watch(after);
     let mut changes = online.watch();
-    // The user leaves when this is dropped, however the function ends.
+    // The user leaves when this is dropped, however the function returns.
     let mut me = None;
 
     loop {

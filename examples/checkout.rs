@@ -81,7 +81,7 @@ impl Order {
         cx.send_to::<Stock>(&self.item).reserve(order)
     }
 
-    /// Returns whether the order ends without a parcel.
+    /// Returns whether the order is closed without a parcel.
     #[http]
     fn cancel(&mut self, cx: &mut EntityContext<Self>) -> Result<bool> {
         if self.status == Status::Open {
@@ -116,7 +116,7 @@ impl Order {
                 cx.effect().ship(self.item.clone(), id)
             }
             Err(declined) if declined.changed() == Some(false) => self.release(cx),
-            // The order was cancelled meanwhile, or an attempt without an answer may have taken the money.
+            // The order was cancelled in the meantime, or an attempt that got no response may have taken the money.
             _ => cx.effect().refund(id),
         }
     }
@@ -140,7 +140,7 @@ impl Order {
         cx.get::<Provider>()?.post("refund", cx.id(), json!({ "order": cx.key(), "charge": charge })).await
     }
 
-    /// A refused refund needs a person: it becomes a dead letter, and the order stays open.
+    /// A rejected refund needs a person: it becomes a dead letter, and the order stays open.
     fn refunded(&mut self, cx: &mut EntityContext<Self>, result: Result<()>) -> Result<()> {
         result.map_err(Error::rejected)?;
         self.release(cx)
@@ -248,7 +248,7 @@ fn database_url() -> Result<String> {
 async fn connect() -> Result<Client> {
     let (client, connection) =
         tokio_postgres::connect(&database_url()?, NoTls).await.map_err(Error::failed)?;
-    // It ends with its client, which also reports its errors.
+    // The task exits with its client, which also reports its errors.
     tokio::spawn(connection);
     Ok(client)
 }

@@ -55,7 +55,7 @@ async fn main() -> anyhow::Result<()> {
     served
 }
 
-/// Serves until a signal arrives, or the node ends by itself.
+/// Serves until a signal arrives, or the node shuts itself down.
 async fn serve(node: &Node) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

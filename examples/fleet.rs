@@ -24,7 +24,7 @@ const CREATE: &str =
     "CREATE TABLE IF NOT EXISTS meter (id int PRIMARY KEY, count bigint, fence bigint, node text)";
 const INSERT: &str = "INSERT INTO meter VALUES ($1, 0, 0, '') ON CONFLICT DO NOTHING";
 
-/// A write of a replaced instance may still be under way. The condition makes the database refuse it.
+/// A write from a replaced instance may still be in flight. The condition makes the database reject it.
 const COUNT: &str =
     "UPDATE meter SET count = count + 1, fence = $1, node = $2 WHERE id = $3 AND fence <= $1 RETURNING count";
 

@@ -71,7 +71,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Runs the typed commands line by line until the input ends.
+/// Runs the typed commands line by line until the input is closed.
 async fn serve(node: &Node) -> Result<()> {
     node.ready().await?;
     println!("{} is ready", node.name());

@@ -24,7 +24,7 @@ const BAND: u32 = 500;
 /// Growth of the search in each round.
 const WIDENING: u32 = 50;
 
-/// The players of one band of ratings, by name. A game would remove those of a match that has ended.
+/// The players in one band of ratings, by name. A real game would remove the players of a finished match.
 #[derive(Default, Serialize, Deserialize)]
 struct Pool(BTreeMap<String, Player>);
 

@@ -62,7 +62,7 @@ mod chat {
                 RoomMsg::Say(line, _) if line == "/crash" => return Err("as requested".into()),
                 RoomMsg::Say(line, reply) => {
                     for listener in pg::get_members(&GROUP.to_owned()) {
-                        // A listener may have ended just now.
+                        // A listener may have just exited.
                         drop(ActorRef::<String>::from(listener).cast(line.clone()));
                     }
                     let _ = reply.send(());

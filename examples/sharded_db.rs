@@ -67,7 +67,7 @@ impl Default for Database {
     }
 }
 
-/// A replica that skipped a change would differ from the others. So the node ends, and they continue.
+/// A replica that skipped a change would differ from the others. So this node shuts down, and the others continue.
 fn exit(why: &dyn std::fmt::Display) -> ! {
     eprintln!("cannot write to {}: {why}", FOLDER.display());
     std::process::exit(1)

@@ -20,14 +20,14 @@ use tumen::prelude::*;
 
 /// A task whose lease has expired this often becomes a dead letter.
 const ATTEMPTS_MAX: u32 = 3;
-/// Number of tasks in one queue, including dead letters, at which it refuses new ones.
+/// A queue rejects new tasks once it has this many, including dead letters.
 const TASKS_MAX: usize = 1000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Queue {
     last_id: u64,
     ready: VecDeque<Task>,
-    /// By the name of the schedule that ends the lease.
+    /// Keyed by the name of the schedule that expires the lease.
     leased: BTreeMap<String, Task>,
     dead: Vec<Task>,
 }

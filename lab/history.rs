@@ -78,7 +78,7 @@ pub struct Operation<V> {
     pub reply: Option<(Moment, Reply<V>)>,
 }
 
-/// The reply does not fit the call, or the call already has a reply or was refused. The reply was not recorded.
+/// The reply does not fit the call, or the call already has a reply or was rejected. The reply was not recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the call already has an answer, or the answer does not fit it; nothing was recorded")]
 pub struct InvalidReply;

@@ -6,9 +6,10 @@
 //!                          │frozen: held back until thawed
 //! ```
 //!
-//! All handlers run in one task, the driver. So a run is reproducible, with a paused clock and a single-threaded runtime.
-//! The network gives the same guarantees as the real lanes: messages arrive in order, or the session ends. A lost packet
-//! causes no lost message there, so there is no packet loss here: a link delays, is cut, or breaks.
+//! All handlers run in one task, the driver. So a run is reproducible, with a paused clock and a single-threaded
+//! runtime. The network gives the same guarantees as the real lanes: messages arrive in order, or the session closes. A
+//! lost packet causes no lost message there, so there is no packet loss here: a link is slow, is partitioned, or
+//! breaks.
 
 mod bandwidth;
 mod dials;
@@ -46,7 +47,7 @@ use tumen_actors::transport::{
 /// A name that resolves to the addresses of all running nodes, as that of a headless service does.
 pub const ALL_NODES: &str = "all-nodes:7000";
 
-/// A network of simulated nodes. Cheap to clone; it ends with the last of its handles and nodes.
+/// A network of simulated nodes. Cheap to clone; it lives until the last of its handles and nodes is dropped.
 #[derive(Clone)]
 pub struct SimulatedNetwork {
     inner: Arc<Inner>,
@@ -113,8 +114,8 @@ impl SimulatedNetwork {
         state.nodes.iter().filter(|it| it.local.node == *node).map(|it| it.interface.received_bytes).sum()
     }
 
-    /// Cuts both directions between each of `some` and each of `others`. Messages are held back. They arrive late if the cut
-    /// is healed before silence ends the session.
+    /// Partitions each of `some` from each of `others`, in both directions. Messages are held back. They arrive late if
+    /// the partition is healed before the silence closes the session.
     pub fn cut(&self, some: &[NodeName], others: &[NodeName]) {
         self.cut_one_way(some, others);
         self.cut_one_way(others, some);
@@ -141,7 +142,7 @@ impl SimulatedNetwork {
         });
     }
 
-    /// Heals every cut.
+    /// Heals every network partition.
     pub fn heal_all(&self) {
         self.inner.change(|state| {
             state.cuts.clear();
@@ -160,14 +161,14 @@ impl SimulatedNetwork {
         self.inner.change(|state| state.thaw(node));
     }
 
-    /// Ends one boot of a node, like `kill -9`. Its sessions end immediately, dials to it are refused, and its transport has
-    /// no further effect.
+    /// Kills one boot of a node, like `kill -9`. Its sessions close immediately, dials to it get "connection refused",
+    /// and its transport has no further effect.
     pub fn crash(&self, node: &NodeBoot) {
         // Callers in the crashed node that wait for replies are woken outside the lock.
         drop(self.inner.change(|state| state.crash(node)));
     }
 
-    /// Frees what the network keeps of a boot that has ended.
+    /// Frees what the network keeps of a boot that has exited.
     pub fn forget(&self, node: &NodeBoot) {
         let mut state = self.inner.state.lock();
         let Some(it) = state.nodes.iter_mut().find(|it| it.local == *node && !it.alive) else { return };
@@ -203,7 +204,7 @@ impl SimulatedNetwork {
         self.inner.change(State::end_standstill);
     }
 
-    /// Ends every node. A node whose handlers own its transport exists until then.
+    /// Kills every node. A node whose handlers own its transport exists until then.
     pub fn end(&self) {
         drop(self.inner.change(State::end_all));
     }

@@ -64,7 +64,7 @@ fn expand_kept_block(target: &Target, block: ItemImpl, mistakes: &mut Mistakes) 
     expand_with(target, block, &option, mistakes)
 }
 
-/// `options` has the calls of `EntityHandlers` that the attribute asks for.
+/// `options` has the calls of `EntityHandlers` that the attribute specifies.
 fn expand_with(
     target: &Target,
     mut block: ItemImpl,

@@ -58,13 +58,13 @@ impl Conversation {
         cx.effect().answer(earlier, turn)
     }
 
-    /// Ends the running answer, and keeps its text so far.
+    /// Stops the running answer, and keeps its text so far.
     #[http]
     fn stop(&mut self, cx: &mut EntityContext<Self>) -> Result<()> {
         cx.cancel_effects().answer().map(drop)
     }
 
-    /// Returns the recent turns. One that is under way has no answer.
+    /// Returns the recent turns. A turn that is in progress has no answer.
     #[http]
     pub(crate) async fn history(&self) -> Result<Vec<Turn>> {
         let mut turns = self.turns.range(self.turns.len().saturating_sub(RECENT)..).await?;
@@ -107,7 +107,7 @@ impl Conversation {
     }
 }
 
-/// Emits the text until it ends or is stopped, and returns all of it.
+/// Emits the text until it is complete or is stopped, and returns all of it.
 async fn relay(
     cx: &EffectContextOf<Conversation>,
     turn: &Turn,

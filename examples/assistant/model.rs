@@ -17,7 +17,7 @@ use super::{ANSWER_WITHIN, stand_in};
 const WAITING_MAX: usize = 256;
 
 pub(crate) struct Model {
-    /// `None`: the stand-in answers.
+    /// With `None`, the stand-in generates the text.
     url: Option<String>,
     name: String,
     key: Option<String>,

@@ -28,7 +28,7 @@ pub(crate) enum Ending {
     Cut(String),
     /// Another attempt follows, unless this is a rejection.
     Failed(Error),
-    /// The server asks for a pause before the next attempt.
+    /// The server requests a delay before the next attempt.
     Busy {
         why: Error,
         pause: Duration,

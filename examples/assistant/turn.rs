@@ -13,7 +13,7 @@ pub(crate) struct Answer {
     pub(crate) cut: Option<String>,
 }
 
-/// A question. Once it has ended, it has an answer or an error. With both, the answer is incomplete.
+/// A question. Once it has finished, it has an answer or an error. With both, the answer is incomplete.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Turn {
     number: usize,
@@ -32,7 +32,7 @@ impl Turn {
 
     pub(crate) fn ended(self, result: Result<Answer>) -> Self {
         match result {
-            // A strict server refuses each request whose history has an empty answer.
+            // A strict server rejects any request whose history has an empty answer.
             Ok(Answer { text, cut }) if text.trim().is_empty() => {
                 Self { error: cut.or_else(|| Some("the model wrote nothing".to_owned())), ..self }
             }

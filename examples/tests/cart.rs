@@ -14,7 +14,7 @@ async fn abandoned_carts_return_all_stock() {
             sleep(PAUSE).await;
         }
 
-        // The carts compete for the last pieces, and some are abandoned meanwhile.
+        // The carts compete for the last pieces, and some carts are abandoned along the way.
         for user in ["ann", "ben", "cho"].repeat(6) {
             let _ = client.entity::<Cart>(user).add("tea".into(), 3, cluster.random(2) as u32).await;
             sleep(PAUSE).await;

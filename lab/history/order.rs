@@ -415,7 +415,7 @@ impl Search {
         self.change_state(sets)
     }
 
-    /// Changes the state. Returns the former state if other operations still need it and none can restore it.
+    /// Changes the state. Returns the previous state if other operations still need it and none can restore it.
     fn change_state(&mut self, next: State) -> Option<State> {
         let former = std::mem::replace(&mut self.state, next);
         self.lost_state(former)

@@ -138,7 +138,8 @@ impl State {
         self.notify(node, Event::Refused { address: dial.address, refusal, by_us: by_dialler });
     }
 
-    /// Decides whether two nodes become peers. An error contains the refusal, and true if the dialler refuses.
+    /// Decides whether two nodes become peers. An error contains the reason for the rejection, and true if it is the
+    /// dialler that rejects.
     fn judge(&mut self, dialler: usize, other: usize) -> Result<Verdict, (PeerRefusal, bool)> {
         let ours = (self.nodes[other].greet)();
         let theirs = (self.nodes[dialler].greet)();
@@ -176,7 +177,7 @@ impl State {
         Ok(Verdict::Peers)
     }
 
-    /// Checks that `at` can have a session with `peer`. Ends the session of an earlier boot that is known to be dead.
+    /// Checks that `at` can have a session with `peer`. Closes the session of an earlier boot that is known to be dead.
     fn check_name(&mut self, at: usize, peer: usize) -> Verdict {
         let name = self.nodes[peer].local.node.clone();
         let Some(link) = self.nodes[at].links.get(&name).copied() else { return Verdict::Peers };

@@ -199,7 +199,7 @@ impl State {
     }
 }
 
-// Bulk transfers: one task for each, which ends with the session.
+// Bulk transfers: one task for each, which exits when the session closes.
 
 pub(super) fn open_bulk(
     network: &Arc<Inner>,
@@ -274,7 +274,8 @@ impl BulkTransfer {
         Ok(reply)
     }
 
-    /// Waits until `len` bytes have arrived. While the connection is cut, waits until it is healed or the session ends.
+    /// Waits until `len` bytes have arrived. While the connection is partitioned, waits until it is healed or the
+    /// session closes.
     async fn transmit(&mut self, len: usize) -> Result<(), LaneError> {
         loop {
             let (open, until) = {

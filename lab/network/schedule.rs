@@ -209,7 +209,7 @@ impl State {
         self.calls.push(Call::Complete(done, outcome));
     }
 
-    /// Sends a message on its way.
+    /// Puts a message in flight.
     pub(super) fn transmit(&mut self, destination: Destination, action: ScheduledEvent) {
         let Some(link) = self.links.get(&destination.link) else { return };
         let from = link.ends[1 - destination.to].node;
@@ -296,7 +296,7 @@ impl State {
         self.close(link, 1, DownReason::Closed);
     }
 
-    /// Updates which ends can be reached, after a cut, a healing, a freeze or a thaw.
+    /// Updates which endpoints can be reached, after a partition, a healing, a freeze or a thaw.
     pub(super) fn handle_paths_changed(&mut self) {
         let now = Instant::now();
         let ids: Vec<u64> = self.links.keys().copied().collect();

@@ -270,7 +270,7 @@ pub(super) struct End {
     pub(super) silent_since: Option<Instant>,
     /// Earliest arrival time of the next message on each lane. It prevents messages from overtaking others.
     pub(super) earliest_arrival: [Instant; 2],
-    /// Messages to this end that a cut holds back.
+    /// Messages to this endpoint that a partition holds back.
     pub(super) held_back: Vec<(Destination, ScheduledEvent)>,
     /// Window for the control messages that this end has in flight.
     pub(super) window: SendWindow,

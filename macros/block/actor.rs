@@ -91,12 +91,12 @@ impl Actor {
         }
     }
 
-    /// Refuses a constant that seems to be meant for the runtime.
+    /// Rejects a constant that seems to be meant for the runtime.
     pub(super) fn check_own_constant(self, name: &Ident) -> Result<()> {
         self.check_own_name(name, |actor| actor.constants().to_vec())
     }
 
-    /// Refuses a message that no call would reach, or that seems to be meant as a hook.
+    /// Rejects a message that no call would reach, or that seems to be meant as a hook.
     pub(super) fn check_message_name(self, name: &Ident) -> Result<()> {
         let is_in = |names: &[&str]| names.iter().any(|reserved| name.unraw() == reserved);
         let of_reference: &[&str] = match self {
@@ -147,7 +147,7 @@ impl fmt::Display for Actor {
     }
 }
 
-/// Refuses a name that differs from a hook or a constant in one place, because the runtime would silently not use it.
+/// Rejects a name that differs from a hook or a constant in one place, because the runtime would silently ignore it.
 fn check_spelling(name: &Ident, known: &[&str]) -> Result<()> {
     let text = name.to_string();
     let is_near = |known: &&&str| {

@@ -1,5 +1,5 @@
-//! Checks that let the compiler name a mistake. A name alone proves none, because the application may have a `Sender` of its own.
-//! So it only selects the error for a type that serde would refuse anyway.
+//! Checks that let the compiler point out a mistake. A type's name alone proves no mistake, because the application may
+//! have its own `Sender`. So the name only selects the error message for a type that serde would reject anyway.
 
 use proc_macro2::{TokenStream, TokenTree};
 use quote::{ToTokens, format_ident, quote, quote_spanned};
@@ -45,7 +45,7 @@ impl Method {
     }
 }
 
-/// Refuses a reply that is not owned.
+/// Rejects a reply that is not owned.
 pub(super) fn check_reply(ty: &Type) -> Result<()> {
     match check_owned(ty.to_token_stream(), "a reply") {
         Err(_) if is_stream(ty) => Err(Error::new_spanned(
@@ -101,7 +101,7 @@ pub(super) fn warn_of_foreign(actor: Actor, item: &ImplItem) -> Option<TokenStre
         ImplItem::Fn(function) => {
             let name = &function.sig.ident;
             let has_hook = |actor: Actor| actor.hooks().iter().any(|hook| name == hook.name);
-            // All actors but entities refuse a method with the name of another actor's hook.
+            // All actors except entities reject a method that has the name of another actor's hook.
             let is_accepted = actor == Actor::Entity || function.sig.receiver().is_none();
             let is_of_other_actor = is_accepted && !has_hook(actor) && Actor::ALL.into_iter().any(has_hook);
             if !is_of_other_actor && !HOOKS_ELSEWHERE.iter().any(|hook| name == hook) {

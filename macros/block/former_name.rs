@@ -39,7 +39,7 @@ fn parse_name(input: ParseStream<'_>) -> Result<(String, bool)> {
     if let Some(text) = input.parse::<Option<LitStr>>()? {
         return Ok((text.value(), false));
     }
-    // `crate` and `super` are no identifiers, so a relative path is refused.
+    // `crate` and `super` are not identifiers, so a relative path is rejected.
     let path = Punctuated::<Ident, Token![::]>::parse_separated_nonempty(input)?;
     let segments: Vec<String> = path.iter().map(|segment| segment.unraw().to_string()).collect();
     Ok((segments.join("::"), segments.len() == 1))

@@ -58,7 +58,7 @@ impl Options {
         }
     }
 
-    /// Refuses the attributes of a message on a function that is none.
+    /// Rejects the attributes of a message on a function that is not a message.
     pub(crate) fn check_no_message(&self, why: &str) -> Result<()> {
         let of_parameters = self.parameters.iter().flat_map(|it| [&it.default, &it.was, &it.serde]);
         let own = [

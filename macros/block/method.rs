@@ -262,7 +262,7 @@ fn check_signature(actor: Actor, signature: &Signature) -> Result<bool> {
 
 const HELPERS: &str = "a method that is no message belongs in another `impl` block";
 
-/// Refuses references, lifetimes and `impl Trait` at any depth.
+/// Rejects references, lifetimes and `impl Trait` at any depth.
 pub(crate) fn check_owned(ty: TokenStream, what: &str) -> Result<()> {
     ty.into_iter().try_for_each(|token| match &token {
         TokenTree::Group(group) => check_owned(group.stream(), what),
