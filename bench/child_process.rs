@@ -15,13 +15,13 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use tumen_actors::transport::Transport;
 
-/// Bytes on a node's standard input that cut it off from the other nodes, and connect it again.
+/// Bytes on a node's standard input that disconnect it from the other nodes, and connect it again.
 pub(crate) const CUT_OFF: u8 = 1;
 pub(crate) const RECONNECT: u8 = 2;
-/// The transport that the parent can cut off through standard input.
+/// The transport that the parent can disconnect through standard input.
 pub static TRANSPORT: OnceLock<Transport> = OnceLock::new();
 
-/// A process that ends when this value is dropped or when this process ends.
+/// A process that terminates when this value is dropped or when this process exits.
 #[derive(Debug)]
 pub(crate) struct ChildProcess {
     process: std::process::Child,
@@ -40,13 +40,13 @@ impl ChildProcess {
         Ok(Self { process: command.spawn()? })
     }
 
-    /// Returns the exit status if the process has ended.
+    /// Returns the exit status if the process has exited.
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
         self.process.try_wait().ok().flatten()
     }
 
-    /// Returns the child's standard input, for children that read commands. It must stay open: the child ends when it is
-    /// closed.
+    /// Returns the child's standard input, for children that read commands. It must stay open: the child exits when it
+    /// is closed.
     pub(crate) fn input(&mut self) -> Option<&mut ChildStdin> {
         self.process.stdin.as_mut()
     }
@@ -59,22 +59,23 @@ impl ChildProcess {
     /// Suspends the process, or resumes it.
     ///
     /// # Errors
-    /// The process has ended, or the operating system does not support it.
+    /// The process has exited, or the operating system does not support it.
     pub(crate) fn freeze(&self, frozen: bool) -> io::Result<()> {
         let signal = if frozen { Signal::STOP } else { Signal::CONT };
         Ok(kill_process(Pid::from_child(&self.process), signal)?)
     }
 
-    /// Kills the process as `kill -9` does and waits until it has ended. Returns the time at which the signal was sent.
+    /// Kills the process as `kill -9` does and waits until it has exited. Returns the time at which the signal was
+    /// sent.
     pub(crate) fn kill(mut self) -> Instant {
         let at = Instant::now();
         self.end();
         at
     }
 
-    /// Kills the process and waits until it has ended. Does nothing if it has ended already.
+    /// Kills the process and waits until it has exited. Does nothing if it has exited already.
     pub(crate) fn end(&mut self) {
-        // Both calls fail only if the process has ended and its status was read already.
+        // Both calls fail only if the process has exited and its status was read already.
         drop(self.process.kill());
         drop(self.process.wait());
     }
@@ -86,8 +87,8 @@ impl Drop for ChildProcess {
     }
 }
 
-/// Ends this process immediately when its standard input ends, which means that its parent is gone. Nobody is left to wait
-/// for a stop in good order. Child processes call this function.
+/// Exits this process immediately when its standard input is closed, which means that its parent is gone. Nobody is
+/// left to wait for a graceful shutdown. Child processes call this function.
 pub fn end_with_stdin() -> io::Result<()> {
     let watch = || {
         let mut byte = [0];
@@ -115,7 +116,7 @@ mod tests {
     #[test]
     #[ignore = "needs cat: .ci/run simulated runs it"]
     fn a_child_ends_with_the_value_that_holds_it() {
-        // `cat` ends when its standard input ends.
+        // `cat` exits when its standard input is closed.
         let mut child = ChildProcess::spawn(Command::new("cat").stdout(Stdio::null())).unwrap();
         assert!(child.exit_status().is_none());
         drop(child.process.stdin.take());

@@ -75,7 +75,7 @@ pub struct Options {
     pub json: bool,
 }
 
-/// Reason why the demonstration ended early.
+/// Reason why the demonstration stopped early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DemoError {
     /// The directory for the nodes' logs cannot be created.
@@ -90,7 +90,7 @@ pub(crate) enum DemoError {
     /// A thread could not be started.
     #[error("cannot start a thread: {0}")]
     Threads(#[from] io::Error),
-    /// A node ended unexpectedly.
+    /// A node exited unexpectedly.
     #[error("{node} ended by itself ({status}); its last log lines:\n{tail}")]
     Ended { node: String, status: ExitStatus, tail: String },
     /// A step timed out.
@@ -116,7 +116,7 @@ pub(crate) enum DemoError {
     Interrupted,
 }
 
-/// Runs the demonstration until it ends or is interrupted.
+/// Runs the demonstration until it finishes or is interrupted.
 pub async fn run(options: Options) -> ExitCode {
     let interrupted = Arc::new(AtomicBool::new(false));
     let (result_sender, mut result) = oneshot::channel();
@@ -231,7 +231,7 @@ impl Demo {
             ("--cluster", format!("demo-{}", std::process::id())),
             ("--partitions", partitions.to_string()),
             ("--replication", self.replication().to_string()),
-            // Money needs the mode in which even a power cut loses no acknowledged write.
+            // Money needs the mode in which even a power failure loses no acknowledged write.
             ("--mode", "strong".to_owned()),
             ("--min-nodes", nodes.to_string()),
         ];

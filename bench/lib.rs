@@ -4,7 +4,8 @@
 //! command ─▶ bench ─▶ demo ─▶ child_process
 //! ```
 //!
-//! This library is no API. It is a crate of its own, so that Cargo compiles it beside the rest of the command.
+//! This library is not an API. It is a crate of its own, so that Cargo compiles it in parallel with the rest of the
+//! command.
 
 mod bench;
 pub mod child_process;

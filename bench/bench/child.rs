@@ -12,7 +12,7 @@ use super::{
     waits, write,
 };
 
-/// Runs one child process. It reports its address, then carries out orders until its input ends.
+/// Runs one child process. It reports its address, then carries out orders until its input is closed.
 ///
 /// # Errors
 /// The process cannot start. Later errors are returned as results of the orders.
@@ -69,7 +69,7 @@ pub(crate) async fn run(contestant: Contestant, role: Role, to: Option<String>) 
     }
 }
 
-/// Returns the orders as they arrive. The process exits when its input ends, because its parent is then gone.
+/// Returns the orders as they arrive. The process exits when its input is closed, because its parent is then gone.
 fn read_commands() -> io::Result<mpsc::UnboundedReceiver<BenchCommand>> {
     let (sender, commands) = mpsc::unbounded_channel();
     let read = move || {

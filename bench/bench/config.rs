@@ -66,7 +66,7 @@ pub(crate) struct Figures {
     pub(crate) value_ns: f64,
 }
 
-/// Reason why the benchmark failed. The child processes have ended.
+/// Reason why the benchmark failed. The child processes have exited.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
     /// A node failed.
@@ -141,7 +141,7 @@ impl Drop for DiskNode {
     fn drop(&mut self) {
         let id = self.peer.id();
         self.peer.kill();
-        // The node may have ended before it created the directory.
+        // The node may have exited before it created the directory.
         let _ = std::fs::remove_dir_all(client::data_dir_of(id));
     }
 }

@@ -32,7 +32,7 @@ const EVEN_PERCENT: f64 = 10.0;
 pub(crate) struct Options {
     /// Number of children whose start needs a connection of their node's pool.
     pub(crate) pooled_children: u64,
-    /// Number of children that start at once.
+    /// Number of children that start concurrently.
     pub(crate) children: u64,
     /// Time for which a new node is ready before the deploy continues.
     pub(crate) min_ready: Duration,

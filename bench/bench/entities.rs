@@ -19,7 +19,7 @@ const HOPS: u64 = 10;
 /// Duration of one turn, in milliseconds.
 const TURN_MS: u64 = 500;
 
-/// Results, with 1,024 messages at once and one replica. Rates and ratios are medians of the rounds.
+/// Results, with 1,024 messages in flight and one replica. Rates and ratios are medians of the rounds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Figures {
     /// Number of entities that receive the messages.

@@ -86,7 +86,7 @@ pub(crate) struct Figures {
 /// Runs the benchmark with a cluster in this `mode`. `load` is the time to watch for elections.
 ///
 /// # Errors
-/// A node ends unexpectedly, or a step times out.
+/// A node exits unexpectedly, or a step times out.
 pub(crate) fn measure(load: Duration, mode: Mode) -> Result<Figures, DemoError> {
     let mut figures = Figures {
         mode: mode.show(),

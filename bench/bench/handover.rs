@@ -97,7 +97,7 @@ pub(crate) struct Figures {
     pub(crate) control: TopicLatency,
 }
 
-/// Reason why the benchmark failed. The child processes have ended.
+/// Reason why the benchmark failed. The child processes have exited.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HandoverError {
     /// The cluster under write load failed.
@@ -111,7 +111,7 @@ pub(crate) enum HandoverError {
 /// Runs the benchmark.
 ///
 /// # Errors
-/// A node ends unexpectedly, or a step times out.
+/// A node exits unexpectedly, or a step times out.
 pub(crate) fn measure(size: Size) -> Result<Figures, HandoverError> {
     let figures = measure_fleet(size)?;
     print_step("measuring the topic `control` during a handover of the same size");

@@ -59,7 +59,7 @@ pub(super) async fn run_commands<C: Caller>(
     Ok(())
 }
 
-/// Repeats a call until one succeeds.
+/// Retries a call until it succeeds.
 pub(super) async fn connect(caller: &impl Caller) -> Result<(), OrderError> {
     let begun = Instant::now();
     loop {

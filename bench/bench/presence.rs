@@ -39,7 +39,7 @@ pub(crate) struct Figures {
 struct Case {
     entries: usize,
     rooms: usize,
-    /// For each entry, if all join at once and until all nodes know them.
+    /// Time per entry until all nodes know all entries, when they join in one burst.
     burst_us: f64,
     /// One further join, until all nodes know it.
     join_us: f64,
@@ -125,7 +125,7 @@ async fn wait_for_nodes(node: &Node) -> Result<(), OrderError> {
 
 async fn run_case(node: &Node, entries: usize, rooms: usize) -> Result<Case, OrderError> {
     let room = node.presence::<u64>("room/0")?;
-    // The entries of the former case leave first.
+    // The entries of the previous case leave first.
     room.await_visible().await?;
 
     let begun = Instant::now();

@@ -17,7 +17,7 @@ use crate::child_process::ChildProcess;
 /// Time for the result of an order of `bench names` or `bench children`. Each wait within an order has a shorter limit.
 const NAMES_WITHIN: Duration = Duration::from_secs(300);
 
-/// Reason why the benchmark failed. The child processes have ended.
+/// Reason why the benchmark failed. The child processes have exited.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProcessError {
     /// A child process cannot be started, or its pipes are broken.

@@ -20,7 +20,7 @@ use super::protocol::{BenchCommand, Contestant, Role, reject, write_result};
 const NODES: usize = 3;
 /// Number of entities in the second case, unless there are fewer events.
 const MANY: u64 = 100_000;
-/// Number of writes that are under way.
+/// Number of writes in flight.
 const OUTSTANDING: usize = 256;
 /// Time for the cluster to form, and for the projection to catch up after the last write.
 const PATIENCE: Duration = Duration::from_secs(300);

@@ -218,12 +218,12 @@ pub(super) fn write_result<T: Serialize>(outcome: &Result<T, OrderError>) -> Res
     Ok(out.flush()?)
 }
 
-/// Answers an order that this process does not support.
+/// Responds to an order that this process does not support.
 pub(super) fn reject(command: BenchCommand) -> Result<(), OrderError> {
     write_result::<()>(&Err(OrderError::Failed(format!("this process does not support {command:?}"))))
 }
 
-/// Reports this process's address and then rejects all orders until its input ends.
+/// Reports this process's address and then rejects all orders until its input is closed.
 pub(super) async fn reject_commands(
     address: &str,
     mut commands: mpsc::UnboundedReceiver<BenchCommand>,

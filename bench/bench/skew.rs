@@ -63,7 +63,7 @@ struct Phase {
     busiest_to_bound: f64,
     /// Of the calls in the last third.
     answered_percent: f64,
-    /// Mean time of these answers.
+    /// Mean latency of these replies.
     mean_ms: f64,
     /// Number of moves of children or primaries, by count and by load.
     moves: usize,

@@ -17,7 +17,7 @@ use super::protocol::{BenchCommand, Contestant, Role, reject, write_result};
 
 /// Time for which the CPU time of idle processes is measured.
 const IDLE_FOR: Duration = Duration::from_secs(12);
-/// Number of waits that are ended one after the other, and timed.
+/// Number of waits that are completed one after the other, and timed.
 const TIMED: usize = 1000;
 const WAIT_WITHIN: Duration = Duration::from_secs(3600);
 const PARKED_WITHIN: Duration = Duration::from_secs(120);
@@ -84,7 +84,7 @@ fn measure_case(waits: u64, threads: usize) -> Result<Case, ProcessError> {
 
     let caller_ids = [caller.id()];
     let primary_ids: Vec<u32> = primaries.iter().map(BenchProcess::id).collect();
-    // The last replies are still on their way.
+    // The last replies are still in flight.
     std::thread::sleep(Duration::from_secs(1));
     let caller_before = cpu_seconds(&caller_ids);
     let primaries_before = cpu_seconds(&primary_ids);

@@ -120,7 +120,7 @@ pub(crate) struct Row {
     pub(crate) rss_mb_after: Vec<f64>,
 }
 
-/// Reason why the benchmark failed. The child processes have ended.
+/// Reason why the benchmark failed. The child processes have exited.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
     /// The client or the bare RPC failed.

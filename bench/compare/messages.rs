@@ -183,7 +183,7 @@ async fn cast_until(adder: impl CastAdder, end: Instant) -> u64 {
 
 /// Starts `count` actors twice. Only the second growth counts, because the first includes costs that occur once.
 async fn bytes_of_each<A: Adder>(count: usize, start: impl AsyncFn(usize) -> A) -> Result<f64> {
-    // An actor of kameo ends with its last reference.
+    // A kameo actor stops when its last reference is dropped.
     let mut adders = Vec::with_capacity(2 * count);
     let mut resident = [0.0; 2];
     for bytes in &mut resident {

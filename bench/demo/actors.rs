@@ -73,7 +73,7 @@ impl Reader {
 
 async fn follow(reader: Myself<Reader>) -> Result<()> {
     while tokio::time::timeout(TICK, reader.stopping()).await.is_err() {
-        // A call fails while the node is cut off, and the next round tries again.
+        // A call fails while the node is isolated, and the next round tries again.
         assert!(!reader.is_poisoned().await.unwrap_or(false), "a button has crashed the loop");
     }
     Ok(())

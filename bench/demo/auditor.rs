@@ -26,15 +26,15 @@ pub(crate) struct Audits {
     pub(crate) audits: u64,
     /// Number of those that found another total.
     pub(crate) wrong_audits: u64,
-    /// The total of the last audit: its balances and the money under way.
+    /// The total of the last audit: its balances and the money in transit.
     pub(crate) total: u64,
     /// The balances in the last audit.
     pub(crate) balances: Vec<u64>,
-    /// The money that was under way in the last audit.
+    /// The money that was in transit in the last audit.
     pub(crate) under_way: u64,
 }
 
-/// The auditor's thread ends when this is dropped.
+/// The auditor's thread exits when this is dropped.
 #[derive(Debug)]
 pub(super) struct Auditor(Arc<Mutex<State>>);
 
@@ -69,7 +69,7 @@ impl Auditor {
         self.0.lock().results.clone()
     }
 
-    /// Time since the last audit has ended.
+    /// Time since the last audit finished.
     pub(super) fn age(&self) -> Duration {
         self.0.lock().finished_at.elapsed()
     }

@@ -1,4 +1,4 @@
-//! The application of the demonstration: accounts that pay each other, and audits that count their money meanwhile.
+//! The application of the demonstration: accounts that pay each other, and audits that count their money concurrently.
 //!
 //! An audit is the snapshot of Chandy and Lamport. It needs no pause, because messages between two accounts keep their order.
 //!
@@ -22,7 +22,7 @@ pub(super) const ACCOUNTS: usize = 8;
 const OPENING: u64 = 12_500;
 /// The money of all accounts at their beginning.
 pub(super) const OPENING_TOTAL: u64 = ACCOUNTS as u64 * OPENING;
-/// Refusal of a transfer that exceeds the balance.
+/// Rejection of a transfer that exceeds the balance.
 pub(super) const TOO_LITTLE: &str = "the account has too little money";
 
 /// Adds the bank, a kind of singleton and a worker to a node of the demonstration.
@@ -48,7 +48,7 @@ pub(super) struct Share {
     pub(super) number: u64,
     /// The balance when the audit reached this account.
     pub(super) balance: u64,
-    /// Sum of the deposits that were under way to it.
+    /// Sum of the deposits that were in transit to it.
     pub(super) under_way: u64,
     /// The accounts whose markers have not arrived yet.
     pub(super) awaited: BTreeSet<String>,
@@ -110,7 +110,7 @@ impl Account {
     }
 }
 
-/// Returns the other accounts. Refuses a key that is no account, which would bring money of its own.
+/// Returns the other accounts. Rejects a key that is not an account, which would bring money of its own.
 fn others(key: &str) -> Result<BTreeSet<String>> {
     let mut all: BTreeSet<String> = (0..ACCOUNTS).map(name).collect();
     if all.remove(key) {
@@ -129,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the sum of the balances and the money under way.
+    /// Returns the sum of the balances and the money in transit.
     async fn audit(node: &Node, number: u32) -> (u64, u64) {
         let mut sums = (0, 0);
         for account in (0..ACCOUNTS).map(|at| node.entity::<Account>(name(at))) {

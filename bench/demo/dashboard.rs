@@ -25,10 +25,10 @@ use tumen::http::{console_file, is_foreign};
 
 use super::playground::{Action, Playground};
 
-/// Silence of a node after which its response is given up.
+/// Timeout for a node that sends nothing. Its response is then abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(6);
 
-/// `None` once the demonstration has ended.
+/// `None` once the demonstration has stopped.
 pub(super) type SharedPlayground = Arc<Mutex<Option<Playground>>>;
 
 #[derive(Deserialize)]
@@ -38,7 +38,7 @@ struct Order {
     node: String,
 }
 
-/// Serves the dashboard on a free port of this machine, until the runtime ends.
+/// Serves the dashboard on a free port of this machine, until the runtime shuts down.
 pub(super) fn serve(runtime: &Handle, playground: SharedPlayground) -> io::Result<SocketAddr> {
     let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0"))?;
     let address = listener.local_addr()?;

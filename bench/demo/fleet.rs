@@ -33,7 +33,7 @@ const POLL_EVERY: Duration = Duration::from_millis(5);
 /// Number of log lines shown when a node fails.
 const TAIL_LINES: usize = 15;
 
-/// All nodes. Dropping the fleet ends them.
+/// All nodes. Dropping the fleet kills them.
 #[derive(Debug)]
 pub(crate) struct Fleet {
     flags: Vec<String>,
@@ -61,7 +61,7 @@ pub(crate) struct NodeAddresses {
 }
 
 impl Fleet {
-    /// Prepares `count` nodes with the same flags, without starting them. Every wait ends when `interrupted` is set.
+    /// Prepares `count` nodes with the same flags, without starting them. Every wait returns when `interrupted` is set.
     ///
     /// # Errors
     /// The directory for the logs cannot be created, or there is no free port.
@@ -135,7 +135,7 @@ impl Fleet {
     /// the nodes are restarted with different ports.
     ///
     /// # Errors
-    /// A node ends, or does not serve in time.
+    /// A node exits, or does not serve in time.
     pub(crate) fn start(&mut self) -> Result<Duration, DemoError> {
         let mut tries = 0;
         loop {
@@ -234,7 +234,7 @@ impl Fleet {
         &self.dir
     }
 
-    /// Ends all nodes and deletes their files.
+    /// Kills all nodes and deletes their files.
     pub(crate) fn destroy(self) {
         self.running.lock().clear();
         // A failed removal does no harm, because the system cleans its directory for temporary files.
@@ -261,7 +261,7 @@ impl Fleet {
     /// running nodes are members that take their share, and there is a leader.
     ///
     /// # Errors
-    /// A node ends, or the wait times out.
+    /// A node exits, or the wait times out.
     pub(crate) fn wait_until_ready(&self) -> Result<(), DemoError> {
         let client = HttpClient::new();
         self.wait_until("all nodes serve with the same snapshot", || self.check_ready(&client))
@@ -299,10 +299,10 @@ impl Fleet {
         Ok(())
     }
 
-    /// Polls `check` until it succeeds, as long as no node ends.
+    /// Polls `check` until it succeeds, as long as no node exits.
     ///
     /// # Errors
-    /// A node ends, or the wait times out. The error contains the last reason from `check`.
+    /// A node exits, or the wait times out. The error contains the last reason from `check`.
     pub(crate) fn wait_until<T>(
         &self,
         what: &'static str,
@@ -322,10 +322,10 @@ impl Fleet {
         }
     }
 
-    /// Waits for `time`, as long as no node ends.
+    /// Waits for `time`, as long as no node exits.
     ///
     /// # Errors
-    /// A node ends.
+    /// A node exits.
     pub(crate) fn wait(&self, time: Duration) -> Result<(), DemoError> {
         let until = Instant::now() + time;
         while let Some(left) = until.checked_duration_since(Instant::now()) {

@@ -118,7 +118,8 @@ impl HttpClient {
         }
     }
 
-    /// Transfers money in the demonstration's bank. An account that has too little answers correctly, which counts as success.
+    /// Transfers money in the demonstration's bank. A rejection for insufficient funds is a correct response, so it
+    /// counts as success.
     pub(crate) fn transfer(&self, node: &str, from: &str, to: &str, amount: u64) -> RequestOutcome {
         let request = self.agent.post(format!("http://{node}/entities/account/{from}/transfer"));
         match request.send(format!(r#"{{"to": "{to}", "amount": {amount}}}"#)) {

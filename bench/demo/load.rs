@@ -129,7 +129,7 @@ impl LoadGenerator {
         self.counts()
     }
 
-    /// Stops the clients. Their requests in flight end by themselves.
+    /// Stops the clients. Their requests in flight are left to finish.
     pub(crate) fn stop_without_waiting(self) {
         self.clients.lock().clear();
     }

@@ -66,7 +66,7 @@ impl Playground {
         serde_json::json!({ "nodes": nodes.collect::<Vec<_>>(), "has_load": self.load.is_some() })
     }
 
-    /// HTTP addresses of the nodes that can serve. If there is none, those of the nodes that are cut off.
+    /// HTTP addresses of the nodes that can serve. If there is none, those of the isolated nodes.
     pub(super) fn sources(&self) -> Vec<String> {
         let with = |wanted: &[Option<Fault>]| -> Vec<String> {
             let nodes = self.fleet.nodes().iter().zip(&self.faults);
@@ -114,7 +114,7 @@ impl Playground {
         Ok(())
     }
 
-    /// Waits only briefly, because the dashboard's other requests wait meanwhile.
+    /// Waits only briefly, because the dashboard's other requests wait in the meantime.
     fn call(&self, path: &str, body: &str) -> Result<(), DemoError> {
         let client = HttpClient::with_timeout(Duration::from_secs(1));
         let answered = self.sources().first().and_then(|node| client.order("POST", node, path, body).ok());

@@ -14,7 +14,7 @@ use super::turn::ANSWER_LEN_MAX;
 
 /// Length of a response with its JSON, in bytes.
 const RESPONSE_LEN_MAX: u64 = 16 << 20;
-/// The same for a refusal.
+/// Maximum length of an error response, in bytes.
 const REFUSAL_LEN_MAX: u64 = 16 << 10;
 
 pub(crate) enum Piece {

@@ -237,7 +237,7 @@ async fn the_conflict_rule_picks_one_holder_and_the_other_is_notified_and_keeps_
                 all("key", "of elder") && all("other", "of younger")
             })
             .await;
-            // When the loser ends, its other names become free.
+            // When the loser exits, its other names become free.
             let loser = [elder, younger][loses];
             loser.names().unhost(holders[loses].actor, Reason::Normal);
             let rest = ["mine", "own"][loses];

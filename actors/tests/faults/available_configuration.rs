@@ -66,7 +66,7 @@ async fn each_side_starts_with_the_clusters_configuration_and_one_of_them_remain
         for side in [some, others] {
             until_shown(side, &expected, 9).await;
         }
-        // Each side continues from there by itself.
+        // Each side continues from there independently.
         let mut watch = nodes[0].configuration().watch_after("limit".into(), ConfigVersion(9));
         for (side, value) in [(some, "2"), (others, "3")] {
             assert_eq!(write(&side[0], "limit", Some(value)).await, ConfigVersion(10));

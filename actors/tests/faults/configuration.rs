@@ -30,7 +30,7 @@ async fn set(node: &Runtime, key: &str, value: &str) -> Result<ConfigVersion, Co
     write(node, key, ExpectedVersion::Anything, Some(value)).await.map(|written| written.version)
 }
 
-/// Repeats a write until it succeeds.
+/// Retries a write until it succeeds.
 async fn set_at_last(node: &Runtime, key: &str, value: &str) -> ConfigVersion {
     for _ in 0..100 {
         match set(node, key, value).await {
@@ -162,7 +162,7 @@ async fn two_of_five(freeze_leader: bool, wait: Duration) {
     }
     frozen.iter().for_each(|at| world.thaw(&nodes[*at].id().node));
     all_ready(&nodes).await;
-    // After this time, messages that were on their way have arrived or are lost.
+    // After this time, messages that were in flight have arrived or are lost.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let last = set_at_last(awake[0], "after", "2").await;
     until("all have it", || nodes.iter().all(|node| node.configuration().version() >= last)).await;
@@ -187,7 +187,7 @@ async fn writes_on_two_of_five_nodes_report_the_true_outcome() {
 async fn a_node_that_returns_or_joins_has_the_whole_configuration_once_it_is_ready() {
     let (world, mut nodes) = five().await;
     let leader = leader_of(&nodes);
-    // While the snapshot stays the same, a voter that was cut off may vote again. A node that restarts is a new voter.
+    // While the snapshot stays the same, a voter that was isolated may vote again. A node that restarts is a new voter.
     let away = (leader + 1) % 5;
     let others: Vec<NodeName> =
         (0..5).filter(|at| *at != away).map(|at| nodes[at].id().node.clone()).collect();

@@ -20,7 +20,7 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// Hosts an actor that answers with its node's name.
+/// Hosts an actor that replies with its node's name.
 fn actor(node: &Runtime) -> ActorAddress {
     let me = node.id().node.clone();
     node.names().host(move |delivery: Delivery| delivery.reply(Ok(Bytes::from(me.to_string()))))

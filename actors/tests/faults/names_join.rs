@@ -191,7 +191,7 @@ async fn a_joining_node_claims_its_names_again_and_loses_those_that_are_taken() 
     let kept = name_events(&mut of_second, "second");
     assert_eq!(kept, [Err((Reason::Dropped, true)), Ok(holders[1].clone())]);
     assert_eq!(name_events(&mut there, "second"), [Ok(holders[1].clone())], "it is heard of there too");
-    // The name behaves like any other. It becomes free when it is released, or when its actor ends.
+    // The name behaves like any other. It becomes free when it is released, or when its actor exits.
     nodes[1].names().release(holders[1].actor, &name("second"), WITHIN).await.unwrap();
     claim(&nodes[0], &holders[0], "second").await.unwrap();
     nodes[1].names().unhost(holders[1].actor, Reason::Normal);
@@ -257,7 +257,7 @@ async fn pending_requests_complete_in_the_cluster_that_remains() {
             tokio::time::sleep(Duration::from_millis(3 * seed)).await;
             connect(&nodes);
         };
-        // This start takes five seconds, and the clusters meet meanwhile.
+        // This start takes five seconds, and the clusters meet during it.
         let of_slow = (name("slow"), spec("slow", Restart::Permanent));
         let slow = joins.names().start(&of_slow.0, of_slow.1.clone(), Bytes::new(), WITHIN);
         let claims = async {
@@ -269,7 +269,7 @@ async fn pending_requests_complete_in_the_cluster_that_remains() {
         let calls = async {
             for n in 0..200 {
                 let answer = ask(joins, "one").await;
-                // The outcome is unknown if the instance was handling the call when it ended.
+                // The outcome is unknown if the instance was handling the call when it exited.
                 let unknown = CallError::Timeout { maybe_applied: true };
                 let fine = answer.is_ok() || answer == Err(NameFailure::Call(unknown.into()));
                 assert!(fine, "seed {seed}, {n}: {answer:?}");
@@ -314,7 +314,7 @@ async fn writes_keep_a_node_in_its_cluster_and_names_do_not() {
         })
     })
     .await;
-    // A client relies on the third cluster too, so both refuse each other.
+    // A client relies on the third cluster too, so both reject each other.
     let third = start_named(&world, 3, &[], 1).await;
     until("it is ready", || third.ready().is_ok()).await;
     third.names().put_meta(&name("key"), Bytes::from_static(b"otherwise"), WITHIN).await.unwrap();

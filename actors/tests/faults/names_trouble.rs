@@ -180,7 +180,8 @@ async fn split(seed: u64, count: usize, cut_off: usize) {
         unique == known[0].len() && known.iter().all(|it| *it == known[0])
     })
     .await;
-    // The names that the cut-off nodes held are free and can be claimed again. All thousand names have one holder each.
+    // The names that the isolated nodes held are free and can be claimed again. All thousand names have one holder
+    // each.
     until("the nodes are members again", || nodes.iter().all(|node| node.ready().is_ok())).await;
     let mut held = BTreeMap::new();
     for (n, text) in all.iter().enumerate() {
@@ -215,8 +216,8 @@ async fn a_split_of_three_and_two_never_shows_two_holders() {
     split(402, 5, 2).await;
 }
 
-/// Five nodes send a hundred start requests at the same time, and one node dies meanwhile. All requests return the same
-/// instance or a later one. In the end one instance runs, and no other entry is left.
+/// Five nodes send a hundred start requests at the same time, and one node dies while they do. All requests return the
+/// same instance or a later one. In the end one instance runs, and no other entry is left.
 #[tokio::test(start_paused = true)]
 async fn a_crash_at_any_moment_of_a_start_leaves_one_instance_and_no_orphan() {
     for seed in 0..troubles(6, 24) {

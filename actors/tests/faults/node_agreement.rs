@@ -211,7 +211,7 @@ async fn a_minority_of_two_publishes_nothing() {
     let world = SimulatedNetwork::new(33, NetworkConditions::default());
     let nodes = cluster(&world, 5).await;
     until("three vote", || nodes.iter().all(|node| node.voters().len() >= 3)).await;
-    // The leader and one more node are cut off from the three others, which include most of the voters.
+    // The leader and one more node are partitioned from the three others, which include most of the voters.
     let leader = leader_of(&nodes);
     let other = (0..5).find(|at| *at != leader).unwrap();
     let votes = |at: &usize| nodes[leader].voters().contains(&nodes[*at].id().node);

@@ -82,7 +82,7 @@ async fn a_crashed_primary_does_not_run_on_handover() {
     }
 }
 
-/// Writes so much that the logs are cut, so a new replica receives a state snapshot and not the log.
+/// Writes so much that the logs are trimmed, so a new replica receives a state snapshot and not the log.
 async fn fill(node: &Runtime, partitions: &[PartitionId]) {
     // Random letters, because repeated ones would compress to a few bytes.
     let letter = |at: usize| char::from(b'a' + (stable_hash(&at.to_le_bytes()) % 26) as u8);

@@ -1,4 +1,4 @@
-//! Whole nodes on virtual time commit, distribute and apply the largest snapshot that can be configured, and refuse one
+//! Whole nodes on virtual time commit, distribute and apply the largest snapshot that can be configured, and reject one
 //! that is too large.
 
 use std::time::Duration;

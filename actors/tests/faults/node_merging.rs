@@ -264,7 +264,7 @@ async fn the_next_primary_receives_the_rest_of_an_interrupted_merge() {
         let bringing =
             tokio::spawn(async move { router.transfer_states(vec![(partition, gatherer(), state)]).await });
         match mode {
-            // In `async` the merge doesn't wait for other replicas. After this time the state is on its way or being
+            // In `async` the merge doesn't wait for other replicas. After this time the state is in flight or being
             // read.
             Mode::Async => tokio::time::sleep(Duration::from_millis(3)).await,
             Mode::Sync | Mode::Strong => {

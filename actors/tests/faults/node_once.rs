@@ -99,7 +99,7 @@ async fn a_frame_that_comes_twice_takes_effect_once_and_is_answered_the_same() {
     let again = frame(&nodes[0], &nodes[1], header, name.as_bytes()).await;
     assert_eq!(first, again);
     assert_eq!(counted(&nodes[0], &name).await, 1);
-    // The second frame arrives while the first is being handled. Its answer says "try again", and a later try finds the
+    // The second frame arrives while the first is being handled. Its response is "try again", and a retry finds the
     // result.
     let identity = Some(RequestIdentity::Numbered(NumberedRequest { session, number: 2, lowest: 1 }));
     let header = Header { identity, ..header };
@@ -113,7 +113,7 @@ async fn a_frame_that_comes_twice_takes_effect_once_and_is_answered_the_same() {
     assert_eq!(frame(&nodes[0], &nodes[1], header, name.as_bytes()).await, one);
     let seen = nodes[0].router().call_partition(partition, count(), name.clone().into(), options()).await;
     assert_eq!(number(seen), Ok(1));
-    // An unknown session is reported as ended.
+    // An unknown session is reported as expired.
     let session = SessionId(tumen_core::partitions::identity::LogPosition { sequence: 999_999, ..session.0 });
     let identity = Some(RequestIdentity::Numbered(NumberedRequest { session, number: 1, lowest: 1 }));
     let expired = frame(&nodes[0], &nodes[1], Header { identity, ..header }, name.as_bytes()).await;
@@ -122,7 +122,7 @@ async fn a_frame_that_comes_twice_takes_effect_once_and_is_answered_the_same() {
 
 #[tokio::test(start_paused = true)]
 async fn increments_count_once_while_primaries_are_killed() {
-    // Slow enough that many messages are on their way at any moment. Sometimes a session breaks and loses all of its
+    // Slow enough that many messages are in flight at any moment. Sometimes a session breaks and loses all of its
     // messages.
     let latency = Duration::from_millis(1)..Duration::from_millis(9);
     for (seed, mode) in [(13, Mode::Sync), (14, Mode::Sync), (15, Mode::Strong)] {
@@ -170,7 +170,7 @@ async fn a_key_is_known_through_any_node_and_across_a_failover() {
     assert_eq!(send(&nodes[1], add(), &name, keyed).await, Ok(1));
     assert_eq!(send(&nodes[0], add(), &name, options()).await, Ok(2));
     assert_eq!(send(&nodes[1], add(), &name, keyed).await, Ok(1), "the first one's answer");
-    // Another message with this key is refused.
+    // Another message with this key is rejected.
     let partition = nodes[0].router().routing_table().locate(name.as_bytes()).unwrap().partition;
     let other = nodes[1].router().call_partition(partition, add(), Bytes::from_static(b"other"), keyed).await;
     assert!(
@@ -194,7 +194,7 @@ async fn a_worker_that_panics_after_a_commit_is_not_run_again() {
         assert!(failed(&reply), "{reply:?}");
     }
     assert_eq!(counted(&nodes[0], &name).await, 1);
-    // If a handler changed something and then refuses, the error doesn't claim that nothing changed.
+    // If a handler changed something and then rejects the call, the error doesn't claim that nothing changed.
     let name = name_on(&nodes, &nodes[1], "refuse");
     let reply = send(&nodes[0], add(), &name, options()).await;
     assert!(failed(&reply), "{reply:?}");
@@ -283,7 +283,7 @@ async fn a_call_succeeds_although_a_failover_lost_its_session() {
     assert_eq!(counted(client, &name).await, 2);
 }
 
-/// Starts three nodes with a lease of 500 ms, a third of the silence that ends a session.
+/// Starts three nodes with a lease of 500 ms, a third of the idle timeout of a session.
 async fn with_short_lease(world: &SimulatedNetwork) -> Vec<Runtime> {
     let mut nodes = Vec::new();
     for (n, seeds, min_nodes) in [(1, &[][..], 3), (2, &[1], 1), (3, &[1], 1)] {

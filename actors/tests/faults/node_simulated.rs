@@ -116,7 +116,7 @@ async fn a_panic_among_many_fails_one_call_only() {
     for (n, (reply, _)) in replies.iter().enumerate() {
         match n {
             11 => assert!(matches!(reply, Err(CallError::WorkerFailed(_))), "{n}: {reply:?}"),
-            // The calls after it are repeated, and a new worker answers them.
+            // The calls after it are retried, and a new worker handles them.
             _ => assert!(reply.is_ok(), "{n}: {reply:?}"),
         }
     }

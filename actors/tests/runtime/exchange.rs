@@ -273,7 +273,7 @@ async fn a_broken_session_counts_all_losses_and_a_restarted_node_receives_all_an
     assert_eq!(next_event(&mut subscription).await, ShortEvent::Message(from, 1001));
 }
 
-/// Hosts an actor that returns its node's name, or never answers if `silent`.
+/// Hosts an actor that returns its node's name, or never replies if `silent`.
 fn member(node: &Runtime, silent: bool) -> ActorAddress {
     let me = node.id().node.clone();
     node.names().host(move |mut delivery: Delivery| {
@@ -324,7 +324,7 @@ async fn a_call_to_a_group_reaches_all_members_and_names_those_without_a_reply()
             assert_eq!(reply.unwrap(), Bytes::from(member.node.node.to_string()));
         }
     }
-    // An actor that leaves, ends, or is lost with its node is no longer a member.
+    // An actor that leaves, exits, or is lost with its node is no longer a member.
     assert!(nodes[0].exchange().leave(&crew, a.actor) && !nodes[0].exchange().leave(&crew, a.actor));
     nodes[2].names().unhost(silent.actor, Reason::Normal);
     for node in 0..3 {
@@ -364,7 +364,7 @@ async fn the_clusters_own_topics_do_not_wait_for_the_users() {
     assert!(nodes[0].exchange().figures().counts.lost > 0, "more than it may has piled up");
 }
 
-/// Keeps all messages and answers none.
+/// Keeps all messages and replies to none.
 #[derive(Default)]
 struct Stuck {
     kept: std::sync::Mutex<Vec<tumen_actors::transport::IncomingRequest>>,

@@ -108,14 +108,14 @@ async fn a_lost_partition_is_critical_on_every_node_and_healed_is_healthy() {
         let (seeds, min_nodes) = if at == 1 { (&[][..], 5) } else { (&[1][..], 1) };
         let mut settings = settings(&world, at, seeds, min_nodes);
         replicate(&mut settings, Mode::Sync);
-        // No node creates replacement replicas meanwhile.
+        // No node creates replacement replicas in the meantime.
         settings.coordinator.rebuild_after = Duration::from_secs(3_600);
         nodes.push(Runtime::start(settings, adder::kinds()).await.unwrap());
     }
     all_ready(&nodes).await;
     until("all vote", || nodes.iter().all(|node| node.voters().len() == 5)).await;
     wait_for_health(&nodes.iter().collect::<Vec<_>>(), Status::Healthy, &[]).await;
-    // Two of the three replicas of a partition are cut off. Neither of their nodes is the leader.
+    // Two of the three replicas of a partition are isolated. Neither of their nodes is the leader.
     let leader = nodes[0].leader().unwrap();
     let snapshot = nodes[0].snapshots().newest().unwrap();
     let (partition, gone) = snapshot
@@ -141,7 +141,7 @@ async fn a_lost_partition_is_critical_on_every_node_and_healed_is_healthy() {
             && at.is_some_and(|one| one.standing == Standing::Lost && one.status() == Status::Critical)
     };
     until("it is critical", || survivors.iter().all(critical)).await;
-    // The nodes that are cut off report it too.
+    // The isolated nodes report it too.
     let cut_off = nodes.iter().find(|node| gone.contains(node.id())).unwrap();
     until("it has no lease", || codes(cut_off).contains(&"no_lease")).await;
     assert_eq!(seen(cut_off).status, Status::Critical);

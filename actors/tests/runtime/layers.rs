@@ -6,7 +6,7 @@
 //! and `#[cfg(test)]` modules don't count. Nor does a `pub use` in a top-level module's own file or under `entities`, which keeps
 //! a public path.
 //!
-//! `compat` stands beside the order: it may use any module, and only the files at the edge may import it.
+//! `compat` is exempt from the order: it may use any module, and only the files at the edge may import it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs;

@@ -347,7 +347,7 @@ async fn a_users_placement_runs_on_the_directorys_primary_and_starts_nothing_if_
             if at == 1 { &[] } else { &[1] },
             if at == 1 { 4 } else { 1 },
         );
-        // The last node lacks the placement function.
+        // The last node doesn't have the placement function.
         if at < 4 {
             let own = (tumen_core::PlacementName::new("last").unwrap(), Arc::new(Last) as Arc<dyn Placement>);
             settings.placements = PlacementRegistry::new(vec![own]).unwrap();

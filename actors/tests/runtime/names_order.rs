@@ -196,7 +196,7 @@ async fn messages_sent_while_the_holders_node_is_killed_arrive_in_order_and_neve
                 Err(why) => panic!("seed {seed}: {number}: {why}"),
             }
         }
-        // Only messages that were on their way when the node died are lost.
+        // Only messages that were in flight when the node died are lost.
         assert!(lost < 200, "seed {seed}: {lost}");
         assert_eq!(sender.names().queued_messages(), 0);
         world.end();

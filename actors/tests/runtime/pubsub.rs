@@ -80,7 +80,7 @@ async fn a_late_subscriber_receives_the_current_value_first_on_every_node() {
     let mut newcomer = hubs["c"].0.subscribe(&topic("t"), 10);
     assert_eq!(next_text(&mut newcomer).await, "next");
 
-    // The publisher ends, and its value with it.
+    // The publisher exits, which removes its value.
     lab.kill("a").await;
     until("it is gone", || hubs["c"].0.current(&topic("t")).is_empty()).await;
 }

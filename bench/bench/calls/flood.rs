@@ -36,11 +36,11 @@ pub(crate) struct FloodFigures {
     pub(crate) flood_rss_growth_mb: f64,
     /// Total number of calls.
     pub(crate) flood_calls: u64,
-    /// Number of calls that ended with `Overloaded`.
+    /// Number of calls that failed with `Overloaded`.
     pub(crate) flood_overloaded: u64,
-    /// Number of calls that ended with `Timeout`.
+    /// Number of calls that failed with `Timeout`.
     pub(crate) flood_timeout: u64,
-    /// Number of calls that ended with `NotReady`.
+    /// Number of calls that failed with `NotReady`.
     pub(crate) flood_not_ready: u64,
     /// Number of calls with any other result. There should be none.
     pub(crate) flood_ended_otherwise: u64,

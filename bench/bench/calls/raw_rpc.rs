@@ -115,7 +115,7 @@ impl Client {
                 }
             };
             read_frames(reading, on_reply).await;
-            // Dropping the senders ends all waiting calls with an error.
+            // Dropping the senders fails all waiting calls.
             pending_calls.lock().clear();
         });
         Ok(Self { writer: spawn_writer(writing), pending, next: Arc::default() })

@@ -27,7 +27,7 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 const REBALANCE_AFTER: Duration = Duration::from_secs(25);
 const STOP_DEADLINE: Duration = Duration::from_secs(120);
-/// Number of first starts that are under way at once. The pools serve that many well within their limit.
+/// Number of first starts that run concurrently. The pools serve that many well within their limit.
 const STARTS_AT_ONCE: usize = 128;
 /// A prime. Its multiples reach each number below a bound before they repeat any.
 const STRIDE: u64 = 2_654_435_761;

@@ -65,7 +65,7 @@ pub(crate) struct TopicLatency {
     pub(crate) control_round_trips: usize,
     /// Number of round trips that may have waited for the machine itself.
     pub(crate) control_disturbed: usize,
-    /// Time that the hypervisor took from this machine meanwhile, summed over all processors, in milliseconds.
+    /// Time that the hypervisor took from this machine in the meantime, summed over all processors, in milliseconds.
     pub(crate) control_stolen_ms: f64,
     /// Duration of the handover in seconds.
     pub(crate) control_handover_s: f64,

@@ -33,7 +33,7 @@ pub(super) struct Record {
 pub(super) struct Second {
     pub(super) made: u32,
     pub(super) answered: u32,
-    /// Sum of the answers' times.
+    /// Sum of the replies' latencies.
     pub(super) took_ms: u64,
     pub(super) moves: usize,
     pub(super) busiest_to_bound: f64,

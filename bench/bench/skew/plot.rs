@@ -1,4 +1,4 @@
-//! Draws `bench skew` as SVG: a column for each sort of actors, with the answers above the busiest node's load.
+//! Draws `bench skew` as SVG: a column for each sort of actors, with the replies above the busiest node's load.
 
 use super::calls::Second;
 use super::{Case, Figures};

@@ -39,7 +39,7 @@ pub(in crate::bench) enum Order {
     Create { count: u64 },
     /// Write `count` pages among `pages`, in a scattered order that reaches each one before it repeats any.
     Write { count: u64, pages: u64 },
-    /// Call entities in all partitions at once.
+    /// Call entities in all partitions concurrently.
     CallAll,
     /// Let one message after the other go from entity to entity. The result is the median time of one.
     Relay { hops: u64 },

@@ -64,7 +64,7 @@ async fn a_leader_that_is_cut_off_commits_nothing_and_is_replaced() {
     let old = world.handle("n1");
     world.cut_off("n1");
     let cut = world.clock.now();
-    // At first the leader doesn't know that it is cut off, and begins a commit that it can't finish. Later it doesn't
+    // At first the leader doesn't know that it is isolated, and begins a commit that it can't finish. Later it doesn't
     // even begin.
     let first = old.commit(next_snapshot(&old), cut + 200 * MS).await;
     assert_eq!(first, Err(CommitError::Timeout { maybe_applied: true }));
@@ -164,7 +164,7 @@ async fn a_silent_leader_is_followed_within_four_hundred_milliseconds() {
         let all = ["n1", "n2", "n3", "n4", "n5"];
         world.found(&all).await;
         world.publish(&all).await;
-        // The cut falls at various times between two heartbeats.
+        // The network partition starts at various times between two heartbeats.
         tokio::time::sleep(MS * (500 + 7 * round)).await;
         world.cut_off("n1");
         let cut = world.clock.now();
@@ -218,7 +218,7 @@ async fn a_voter_that_lost_its_store_is_a_new_voter_and_never_the_old_one() {
     let new = handle.store_id();
     assert_ne!(old, new);
     assert_eq!(world.handle("n1").store_id_of(&name("n3"), world.deadline()).await, Ok(new));
-    // Its former store id counts as a dead voter. With one more voter cut off, two of three are missing, and nothing
+    // Its previous store id counts as a dead voter. With one more voter isolated, two of three are missing, and nothing
     // can be committed.
     world.cut_off("n2");
     let soon = world.clock.now() + 3000 * MS;
@@ -230,7 +230,7 @@ async fn a_voter_that_lost_its_store_is_a_new_voter_and_never_the_old_one() {
     let next = world.voters_of(&all);
     assert_eq!(world.handle(&leader).set_voters(&next, world.deadline()).await, Ok(()));
     world.wait_for_version(&["n3"], version).await;
-    // Now it counts: with n2 cut off, n1 and the new store of n3 form a majority.
+    // Now it counts: with n2 isolated, n1 and the new store of n3 form a majority.
     world.cut_off("n2");
     assert_eq!(world.publish(&["n1", "n3"]).await, version.next().next());
 }

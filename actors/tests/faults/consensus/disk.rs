@@ -120,7 +120,7 @@ async fn agreements_are_quick_and_nobody_asks_for_an_election() {
     assert!(on_disk < 1_000.0 && in_memory < 1_000.0);
 }
 
-/// Time from the cut until a majority follows the next leader.
+/// Time from the network partition until a majority follows the next leader.
 async fn failover(world: &World, proof: bool) -> Duration {
     let leader = world.leader_among(&ALL).await;
     let rest: Vec<&str> = ALL.into_iter().filter(|node| *node != leader).collect();

@@ -33,7 +33,7 @@ async fn with_a_lease_that_fits_it_leads() {
     }
 }
 
-/// Changes the lease while n3 is cut off. Then n2 gets its `own` lease, and n1 is cut off instead.
+/// Changes the lease while n3 is isolated. Then n2 gets its `own` lease, and n1 is isolated instead.
 async fn elect_older_node(former: Duration, present: Setting, own: Duration) -> World {
     let mut world = World::simulated();
     world.found(&ALL).await;

@@ -1,4 +1,4 @@
-//! Nodes that run only consensus, in one process, over links that can be cut.
+//! Nodes that run only consensus, in one process, over links that can be disconnected.
 
 // Each test binary uses a part of this module.
 
@@ -76,7 +76,7 @@ impl RaftPort for Port {
             if !delay.is_zero() {
                 tokio::time::sleep(delay).await;
             }
-            // A link that is cut loses the messages on their way.
+            // Disconnecting a link loses its messages in flight.
             if !net.lock().cut.contains(&(from.clone(), to)) {
                 handle.deliver(&from, &body);
             }

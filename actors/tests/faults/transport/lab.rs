@@ -77,7 +77,7 @@ pub trait Lab {
         self.start_as(&label, start).await
     }
 
-    /// Repeats a command until the answer is as wanted.
+    /// Retries a command until it returns the expected response.
     async fn until(&mut self, node: &str, command: &str, wanted: impl Fn(&str) -> bool) -> String {
         let begin = tokio::time::Instant::now();
         loop {
@@ -232,7 +232,7 @@ impl TestNode {
         }
     }
 
-    /// Sends on both lanes until each of them refuses a message. Returns the number of bytes that were accepted.
+    /// Sends on both lanes until each of them rejects a message. Returns the number of bytes that were accepted.
     fn flood(&self, to: &NodeName, len: usize) -> String {
         let body = vec![7_u8; len];
         let mut casts = 0;
@@ -292,7 +292,7 @@ fn answer(batch: &mut Vec<IncomingRequest>) {
 
 async fn take(mut stream: BulkStream, mut taking: watch::Receiver<bool>) {
     if stream.header().as_ref() == b"a held copy" {
-        // If the sender is gone, this node has ended too.
+        // If the sender is gone, this node has stopped too.
         drop(taking.wait_for(|taking| *taking).await);
     }
     let mut len = 0;
@@ -361,7 +361,8 @@ pub async fn a_copy_arrives_whole(lab: &mut impl Lab) {
     assert_eq!(lab.run_command("b", "copy a 0").await, "a copy of 0");
 }
 
-/// A transfer that the receiver doesn't read never ends. If other messages had to wait for it, they would never arrive.
+/// A transfer that the receiver doesn't read never finishes. If other messages had to wait for it, they would never
+/// arrive.
 pub async fn messages_and_requests_never_wait_for_a_bulk_transfer(lab: &mut impl Lab) {
     let a = lab.start(Start::new("a")).await;
     lab.start(Start::new("b")).await;

@@ -100,7 +100,7 @@ async fn hostile_bytes_close_the_connection_and_disturb_nobody() {
         assert!(begun.elapsed() < Duration::from_secs(10), "closed late: {offence:?}");
     }
     lab.until("a", "counts", |counts| counts.contains(&format!("hostile: {}", offences.len()))).await;
-    // Without the cookie, the node doesn't read the greeting, but it returns the reason for the refusal.
+    // Without the cookie, the node doesn't read the greeting, but it returns the reason for the rejection.
     let refused = say(&address, &statement(3, &[0; 35])).await;
     assert!(refused.len() > 50, "a refusal came back");
     lab.until("a", "log", |log| log.ends_with("refused Cookie by us")).await;
@@ -133,7 +133,7 @@ async fn idle_strangers_are_few_and_are_closed_within_seconds() {
     }
     assert!(begun.elapsed() < Duration::from_secs(30), "closed late");
     assert_eq!(lab.run_command("a", "call b hello").await, "hello");
-    // A node that was refused before is accepted now.
+    // A node that was rejected before is accepted now.
     lab.start(Start::new("c")).await;
     lab.run_command("c", &format!("meet {address}")).await;
     lab.connected("a", &["b", "c"]).await;
@@ -187,7 +187,7 @@ async fn a_process_has_one_node_on_the_network_and_another_one_after_it() {
     lab.connected("a", &["z"]).await;
     first.stop().await;
     lab.until("a", "log", |log| log.contains("down z 1 Closed")).await;
-    // The socket belongs to the caller. It still listens, but no node answers.
+    // The socket belongs to the caller. It still listens, but no node responds.
     assert_eq!(lab.run_command("a", &format!("probe {address} 1000")).await, "Accepted");
     let third = open().await.expect("it opens again");
     third.stop().await;

@@ -1,5 +1,5 @@
-//! Runs test nodes as processes. Each is another run of this test binary. It receives commands on its standard input, and
-//! ends when that closes.
+//! Runs test nodes as processes. Each is another run of this test binary. It receives commands on its standard input,
+//! and exits when that closes.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -108,7 +108,7 @@ impl Process {
     }
 
     fn end(&mut self) {
-        // The process may have ended already.
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -120,9 +120,9 @@ impl Drop for Process {
     }
 }
 
-/// Runs in the child process: a node that runs commands until its input ends.
+/// Runs in the child process: a node that runs commands until its input is closed.
 fn run_node(parameters: &str) {
-    // A stopped process doesn't notice that its input has ended.
+    // A stopped process doesn't notice that its input was closed.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL)).expect("Linux");
     let words: Vec<&str> = parameters.split(' ').collect();
@@ -139,7 +139,7 @@ fn run_node(parameters: &str) {
         let transport = network::open(&listener, Arc::new(move || hello.clone()), cookie, settings).await;
         let node = TestNode::new(transport.expect("it opens"));
         say("ready");
-        // A thread reads the input, so the process ends with its input whatever the runtime does.
+        // A thread reads the input, so the process exits when its input is closed, whatever the runtime does.
         let (commands, mut queue) = tokio::sync::mpsc::unbounded_channel();
         std::thread::spawn(move || {
             for command in std::io::stdin().lines() {

@@ -40,7 +40,7 @@ impl Lab for Simulated {
     }
 
     async fn kill(&mut self, node: &str) {
-        // Two nodes may have the same name. This ends the boot that was started last.
+        // Two nodes may have the same name. This stops the boot that was started last.
         self.world.crash(self.nodes[node].local());
     }
 

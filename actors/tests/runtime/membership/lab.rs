@@ -96,7 +96,7 @@ impl Lab {
         self.nodes.get_mut(node).unwrap().actor = actor;
     }
 
-    /// Ends a node like `kill -9`.
+    /// Kills a node like `kill -9`.
     pub(crate) async fn kill(&mut self, node: &'static str) {
         let it = self.nodes.remove(node).unwrap();
         self.world.crash(&it.id);

@@ -1,4 +1,4 @@
-//! A kind of child that answers with its node, its number, and how many calls it has received.
+//! A kind of child that replies with its node, its number, and how many calls it has received.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -37,7 +37,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 use tumen_lab::network::SimulatedNetwork;
 
-/// A worker that counts its messages and answers with its node, epoch and count.
+/// A worker that counts its messages and replies with its node, epoch and count.
 pub struct Counter {
     info: WorkerInfo,
     count: u64,
@@ -115,7 +115,7 @@ pub fn settings(world: &SimulatedNetwork, n: usize, seeds: &[usize], min_nodes: 
         coordinator: coordinator::Config {
             min_nodes,
             loopback: Some(loopback),
-            // These tests freeze and cut off nodes to have them replaced.
+            // These tests freeze and isolate nodes to have them replaced.
             silence_grace: Duration::ZERO,
             ..coordinator::Config::default()
         },
