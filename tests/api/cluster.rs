@@ -40,7 +40,7 @@ fn run_node(_: &str) {
     lived.unwrap();
 }
 
-/// The addresses of a node, and its process while it runs. The process ends with the test.
+/// The addresses of a node, and its process while it runs. The process terminates with the test.
 struct Process {
     name: &'static str,
     http: SocketAddr,

@@ -70,7 +70,7 @@ fn every_default_lies_within_its_bounds_and_every_setting_is_documented() {
         let Some(default) = setting.default.filter(|default| !default.is_empty()) else { continue };
         let mut layer = named();
         layer.say(setting.name, &[default.to_owned()]);
-        // A node refuses to ask for TLS without the files for it.
+        // A node rejects a configuration that enables TLS without the files for it.
         if setting.section == "Encryption" {
             for file in ["tls_ca_file", "tls_cert_file", "tls_key_file"] {
                 layer.say(file, &["any.pem".to_owned()]);

@@ -86,7 +86,7 @@ fn run_node(join: &str) {
         .unwrap();
 }
 
-/// Another process, which ends with the test.
+/// Another process, which terminates with the test.
 struct Process(Child);
 
 impl Process {

@@ -29,7 +29,7 @@ impl Note {
     }
 }
 
-/// Frees the threads, so that a failed test ends.
+/// Frees the threads, so that a failed test can exit.
 struct Hanging;
 
 impl Hanging {

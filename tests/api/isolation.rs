@@ -16,7 +16,7 @@ use tumen::prelude::*;
 use tumen_harness::own_process;
 use tumen_harness::raw_http::{PATIENCE, ask, read_answer};
 
-/// The handler meets the test here when it begins, and again before it ends.
+/// The handler synchronizes with the test here when it begins, and again before it returns.
 static MEETING: Barrier = Barrier::new(2);
 
 #[derive(Default)]

@@ -93,7 +93,7 @@ async fn a_node_stops_and_another_one_starts_in_the_same_process() {
         "{received:?}"
     );
 
-    // After an orderly stop the streams have ended, the ports are free, and a call returns an error that guarantees no
+    // After an orderly stop the streams are closed, the ports are free, and a call returns an error that guarantees no
     // change.
     tokio::time::timeout(PATIENCE, node.stop()).await.unwrap();
     let ended = blocking(move || {

@@ -21,7 +21,7 @@ impl Message for Charge {
     type Reply = (u64, u64);
 }
 
-/// Ends the child in the given way.
+/// Terminates the child in the given way.
 #[derive(Serialize, Deserialize)]
 enum End {
     Stop,
@@ -217,7 +217,7 @@ async fn children_and_actors_are_found_by_their_names() {
     let mut events = node.subscribe::<NameEvent>();
     tokio::time::timeout(PATIENCE, node.ready()).await.unwrap().unwrap();
 
-    // The node starts the singleton from the builder by itself.
+    // The node starts the singleton from the builder automatically.
     let NameEvent::Registered { name, fence, .. } = next_event(&mut events).await else {
         panic!("something else came first")
     };
@@ -348,7 +348,7 @@ async fn children_and_actors_are_found_by_their_names() {
             }
         }
         assert!(!goes_on);
-        // No other actor has taken its name, and an ended actor has no names left to lose.
+        // No other actor has taken its name, and an actor that has exited has no names left to lose.
         assert_eq!(lost.try_recv(), Err(tokio::sync::broadcast::error::TryRecvError::Closed));
         assert!(matches!(hosted.lost_names(), Err(why) if why.code() == "no_such_actor"));
     }
@@ -356,7 +356,8 @@ async fn children_and_actors_are_found_by_their_names() {
     check_metadata(&node).await;
     check_placements(&node).await;
 
-    // A singleton is never given up. Its pauses outgrow the deadline of a call, and a cast has none.
+    // A singleton never fails permanently. Its restart backoff grows beyond the deadline of a call, and a cast has no
+    // deadline.
     for _ in 0..7 {
         billing.cast(&node, End::Panic).unwrap();
         assert!(matches!(next_release(&mut events, "billing").await, (Reason::Crashed(_), true)));

@@ -1,5 +1,5 @@
-//! The former names of public items, used as in programs that were written against an earlier version. Such programs have to
-//! compile, so this file has to compile without a change.
+//! The old names of public items, used as in programs that were written against an earlier version. Such programs have
+//! to compile, so this file has to compile without a change.
 #![allow(deprecated, unused_qualifications, reason = "this test uses each deprecated name by its path")]
 
 use std::sync::mpsc;
@@ -11,7 +11,7 @@ use tumen::prelude::*;
 use tumen::{Builder, Epoch, http, kv, names, node, replica_check, worker};
 use tumen_harness::own_process;
 
-/// Compiles only if each former name means the same type as the present one.
+/// Compiles only if each old name means the same type as the current one.
 macro_rules! same {
     ($($old:ty => $new:ty,)*) => {$(
         let _: fn($old) -> $new = |it| it;

@@ -88,7 +88,7 @@ fn start(runtime: &Runtime, setup: impl FnOnce(Builder) -> Builder) -> (Node, So
     (node, http)
 }
 
-/// Opens a WebSocket, or returns the status of the refusal.
+/// Opens a WebSocket, or returns the status of the rejection.
 fn connect(to: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Result<Client, u16> {
     let request = ClientRequestBuilder::new(format!("ws://{to}{path}").parse().unwrap());
     let request = headers.iter().fold(request, |request, (name, value)| request.with_header(*name, *value));
@@ -103,7 +103,7 @@ fn connect(to: SocketAddr, path: &str, headers: &[(&str, &str)]) -> Result<Clien
     }
 }
 
-/// Returns the next text, or the code of a close frame. It answers pings meanwhile.
+/// Returns the next text, or the code of a close frame. It responds to pings while it waits.
 fn read(client: &mut Client) -> String {
     loop {
         match client.read().unwrap() {
@@ -274,7 +274,7 @@ fn a_slow_handler_loses_no_message() {
         client
     };
 
-    // The buffer has room for 256 lines. The last client leaves without waiting for the close to be confirmed.
+    // The buffer holds 256 lines. The last client leaves without waiting for the close to be confirmed.
     let waiting = [(100, 2), (101, 1), (102, 102), (300, 2)].map(|(lines, slow)| send_and_close(lines, slow));
     drop(send_and_close(2000, 2));
     for mut client in waiting {

@@ -36,7 +36,7 @@ fn builder(name: &str) -> tumen::Builder {
 
 #[tokio::main]
 async fn run_node(join: &str) {
-    // The process ends with its parent.
+    // The process exits with its parent.
     std::thread::spawn(|| std::process::exit(std::io::stdin().lines().count() as i32));
     let node = builder("node-2").join([join]).register::<Host>().singleton::<Host>("host", ());
     let _node = node.start().await.unwrap();

@@ -102,7 +102,7 @@ async fn a_node_discovers_others_and_runs_in_another_supervision_tree() {
         node.stop().await;
         assert_eq!(within("the top hears", received.recv()).await, Some("ended"), "{round}");
     }
-    // The node ends with its supervision tree.
+    // The node stops with its supervision tree.
     let node = guest("third").join([&address]).under(root.get_cell()).start().await.unwrap();
     within("it is ready", node.ready()).await.unwrap();
     root.stop(None);

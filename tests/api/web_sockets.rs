@@ -36,7 +36,7 @@ async fn ignore(_socket: WebSocket) {
     std::future::pending::<()>().await;
 }
 
-/// Opens a WebSocket, or returns the status of the refusal.
+/// Opens a WebSocket, or returns the status of the rejection.
 fn connect(to: SocketAddr, path: &str, protocols: &[&str]) -> Result<Client, u16> {
     let request = ClientRequestBuilder::new(format!("ws://{to}{path}").parse().unwrap());
     let request = protocols.iter().fold(request, |request, protocol| request.with_sub_protocol(*protocol));
@@ -56,7 +56,7 @@ fn assert_echoes(client: &mut tungstenite::WebSocket<impl Read + Write>) {
     assert_eq!(client.read().unwrap(), Frame::text("hello"));
 }
 
-/// Repeats a refused attempt, because the slot of a closed connection becomes free a moment later.
+/// Retries a rejected attempt, because the slot of a closed connection becomes free a moment later.
 fn connect_soon(to: SocketAddr, path: &str, protocols: &[&str]) -> Client {
     let begun = Instant::now();
     loop {

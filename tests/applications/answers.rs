@@ -1,4 +1,4 @@
-//! What a node answers while it serves nothing: its probe, the cause of each refusal, and never a false "not found".
+//! How a node responds while it serves nothing: its probe, the cause of each rejection, and never a false "not found".
 
 use std::time::Duration;
 
@@ -264,7 +264,7 @@ async fn each_answer_names_the_arbiter_first_on_members_and_on_a_new_pod() {
     for member in 0..new {
         let health = cluster.node(member).health();
         let mut codes: Vec<&str> = health.reasons.iter().map(|reason| reason.code()).collect();
-        // The refused calls above may follow their cause.
+        // The rejected calls above may follow their cause.
         codes.pop_if(|code| *code == "calls_failing");
         assert_eq!(
             (health.status, &codes[..]),

@@ -80,7 +80,7 @@ async fn a_replaced_pod_does_not_serve_by_a_record_from_a_backup() {
 #[tokio::test]
 async fn an_ordinary_failover_needs_no_arbiter() {
     let cluster = start(3, |node| setup(node).arbiter_window(10 * SECOND)).await;
-    // Voters that have just started wait longer for their former leader's leases.
+    // Voters that have just started wait longer for their previous leader's leases.
     sleep(2 * SECOND).await;
     cluster.arbiter().stop();
     cluster.kill(leader_first(&cluster, 3)[0]).await;

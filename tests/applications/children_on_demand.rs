@@ -155,7 +155,7 @@ async fn the_wait_for_a_child_that_cannot_restart_names_the_cause() {
     assert!(error.to_string().contains("db down"), "{error}");
 }
 
-/// Ends as soon as it runs.
+/// Exits as soon as it runs.
 struct Job;
 
 #[tumen::child("job")]

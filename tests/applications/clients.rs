@@ -74,7 +74,8 @@ impl Load {
     }
 }
 
-/// Runs `faults` beside a client on each node. Then checks that the history is linearizable, and that each write counts once.
+/// Runs `faults` concurrently with a client on each node. Then checks that the history is linearizable, and that each
+/// write counts once.
 pub(crate) async fn under_load(cluster: &TestCluster, count: usize, faults: impl AsyncFnOnce(&Load)) {
     let load = Load::default();
     let recorder = Recorder::new();

@@ -57,7 +57,7 @@ async fn allocations_of<F: IntoFuture<Output = Result<usize>>>(call: impl Fn() -
     fewest
 }
 
-/// Returns the allocations of 20 s with 2,000 children, and how often the callers of their starts woke meanwhile.
+/// Returns the allocations of 20 s with 2,000 children, and how often the callers of their starts woke in that time.
 async fn cost_of_children(waits: bool) -> (u64, u64) {
     let setup = |node: tumen::Builder| node.partitions(1).start_deadline(LONG).register::<Tenant>();
     let cluster = TestCluster::new(1).seed(1).start(setup).await;
@@ -101,7 +101,8 @@ async fn bytes_are_encoded_in_one_piece_as_text_is() {
     let text = "a".repeat(100_000);
     let bytes: Vec<u8> = (0..=255).cycle().take(100_000).collect();
 
-    // A buffer that is filled byte by byte grows ten times. One without spare room only needs a counter, once it is shared.
+    // A buffer that is filled byte by byte grows ten times. One without spare capacity only needs a counter, once it is
+    // shared.
     let for_text = allocations_of(|| tenant.text(text.clone())).await;
     let for_bytes = allocations_of(|| tenant.bytes(bytes.clone())).await;
     assert!(for_bytes <= for_text + 1, "{for_bytes} for bytes, {for_text} for text");

@@ -253,7 +253,7 @@ async fn a_nearly_full_pool_answers_again_after_a_hang() {
         Sort::Entity.call(&node, number, Job::UsePool).await
     };
 
-    // By itself, the pool would need 25 s until a reply is in time.
+    // Unaided, the pool would need 25 s until a reply is in time.
     assert_eq!(offer(48, 18..21, call).await.answered, 144);
 }
 

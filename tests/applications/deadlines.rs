@@ -48,8 +48,8 @@ macro_rules! for_each_actor {
     )*};
 }
 
-/// Makes calls at this distance, whether or not replies come. Returns the numbers of the answered ones, and how long each
-/// refusal took. No call may end otherwise.
+/// Makes calls at this interval, whether or not replies come. Returns the numbers of the answered ones, and how long
+/// each rejection took. No call may have any other outcome.
 async fn offer<'a>(
     count: u32,
     gap: Duration,

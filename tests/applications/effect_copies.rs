@@ -1,4 +1,4 @@
-//! An effect that copies an entity into a database: its sequence, and who learns why the database refuses.
+//! An effect that copies an entity into a database: its sequence, and who learns why the database rejects it.
 
 use std::sync::Arc;
 use std::time::Duration;

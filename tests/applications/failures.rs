@@ -76,7 +76,7 @@ enum Step {
     /// A call that is rejected, which the handler ignores.
     Try,
     CallBusy,
-    /// Another handler passes on a refusal, which this one ignores.
+    /// Another handler passes on a rejection, which this one ignores.
     TryBusy,
     Relay(Vec<Self>),
     Reject(String),
@@ -265,7 +265,7 @@ async fn start() -> TestCluster {
     cluster
 }
 
-/// Takes the only permit, so that the calls of the account `busy` are refused.
+/// Takes the only permit, so that the calls of the account `busy` are rejected.
 async fn overload(cluster: &TestCluster) {
     let mut keys = (0..).map(|n| format!("holder-{n}"));
     let on_same_node = keys.find(|key| cluster.primary_of(key) == cluster.primary_of("busy")).unwrap();

@@ -1,4 +1,4 @@
-//! Saved state and schedules stay until a user ends them.
+//! Saved state and schedules stay until a user removes them.
 
 use std::cell::Cell;
 

@@ -124,7 +124,7 @@ fn by_prefix(limit: Limit) -> Limit {
     limit.tenant_from_key(|key| key.split_once(':').map_or(key, |(tenant, _)| tenant))
 }
 
-/// Lets this many orders report at once, and returns the most that ran together.
+/// Lets this many orders report concurrently, and returns the most that ran together.
 async fn most_at_once(node: &Node, count: u32) -> u32 {
     RUNNING_MAX.set(0);
     let orders: Vec<_> = (0..count).map(|number| node.entity::<Order>(format!("a:{number}"))).collect();

@@ -1,4 +1,4 @@
-//! What health says about entities that end with their pods, before and after the loss.
+//! What health reports about entities that are lost with their pods, before and after the loss.
 
 use futures_util::future::join_all;
 use tokio::time::sleep;

@@ -1,4 +1,4 @@
-//! The application's own HTTP routes beside tumen's, tumen's routes in its server, and the roles of tokens.
+//! The application's own HTTP routes alongside tumen's, tumen's routes in its server, and the roles of tokens.
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -135,7 +135,7 @@ fn place_of_sink(cluster: &TestCluster) -> usize {
     cluster.number_of(&child.stage.holder().unwrap().node.node)
 }
 
-/// Returns the number of casts before the first refusal.
+/// Returns the number of casts before the first rejection.
 fn fill(cast: impl Fn(Load) -> Result<()>) -> usize {
     let accepted = (0..4 * SHARE).take_while(|number| cast(load(*number)).is_ok()).count();
     assert_fails(cast(load(accepted)), "overloaded");
@@ -147,7 +147,7 @@ async fn queued(cluster: &TestCluster, number: usize) -> usize {
     page.lines().find_map(|line| line.strip_prefix("tumen_queued_bytes ")).unwrap().parse().unwrap()
 }
 
-/// Lets the handlers run, checks that all room is free again, and returns the numbers of the handled loads.
+/// Lets the handlers run, checks that the whole budget is free again, and returns the numbers of the handled loads.
 async fn release(cluster: &TestCluster) -> Vec<usize> {
     IS_STALLED.set(false);
     sleep(3 * SECOND).await;
@@ -255,7 +255,7 @@ async fn two_nodes_that_are_full_of_casts_for_each_other_continue() {
     let accepted: usize = ways.iter().map(|(node, to)| fill(|load| to.remote().cast(node, load))).sum();
     assert_eq!(accepted, 2 * BUDGET / LOAD_LEN);
 
-    // Small calls and the name directories need no room.
+    // Small calls and the name directories don't count against the budget.
     cluster.node(0).entity::<Bin>("quick").put(Load(None, String::new())).await.unwrap();
     ways[0].1.register("press", "x".repeat(10_000)).await.unwrap();
     assert_eq!(release(&cluster).await.len(), accepted);

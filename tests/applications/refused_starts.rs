@@ -1,4 +1,4 @@
-//! A start that tumen's own refusal ends doesn't use up the child's restarts.
+//! A start that fails because tumen itself rejected a request doesn't use up the child's restarts.
 
 use std::cell::Cell;
 
@@ -43,7 +43,7 @@ impl Job {
     fn ping(&mut self) {}
 }
 
-/// Lets this many children crash together. Returns the number of those that are given up.
+/// Lets this many children crash together. Returns the number of those that fail permanently.
 async fn given_up_of(count: usize, is_broken: bool) -> usize {
     let cluster =
         TestCluster::new(1).seed(1).start(|node| node.register::<Catalogue>().register::<Job>()).await;

@@ -1,4 +1,4 @@
-//! A task or a linked actor that ends with tumen's own refusal doesn't use up the child's restarts.
+//! A task or a linked actor that fails because tumen itself rejected a request doesn't use up the child's restarts.
 
 use std::cell::Cell;
 

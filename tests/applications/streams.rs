@@ -1,4 +1,4 @@
-//! Streamed replies: their order, their ends, and their HTTP form.
+//! Streamed replies: their order, their termination, and their HTTP form.
 
 #[allow(dead_code, reason = "other programs use the rest")]
 mod application;

@@ -61,7 +61,7 @@ async fn neither_a_call_nor_a_cast_overtakes_a_subscription() {
     let far = node.child::<Crier>("far");
 
     for round in 0..20 {
-        // The end of the former subscription is still under way.
+        // The previous subscription is still being closed.
         let name = format!("news/{round}");
         let mut subscription = node.topic(&name).unwrap().subscribe();
         if round % 2 == 0 {

@@ -49,7 +49,7 @@ impl User {
             return Err(Error::rejected("another change is under way"));
         }
         let address = self.wanted.insert(address.to_lowercase());
-        // `granted` must not fail, so refuse here what a key or the index can't take.
+        // `granted` must not fail, so reject here what a key or the index can't take.
         if !(1..=254).contains(&address.len()) {
             return Err(Error::rejected("an address has 1 to 254 bytes"));
         }
@@ -91,7 +91,7 @@ async fn an_address_that_the_index_would_refuse_fails_at_the_first_step() {
     }
     assert_eq!(node.entities::<Email>().count("").await.unwrap(), 0);
 
-    // A zero takes two bytes in an index, so no address needs more room there.
+    // A zero takes two bytes in an index, so no address needs more space there.
     let longest = "\0".repeat(254);
     user.change_email(longest.clone()).await.unwrap();
     sleep(SECOND).await;

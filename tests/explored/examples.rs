@@ -78,7 +78,7 @@ async fn count_pieces(cluster: &TestCluster) -> u64 {
     in_carts
 }
 
-/// Fills carts without any retry until `work` has ended. Many are abandoned meanwhile.
+/// Fills carts without any retry until `work` has finished. Many are abandoned along the way.
 async fn shop_during(cluster: &TestCluster, work: impl Future<Output = ()>) {
     for item in ITEMS {
         assert_eq!(

@@ -1,5 +1,5 @@
-//! Common mistakes in small applications, each beside its correct twin. A test has the kit's defaults, and checks only what a
-//! user of its application would see.
+//! Common mistakes in small applications, each next to its correct version. A test has the kit's defaults, and checks
+//! only what a user of its application would see.
 //!
 //! By default each mistake runs with one seed that finds it, and its twin with the same one. With `TUMEN_LONG`, mistakes run with
 //! 30 seeds and twins with 200, and the share of seeds that find each is printed.
@@ -107,7 +107,7 @@ fn explore(
     exploration.provide(move || twin).provide(Outside::default)
 }
 
-/// Repeats a call until it succeeds, as a patient client does.
+/// Retries a call until it succeeds, as a patient client does.
 async fn retry<T>(mut call: impl AsyncFnMut() -> Result<T>) -> T {
     loop {
         if let Ok(reply) = call().await {

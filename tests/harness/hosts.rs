@@ -149,7 +149,7 @@ impl Hosts {
         run(None, &format!("nft 'add rule ip faults forward {rule}'"));
     }
 
-    /// Ends all cuts and losses.
+    /// Heals all network partitions and stops all packet loss.
     pub fn heal(&self) {
         run(None, "nft flush chain ip faults forward");
     }

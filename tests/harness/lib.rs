@@ -162,7 +162,7 @@ pub struct Options {
     pub disks: bool,
     /// Start each node with all others as seeds and with the number of nodes that found the cluster.
     pub bootstrap: bool,
-    /// Connect the nodes through proxies that can be cut.
+    /// Connect the nodes through proxies that can simulate a network partition.
     pub proxies: bool,
     /// Put each node on a [host](hosts) of its own.
     pub hosts: bool,
@@ -249,7 +249,7 @@ impl Options {
     }
 }
 
-/// Nodes on one machine. Dropping the cluster ends all nodes, and prints their logs if the test has failed.
+/// Nodes on one machine. Dropping the cluster kills all nodes, and prints their logs if the test has failed.
 pub struct Cluster {
     dir: TempDir,
     options: Options,
@@ -563,7 +563,7 @@ impl Cluster {
         });
     }
 
-    /// Checks that no node has ended unexpectedly.
+    /// Checks that no node has exited unexpectedly.
     ///
     /// # Panics
     /// A node has.

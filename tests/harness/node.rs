@@ -141,7 +141,7 @@ impl Node {
         self.frozen = false;
     }
 
-    /// Returns whether the process was started and is not known to have ended.
+    /// Returns whether the process was started and is not known to have exited.
     pub fn is_running(&self) -> bool {
         self.process.lock().unwrap().is_some()
     }
@@ -156,7 +156,7 @@ impl Node {
         self.process.lock().unwrap().as_ref().map(Child::id)
     }
 
-    /// The exit status, if the process has ended by itself.
+    /// The exit status, if the process has exited on its own.
     pub fn ended_by_itself(&self) -> Option<ExitStatus> {
         self.process.lock().unwrap().as_mut()?.try_wait().unwrap()
     }
@@ -193,13 +193,13 @@ impl Node {
         self.signal(Signal::TERM);
     }
 
-    /// Waits until the process has ended by itself with exit code 0.
+    /// Waits until the process has exited on its own with exit code 0.
     pub fn wait_until_ended(&mut self, within: Duration) {
         let status = self.wait_for_end(within);
         assert!(status.success(), "{} ended with {status}", self.name);
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits until the process has exited on its own.
     pub fn wait_for_end(&mut self, within: Duration) -> ExitStatus {
         let status = wait_until(&format!("{} ended", self.name), within, || {
             self.ended_by_itself().ok_or("it runs on")
@@ -220,7 +220,7 @@ impl Node {
             if let Some(run) = self.runs.last_mut() {
                 run.killed_at = Some(boot_time());
             }
-            // The kill fails only if the process has already ended.
+            // The kill fails only if the process has already exited.
             drop(process.kill());
             drop(process.wait());
         }

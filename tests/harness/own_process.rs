@@ -45,7 +45,7 @@ pub fn has_passed() -> bool {
     true
 }
 
-/// If the environment has `variable`, runs `role` with its value and ends the process. Otherwise it does nothing.
+/// If the environment has `variable`, runs `role` with its value and exits the process. Otherwise it does nothing.
 pub fn play_role(variable: &str, role: fn(&str)) {
     let Ok(value) = std::env::var(variable) else { return };
     // The test's thread may be inside a runtime, and the role may start its own.

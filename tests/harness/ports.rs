@@ -24,7 +24,7 @@ static ALLOCATOR: Mutex<PortAllocator> =
     Mutex::new(PortAllocator { locks: Vec::new(), pairs: 0..0, spare: None });
 
 struct PortAllocator {
-    /// The locked blocks, held until the process ends.
+    /// The locked blocks, held until the process exits.
     locks: Vec<File>,
     /// The lower ports of the newest block that are still unused.
     pairs: std::ops::Range<u16>,
@@ -50,7 +50,8 @@ impl PortAllocator {
         crate::system::raise_open_files();
         let dir = std::env::temp_dir().join("tumen-test-ports");
         std::fs::create_dir_all(&dir).unwrap();
-        // Each process begins at a different block, because the ports of a process that has just ended may not be free yet.
+        // Each process begins at a different block, because the ports of a process that has just exited may not be free
+        // yet.
         let begin = u16::try_from(std::process::id() % u32::from(BLOCKS)).unwrap();
         for block in (0..BLOCKS).map(|nth| (begin + nth) % BLOCKS) {
             let lock = File::create(dir.join(format!("{block}.lock"))).unwrap();

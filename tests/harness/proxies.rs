@@ -1,4 +1,5 @@
-//! A proxy in front of each node. It identifies the calling node, so that the connection between any two nodes can be cut.
+//! A proxy in front of each node. It identifies the calling node, so that the connection between any two nodes can be
+//! blocked.
 //!
 //! ```text
 //! node-1 ──▶ proxy of node-2 ──▶ node-2        cut(1, 2): no data passes, no connection ends, no node gets an error
@@ -31,7 +32,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Pairs of nodes whose connection is cut, with the smaller number first.
+    /// Pairs of nodes whose connection is blocked, with the smaller number first.
     cut: BTreeSet<(usize, usize)>,
     /// Flows that stall, each with the bytes that still pass.
     stalls: BTreeMap<Flow, usize>,
@@ -119,14 +120,15 @@ impl Shared {
 
     /// Forwards one connection in both directions.
     fn relay(self: Arc<Self>, near: TcpStream, to: usize, target: &str) {
-        // No cut would apply to the connection of an unknown caller, so it is closed. A node then dials again.
+        // The connection of an unknown caller could not be blocked, so it is closed. A node then dials again.
         let Some(from) = self.caller(&near) else { return };
         let Ok(dialler) = near.peer_addr() else { return };
         let pair = (from.min(to), from.max(to));
         if !self.wait_until_open(pair) {
             return;
         }
-        // If the node does not listen, the proxy closes the connection, which is the closest it can get to a refusal.
+        // If the node does not listen, the proxy closes the connection, which is the closest it can get to "connection
+        // refused".
         let Ok(far) = TcpStream::connect(target) else { return };
         let clones = [near.try_clone(), far.try_clone(), near.try_clone(), far.try_clone()];
         let [Ok(near_in), Ok(far_in), Ok(near_kept), Ok(far_kept)] = clones else { return };
@@ -168,7 +170,7 @@ impl Shared {
         to.write_all(&bytes[passing..])
     }
 
-    /// Waits until the pair is connected. Returns `false` if the proxies have ended.
+    /// Waits until the pair is connected. Returns `false` if the proxies have stopped.
     fn wait_until_open(&self, pair: (usize, usize)) -> bool {
         let state = self.state.lock().unwrap();
         let is_cut = |state: &mut State| !state.ended && state.cut.contains(&pair);

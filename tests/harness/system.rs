@@ -36,7 +36,7 @@ pub fn limit(_process: u32, _resource: Resource, _value: u64) {
 
 /// Returns whether a signal has stopped the process.
 pub(crate) fn is_stopped(process: u32) -> bool {
-    // Linux may lack the program, and macOS lacks the file.
+    // The program may be missing on Linux, and the file is missing on macOS.
     let state = match std::fs::read_to_string(format!("/proc/{process}/stat")) {
         Ok(stat) => stat.rsplit(')').next().unwrap_or_default().to_owned(),
         Err(_) => {

@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 
 use super::ports;
 
-/// A tunnel, which ends when it is dropped.
+/// A tunnel, which closes when it is dropped.
 pub struct Tunnel {
     /// The address on which it listens.
     pub address: String,
@@ -32,7 +32,7 @@ impl Tunnel {
         Self { address, streams, ended, accepting: Some(accepting) }
     }
 
-    /// Ends all connections and refuses new ones.
+    /// Closes all connections and refuses new ones.
     pub fn end(&mut self) {
         let Some(accepting) = self.accepting.take() else { return };
         self.ended.store(true, Ordering::SeqCst);

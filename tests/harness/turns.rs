@@ -1,7 +1,8 @@
-//! Limits the tests that run real nodes at once to two for each core, whatever `--test-threads` says. They mostly wait.
+//! Limits the tests that run real nodes concurrently to two for each core, regardless of `--test-threads`. They mostly
+//! wait.
 //!
-//! A test waits before it starts its first process, and keeps its turn until its thread ends. So a test with two clusters
-//! waits only once, and never while one of its nodes runs.
+//! A test waits before it starts its first process, and keeps its turn until its thread exits. So a test with two
+//! clusters waits only once, and never while one of its nodes runs.
 
 use parking_lot::{Condvar, Mutex};
 

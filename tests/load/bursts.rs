@@ -46,7 +46,7 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
 
 #[tokio::main(flavor = "current_thread")]
 async fn run_node(join: &str) {
-    // The process ends with its parent.
+    // The process exits with its parent.
     std::thread::spawn(|| std::process::exit(std::io::stdin().lines().count() as i32));
     let node = builder(&format!("node-{}", std::process::id())).join([join]).start().await.unwrap();
     until("the busy node leads", || led_by_busy_node(&node) > 0).await;

@@ -174,7 +174,7 @@ fn a_cluster_started_with_a_stronger_mode_is_not_ready_until_it_has_it() {
     assert_eq!((&config["mode"], &config["started_with"]), (&json!("strong"), &json!(null)));
     assert_eq!(cluster.http.get(&cluster.node(0).http, "/kv/kept").unwrap().text(), "value");
 
-    // After an operator weakens the mode by command, nodes that start with the former value stay ready.
+    // After an operator weakens the mode by command, nodes that start with the previous value stay ready.
     set(&cluster, 0, "mode", "sync");
     cluster.restart(2);
     cluster.wait_until_settled();

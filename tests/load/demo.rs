@@ -1,4 +1,4 @@
-//! `tumen demo` as run by people and programs. It leaves nothing behind, however it ends.
+//! `tumen demo` as run by people and programs. It leaves nothing behind, however it exits.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};

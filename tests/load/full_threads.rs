@@ -1,6 +1,6 @@
 //! Three nodes with one thread each get three times the calls that their handlers can answer.
 //!
-//! The nodes are processes of this test binary. Each reads orders from its input, and answers with a line of JSON.
+//! The nodes are processes of this test binary. Each reads orders from its input, and responds with a line of JSON.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Stdio};
@@ -107,7 +107,7 @@ enum Order {
     CallBlockedNode,
     /// Answered by a text that changes with each lost lease or session.
     Describe,
-    /// Fills all CPUs from `spawn_blocking` until the process ends.
+    /// Fills all CPUs from `spawn_blocking` until the process exits.
     Spin,
 }
 
@@ -146,7 +146,7 @@ fn run_node(setup: &str) {
         }
     });
 
-    // The process ends with its parent.
+    // The process exits with its parent.
     let mut output = std::io::stdout();
     for line in std::io::stdin().lines() {
         let order = serde_json::from_str(&line.unwrap()).unwrap();
@@ -342,7 +342,7 @@ fn throttle(process: Pid, until: Instant) {
     }
 }
 
-/// Returns the calls a second that a node answers without overload. That depends on the machine's present speed.
+/// Returns the calls per second that a node handles without overload. That depends on the machine's present speed.
 ///
 /// It starts nodes of its own, so that those of the test meet their peak without knowing what a handler costs.
 fn measure_capacity(sorts: &[Sort]) -> u32 {
@@ -377,7 +377,7 @@ fn overload(nodes: &mut [Process], sorts: &[Sort], capacity: u32, peak: u32, is_
     let percent = 100 * sum(|it| it.answered) / (3 * capacity * 2 * DEADLINE.as_secs() as u32);
     eprintln!("{sorts:?}, capacity {capacity}: {percent} %, {tallies:?}");
     assert_eq!(ask::<String>(nodes, &Order::Describe), before);
-    // An unoptimised node spends up to a third of its thread on making and refusing the further calls.
+    // An unoptimised node spends up to a third of its thread on making and rejecting the additional calls.
     assert!(percent >= 60, "it answers only {percent} % of its capacity");
     assert!(sum(|it| it.refused_quickly) > sum(|it| it.others));
     assert_eq!(sum(|it| it.failed_later), 0, "calls still fail a deadline after the peak");
@@ -401,7 +401,7 @@ fn a_method_that_computes_after_an_await_keeps_answering() {
     own_process::play_role(SETUP, run_node);
     let _alone = crate::alone();
     let capacity = measure_capacity(&[Sort::AfterAwait]);
-    // The handlers that began before the first refusal have to end first, which takes longer on a slow machine.
+    // The handlers that began before the first rejection have to finish first, which takes longer on a slow machine.
     overload(&mut start(), &[Sort::AfterAwait], capacity, PEAK + 2, false);
 }
 

@@ -45,7 +45,7 @@ fn builder(name: &str) -> tumen::Builder {
 /// Sends the burst. Its requests for leases follow on the same session.
 #[tokio::main(flavor = "current_thread")]
 async fn run_node(join: &str) {
-    // The process ends with its parent.
+    // The process exits with its parent.
     std::thread::spawn(|| std::process::exit(std::io::stdin().lines().count() as i32));
     let node = builder("node-2").join([join]).start().await.unwrap();
     node.ready().await.unwrap();

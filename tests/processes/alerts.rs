@@ -66,7 +66,7 @@ fn a_node_that_has_left_reports_only_that() {
 
 #[test]
 fn a_rolling_restart_logs_no_warning() {
-    // On a busy machine, the default deadline can cut a handover short.
+    // On a busy machine, the default deadline can abort a handover.
     let flags = ["--partitions", "12", "--stop-deadline", "60s"];
     let mut cluster = Cluster::start(3, Options::default().flags(&flags).disks().long_lease());
     wait_until_whole(&cluster);

@@ -18,8 +18,8 @@ fn now() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs()
 }
 
-/// Writes the files of node-1 with these ends of authority, intermediate and own certificate. `ca.crt` also has an expired
-/// authority that signs nothing.
+/// Writes the files of node-1 with these expiry times for the authority, intermediate and own certificate. `ca.crt`
+/// also has an expired authority that signs nothing.
 fn write_chain(dir: &Path, [authority, intermediate, own]: [u64; 3]) -> TlsFiles {
     let params = |name: &str, end| {
         let mut params = CertificateParams::default();

@@ -114,7 +114,7 @@ fn strangers_are_turned_away_with_the_reason() {
     wait_for_reason(&cluster, other_count, &["48", "32"]);
     let same_name = turned_away(&mut cluster, |node| node.name = "node-1".into());
     wait_for_reason(&cluster, same_name, &["node-1", "name"]);
-    // None of these conflicts can resolve by itself, so the nodes exit instead of waiting for others.
+    // None of these conflicts can resolve on its own, so the nodes exit instead of waiting for others.
     for stranger in [other_cluster, other_count, same_name] {
         assert_eq!(cluster.node_mut(stranger).wait_for_end(PATIENCE).code(), Some(1), "of its own");
     }

@@ -44,7 +44,7 @@ fn copies_file(cluster: &Cluster, number: usize) -> PathBuf {
     cluster.node(number).data_dir().join("copies.redb")
 }
 
-/// The directory that a node has set aside.
+/// The directory that a node has quarantined.
 fn set_aside(cluster: &Cluster, number: usize) -> PathBuf {
     std::fs::read_dir(cluster.node(number).data_dir().join("set-aside"))
         .unwrap()
@@ -292,7 +292,7 @@ fn a_full_disk_ends_the_node_with_its_reason_and_nothing_acknowledged_is_missing
         let status = node.put(&http, 0)?;
         check(matches!(status, 201 | 204), || status.to_string())
     });
-    // The limit leaves room for the voters' log of the first snapshot, so that the replicas fill the disk.
+    // The limit leaves space for the voters' log of the first snapshot, so that the replicas fill the disk.
     let len = |file: &str| std::fs::metadata(data.join(file)).unwrap().len();
     let len = 4 * len("copies.redb").max(len("tumen.redb"));
     system::limit(node.process.id(), Resource::Fsize, len);

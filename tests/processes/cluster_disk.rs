@@ -1,4 +1,4 @@
-//! A node whose disk is full ends its process and reports the reason.
+//! A node whose disk is full exits and reports the reason.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};

@@ -1,4 +1,4 @@
-//! A repeated request takes effect once and gets the same reply, whether a client or a node repeats it.
+//! A retried request takes effect once and gets the same reply, whether a client or a node retries it.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -107,7 +107,7 @@ fn a_request_that_a_node_repeats_by_itself_takes_effect_once() {
         more(200);
         stop.store(true, Ordering::Relaxed);
     });
-    // The request statistics must balance as well: every accepted request has ended exactly once.
+    // The request statistics must balance as well: every accepted request has completed exactly once.
     for node in cluster.awake() {
         let rest = wait_until("the ledger is closed", tumen_harness::PATIENCE, || {
             let ledger = cluster.get(node, "/ledger");

@@ -1,5 +1,5 @@
-//! After the permanent loss of a majority of the voters, an operator continues the cluster from one survivor. No node of the
-//! former generation serves beside it.
+//! After the permanent loss of a majority of the voters, an operator continues the cluster from one survivor. No node
+//! of the previous generation serves alongside it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -124,7 +124,7 @@ fn the_last_of_three_nodes_continues_with_all_acknowledged_writes() {
         check(writer.count() > 100, || writer.count().to_string())
     });
 
-    // A recovery is refused while a majority works.
+    // A recovery is rejected while a majority works.
     let refused = tumen(&cluster, 2, &["cluster", "recover", "--yes"]);
     assert!(
         !refused.status.success() && text(&refused.stderr).contains("no recovery is needed"),

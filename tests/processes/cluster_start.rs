@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tumen_harness::{Cluster, Options, check, serving_log, up, wait_until};
 
-/// Lets five nodes join a founder at once, and waits until they have their share.
+/// Lets five nodes join a founder concurrently, and waits until they have their share.
 fn join_five(replication: usize) -> Cluster {
     // Longer windows, because five processes that start together on a loaded machine need more time than nodes started by
     // hand.

@@ -205,7 +205,7 @@ fn pages() -> Vec<std::path::PathBuf> {
     pages
 }
 
-/// Cargo finds only the tests in a package's own folder by itself.
+/// Cargo automatically discovers only the tests in a package's own folder.
 #[test]
 fn no_test_file_stands_outside_a_program() {
     for file in fs::read_dir(root().join("tests")).unwrap() {

@@ -56,7 +56,7 @@ fn an_address_that_leads_to_no_node_is_named_with_its_cause_until_one_answers() 
     let silent_at = silent.local_addr().unwrap().to_string();
     let web_at = web.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
-        // The thread ends with the test process.
+        // The thread exits with the test process.
         for mut stream in web.incoming().flatten() {
             drop(stream.write_all(b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n"));
         }

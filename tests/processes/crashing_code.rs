@@ -1,4 +1,5 @@
-//! Code of the application that ends its process is found after a few crashes, and is not run again until an operator says so.
+//! Application code that crashes its process is found after a few crashes, and is not run again until an operator
+//! allows it.
 
 mod app;
 mod office;

@@ -1,5 +1,6 @@
-//! A seeded storm of flipped bits, cut files, missing files and passing errors, after which the test does what `tumen doctor`
-//! advises. A row that is intact on some replica is served again, no wrong value is served, and whatever is lost is named.
+//! A seeded storm of flipped bits, truncated files, missing files and transient errors, after which the test does what
+//! `tumen doctor` advises. A row that is intact on some replica is served again, no wrong value is served, and whatever
+//! is lost is reported.
 //!
 //! A seed decides the size of the cluster, the writes and the faults. The bytes that a fault meets also depend on timing.
 //! `TUMEN_SEEDS` sets the number of seeds, and `TUMEN_FIRST_SEED` the first one.
@@ -137,7 +138,7 @@ impl Storm {
         destroyed
     }
 
-    /// Starts all nodes. One cannot read a kind of file until it has ended or answers.
+    /// Starts all nodes. One cannot read a kind of file until it has exited or responds.
     fn start_with_read_errors(&mut self) {
         let node = self.chance.index(self.cluster.len());
         let kind = faults::KINDS[self.chance.index(faults::KINDS.len())];
@@ -178,7 +179,7 @@ impl Storm {
         values.push(value);
     }
 
-    /// Returns whether a key lacks its newest value. All replicas must agree.
+    /// Returns whether a key is missing its newest value. All replicas must agree.
     fn is_lost(&self, row: &Row) -> bool {
         let read = |node, query| wait_until("a value is read", PATIENCE, || self.read(node, row, query));
         let found = read(0, "");

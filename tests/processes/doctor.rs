@@ -123,7 +123,7 @@ fn a_kind_whose_calls_keep_failing_is_named() {
     assert_eq!(cluster.http.get(&cluster.node(0).http, "/ready").unwrap().status, 200);
 }
 
-/// Repeats the first answers of a node. In `GET /cluster/views`, the second node has `reason`.
+/// Replays the first responses of a node. In `GET /cluster/views`, the second node has `reason`.
 fn replay(node: String, reason: Arc<Mutex<Value>>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();

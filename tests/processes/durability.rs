@@ -17,7 +17,7 @@ fn node(data: &Path, http: &str) -> Command {
     command
 }
 
-/// Waits until a node is ready. If the node ends, the test fails with its output.
+/// Waits until a node is ready. If the node exits, the test fails with its output.
 fn wait_until_ready(http: &Http, address: &str, process: &mut Child) {
     wait_until("the node is ready", PATIENCE, || {
         if let Some(status) = process.try_wait().unwrap() {

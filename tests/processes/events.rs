@@ -105,7 +105,7 @@ fn each_node_reports_events_in_order_and_without_a_gap() {
     came.sort();
     assert_eq!(came, ["came node-1", "came node-2", "came node-3"], "what was there before the script");
 
-    // The event of a returning node contains the length of its absence and the number of its former replicas.
+    // The event of a returning node contains the length of its absence and the number of its previous replicas.
     let rejoined = stream.of(&["node_up"]).into_iter().filter(|event| event["rejoined"].is_object());
     for event in rejoined {
         let about = &event["rejoined"];

@@ -48,7 +48,7 @@ struct Process {
 }
 
 impl Process {
-    /// Sends a line to the application and returns its reply. `None`: the process has ended.
+    /// Sends a line to the application and returns its reply. `None`: the process has exited.
     fn ask(&mut self, line: &str) -> Option<String> {
         writeln!(self.stdin, "{line}").ok()?;
         loop {

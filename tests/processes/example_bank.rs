@@ -34,8 +34,8 @@ fn call(cluster: &Cluster, account: u64, method: &str, body: &Json) -> Json {
     })
 }
 
-/// Transfers from two clients at each node until `work` has ended. One transfer in eleven goes to an account that doesn't exist.
-/// Returns the numbers of those that were acknowledged and of the others.
+/// Transfers from two clients at each node until `work` has finished. One transfer in eleven goes to an account that
+/// doesn't exist. Returns the numbers of those that were acknowledged and of the others.
 fn transfer_during(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) -> (u64, u64) {
     let nodes: Vec<String> = (0..cluster.len()).map(|number| cluster.node(number).http.clone()).collect();
     let is_done = AtomicBool::new(false);
@@ -66,7 +66,7 @@ fn transfer_during(cluster: &mut Cluster, work: impl FnOnce(&mut Cluster)) -> (u
     })
 }
 
-/// Waits until the total is this one in two readings in a row, without any deposit under way.
+/// Waits until the total is this one in two readings in a row, without any deposit in flight.
 fn assert_total(cluster: &Cluster, total: u64) {
     let exact = json!({ "total": total, "deposits_under_way": 0 });
     eventually("the total is exact", &json!([exact, exact]), || {
@@ -136,7 +136,7 @@ fn backups_under_load_restore_the_exact_total_in_place_and_into_other_partitions
     let during_kills: Vec<String> =
         (0..quick_or_long(2, 10)).map(|nth| folder(&format!("kill-{nth}"))).collect();
     transfer_during(&mut cluster, |cluster| {
-        // These deposits are certainly under way in the backup. The first one of each sender fails.
+        // These deposits are certainly in flight in the backup. The first one of each sender fails.
         block(cluster, 0, true);
         wait_until("deposits wait", PATIENCE, || {
             let backlog = cluster.try_get(0, "/cluster/messages")?;

@@ -1,4 +1,5 @@
-//! The example `consumer` as three processes, whose files grow during kills, freezes, a cut, panics and a rolling deploy.
+//! The example `consumer` as three processes, whose files grow during kills, freezes, a network partition, panics and a
+//! rolling deploy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

@@ -11,7 +11,7 @@ use std::thread;
 use tumen_harness::ports;
 use tumen_harness::{PATIENCE, check, example, state_home, wait_until};
 
-/// A node of the example with its terminal. The process ends with the test.
+/// A node of the example with its terminal. The process terminates with the test.
 struct Terminal {
     name: String,
     process: Child,
@@ -33,7 +33,7 @@ impl Terminal {
         let typing = process.stdin.take().unwrap();
         let output = process.stdout.take().unwrap();
         let (to, lines) = channel();
-        // The thread ends with the process.
+        // The thread exits with the process.
         thread::spawn(move || {
             BufReader::new(output).lines().map_while(Result::ok).all(|line| to.send(line).is_ok())
         });
@@ -116,7 +116,7 @@ fn nothing_stored_is_lost(mode: &str, with_disks: bool) {
     assert_eq!(third.ask("get pear"), "pear is nothing");
     assert_eq!(third.ask("eat apple"), "put KEY VALUE, get KEY or where KEY");
 
-    // Two nodes write, and meanwhile the third is killed, which is primary of some of the written keys.
+    // Two nodes write, while the third is killed. It is the primary of some of the written keys.
     let stored = AtomicU64::new(0);
     let stop = AtomicBool::new(false);
     let wait_for_more = |more: u64| {

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tumen_harness::ports;
 use tumen_harness::{PATIENCE, example, state_home, wait_until};
 
-/// A node of the example. The process ends with the test.
+/// A node of the example. The process terminates with the test.
 struct Drawer {
     name: String,
     process: Child,
@@ -31,7 +31,7 @@ impl Drawer {
         let mut process = command.spawn().unwrap();
         let output = process.stdout.take().unwrap();
         let (to, lines) = channel();
-        // The thread ends with the process.
+        // The thread exits with the process.
         thread::spawn(move || {
             BufReader::new(output).lines().map_while(Result::ok).all(|line| to.send(line).is_ok())
         });
@@ -55,7 +55,7 @@ fn ticket(line: &str) -> Option<Ticket> {
 
 impl Drop for Drawer {
     fn drop(&mut self) {
-        // The process may have ended already.
+        // The process may have exited already.
         drop(self.process.kill());
         drop(self.process.wait());
     }
@@ -91,8 +91,8 @@ fn no_ticket_is_given_twice() {
         after = draw(&drawers);
     }
     assert!(after.0 > before.0 && after.1 > before.1 && after.2 != before.2, "{after:?} after {before:?}");
-    // The process ends after another node has replaced it as a voter. From then on there are three voters, which tolerate
-    // the loss of any one.
+    // The process exits after another node has replaced it as a voter. From then on there are three voters, which
+    // tolerate the loss of any one.
     assert!(stopped.process.wait().unwrap().success());
 
     // The current node of the machine is killed. A new instance starts elsewhere with the saved number.

@@ -24,7 +24,7 @@ fn a_last_segment_that_is_cut_right_after_a_kill_is_a_named_loss() {
         wait_until("the loss is named", PATIENCE, || {
             let health = cluster.http.get(&cluster.node(0).http, "/health/cluster")?.text();
             let is_lost = !cluster.try_get(0, "/partitions?lost=true")?["partitions"][0].is_null();
-            // Without its fsync the write is lost as in a power cut.
+            // Without its fsync the write is lost as in a power failure.
             check(is_lost || (mode == "sync" && health.contains("writes_maybe_lost")), || {
                 format!("{mode}: {health}")
             })

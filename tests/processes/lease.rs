@@ -19,7 +19,7 @@ fn tumen(cluster: &Cluster, asked: usize, line: &str) -> Result<String, String> 
     if output.status.success() { Ok(text) } else { Err(text) }
 }
 
-/// Repeats the command, because on a loaded machine the leader may change.
+/// Retries the command, because on a loaded machine the leader may change.
 fn set_lease(cluster: &Cluster, asked: usize, value: &str) -> String {
     wait_until("the lease is set", PATIENCE, || tumen(cluster, asked, &format!("cluster set lease {value}")))
 }

@@ -10,7 +10,7 @@ use tumen::prelude::*;
 use tumen_harness::node::bare;
 use tumen_harness::{PATIENCE, check, own_process, ports, wait_until};
 
-/// Each permit that the test adds ends one export.
+/// Each permit that the test adds lets one export finish.
 static ENDS: Semaphore = Semaphore::const_new(0);
 
 #[derive(Default, Serialize, Deserialize)]

@@ -12,7 +12,7 @@ use tumen_harness::{PATIENCE, check, wait_until};
 use crate::supervised_children::start_application;
 
 const CASTS: u64 = 40_000;
-/// No handler ends before this file exists.
+/// No handler returns before this file exists.
 const GATE: &str = "gate";
 
 /// Number of casts that this process has handled in order.

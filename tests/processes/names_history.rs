@@ -1,7 +1,7 @@
-//! Clients start, terminate and call children under a few names, while nodes are killed, frozen and cut off.
+//! Clients start, terminate and call children under a few names, while nodes are killed, frozen and isolated.
 //!
-//! Each start has arguments of its own, its *claim*, which the child repeats in its answers. So a name is a register, and
-//! the checker of the key-value store shows that it has one holder and loses no acknowledged operation:
+//! Each start has arguments of its own, its *claim*, which the child includes in its replies. So a name is a register,
+//! and the checker of the key-value store shows that it has one holder and loses no acknowledged operation:
 //!
 //! | Request | Operation on the register |
 //! |---|---|
@@ -145,7 +145,7 @@ fn displace_holder(cluster: &mut Cluster, observer: &mut Client<'_>, fault: Faul
     cluster.wait_until_settled();
 }
 
-/// Starts a child if the name is free, and returns the node on which it answers.
+/// Starts a child if the name is free, and returns the node on which it replies.
 fn wait_for_holder(observer: &mut Client<'_>, at: usize, name: &'static str) -> String {
     wait_until(&format!("{name} answers at node {at}"), PATIENCE, || {
         observer.start(at, name);

@@ -1,4 +1,4 @@
-//! A node under a low limit of open files keeps serving and answers probes.
+//! A node under a low limit of open files keeps serving and responds to probes.
 
 use std::net::TcpStream;
 use std::process::{Command, Stdio};

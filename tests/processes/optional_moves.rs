@@ -26,7 +26,7 @@ impl Game {
         Self { board: cx.handed().map(|board| board.to_vec()).unwrap_or_default() }
     }
 
-    /// Returns the former size of the board.
+    /// Returns the previous size of the board.
     #[http]
     async fn play(&mut self, seconds: u64) -> usize {
         tokio::time::sleep(Duration::from_secs(seconds)).await;

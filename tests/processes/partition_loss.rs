@@ -275,7 +275,7 @@ fn a_replica_that_returns_after_an_accepted_loss_is_set_aside() {
         check(up.len() == 4 && up.contains(&&*cluster.node(lagging).name), || shown.to_string())
     });
     wait_until_lost(&cluster, asked, id);
-    // On a loaded machine the command can meet an election, and then asks for a retry.
+    // On a loaded machine the command can coincide with an election, and then asks for a retry.
     let dry = wait_until("a leader answers", PATIENCE, || {
         let dry = tumen(&cluster, asked, &["partition", "accept-loss", id, "--dry-run"]);
         check(!text(&dry.stderr).contains("no_leader"), || format!("{dry:?}")).map(|()| dry)

@@ -55,7 +55,7 @@ fn keys(address: &str) -> Result<Vec<String>, String> {
     Ok(keys.into_values().collect())
 }
 
-/// Calls each key, and checks the number of answers that contain a text.
+/// Calls each key, and checks the number of responses that contain a text.
 fn check_answers(address: &str, keys: &[String], text: &str, wanted: usize) -> Result<(), String> {
     let mut answers = Vec::new();
     for key in keys {

@@ -3,7 +3,7 @@
 use tumen_harness::node::bare;
 use tumen_harness::{Cluster, Options, PATIENCE, check, wait_until};
 
-/// Repeats a command until it prints a text.
+/// Reruns a command until it prints a text.
 fn expect(cluster: &Cluster, words: &str, wanted: &str) {
     wait_until(words, PATIENCE, || {
         let output = bare().args(words.split(' ')).args(["--http", &cluster.node(0).http]).output().unwrap();

@@ -1,4 +1,4 @@
-//! Nodes that differ: callers, programs that lack a kind, and a worker that doesn't start on one node.
+//! Nodes that differ: callers, programs that are missing a kind, and a worker that doesn't start on one node.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Stdio};

@@ -1,4 +1,4 @@
-//! The harness's proxies, on which each test of a cut link relies.
+//! The harness's proxies, on which each test of a network partition relies.
 
 use std::io::{ErrorKind, Read};
 use std::net::{SocketAddr, TcpListener, TcpStream};

@@ -1,5 +1,5 @@
-//! Partitions with missing replicas. Writes continue without one of them. Without too many, requests fail and never see an
-//! empty partition. A node that returns without its memory does not count as its former replicas.
+//! Partitions with missing replicas. Writes continue without one of them. If too many are missing, requests fail and
+//! never see an empty partition. A node that returns without its memory does not count as its previous replicas.
 //!
 //! `TUMEN_AMNESIA` sets how many times a node returns without its memory.
 

@@ -1,6 +1,6 @@
-//! A node joins a cluster whose partitions have fewer replicas than there are nodes. It ends with exactly its own
-//! partitions, equal to their primaries and including all writes made meanwhile. A stale replica has no effect on the
-//! others.
+//! A node joins a cluster whose partitions have fewer replicas than there are nodes. It ends up with exactly its own
+//! partitions, equal to their primaries and including all writes made during the join. A stale replica has no effect on
+//! the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};

@@ -173,7 +173,8 @@ fn after_a_full_stop_without_disks_one_cluster_is_founded() {
     (0..3).for_each(|number| cluster.kill9(number));
     cluster.start_all();
     assert_ne!(wait_until_healthy(&cluster), former, "nobody remembers anything");
-    // A single node that starts the next day founds a cluster. On the same machine it can verify that the others have ended.
+    // A single node that starts the next day founds a cluster. On the same machine it can verify that the others have
+    // exited.
     (0..3).for_each(|number| cluster.terminate(number));
     cluster.launch(0);
     cluster.wait_until_settled();

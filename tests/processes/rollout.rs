@@ -60,7 +60,7 @@ fn run_node(name: &str) {
     });
 }
 
-/// Repeats the manual's command, with a shorter wait. Returns false if the node keeps naming the broken kind instead.
+/// Runs the manual's command, with a shorter wait. Returns false if the node keeps naming the broken kind instead.
 fn passes(address: &str, broken: &str) -> bool {
     let mut manual = include_str!("../../docs/operations/run.md").lines();
     let line = manual.find(|line| line.starts_with("tumen ready") && line.contains("--actors")).unwrap();

@@ -10,7 +10,7 @@ use tumen_harness::{Cluster, Http, Options, PATIENCE, check, wait_until};
 
 use crate::partition_loss::tumen;
 
-/// Maximum time until the last node accepts writes after the others have ended.
+/// Maximum time until the last node accepts writes after the others have exited.
 const WRITES_WITHIN: Duration = Duration::from_secs(2);
 /// Maximum time for a node to end if all receive the stop signal.
 const ENDS_WITHIN: Duration = Duration::from_secs(3);

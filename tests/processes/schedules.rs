@@ -103,10 +103,10 @@ fn wait_for_step(cluster: &Cluster, is_wanted: impl Fn(&Step) -> bool) -> Step {
     })
 }
 
-/// Returns the node that says that it runs the singleton.
+/// Returns the node that reports that it runs the singleton.
 fn host(cluster: &Cluster) -> usize {
     let runs_it = |number: &usize| {
-        // A node that has just restarted still has its former table.
+        // A node that has just restarted still has its previous table.
         cluster.try_get(*number, "/ready").is_ok()
             && cluster.try_get(*number, "/children/job").is_ok_and(|child| {
                 child["state"] == "running" && child["node"] == *cluster.node(*number).name

@@ -244,7 +244,7 @@ fn a_running_cluster_changes_to_tls_and_then_to_another_authority() {
     let next = issue_all(&cluster, "next");
     let http = Http::new();
     let value = "x".repeat(900_000);
-    // These writes cut the log, so a new replica needs a state snapshot.
+    // These writes cause the log to be trimmed, so a new replica needs a state snapshot.
     (0..12).for_each(|_| cluster.put(0, "large", &value));
     let restart = |cluster: &mut Cluster, number| {
         cluster.restart(number);

@@ -23,7 +23,7 @@ fn signal_node(cluster: &Cluster, number: usize, signal: Signal) {
     kill_process(Pid::from_raw(id).unwrap(), signal).unwrap();
 }
 
-/// A node with pipes to the test. It ends with the test.
+/// A node with pipes to the test. It terminates with the test.
 struct Alone {
     child: Child,
     http: String,
@@ -64,7 +64,7 @@ impl Alone {
 
 impl Drop for Alone {
     fn drop(&mut self) {
-        // The node may have ended already.
+        // The node may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

@@ -189,7 +189,7 @@ fn a_handler_of_a_replaced_singleton_does_not_continue_after_a_thaw() {
     assert_eq!(steps(&cluster), before);
 }
 
-/// Ends the client, also if the test fails.
+/// Stops the client, even if the test fails.
 struct RaiseOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for RaiseOnDrop<'_> {

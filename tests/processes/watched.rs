@@ -171,7 +171,7 @@ fn a_new_primary_reports_how_long_its_promotion_took() {
     let risen: u64 = (0..2).map(|number| after[number] - before[number]).sum();
     let took = took(&cluster) - took_before;
     eprintln!("{risen} promotions took {took:.4} s together");
-    // Each takeover began after the kill and has ended.
+    // Each takeover began after the kill and has finished.
     assert!(took > 0.0 && took < risen as f64 * killed.elapsed().as_secs_f64(), "{took} s for {risen}");
 }
 

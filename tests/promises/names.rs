@@ -255,7 +255,7 @@ fn a_singleton_of_a_killed_node_runs_again_elsewhere_and_only_there() {
     assert_eq!(first.count, 1, "a killed one hands nothing over");
     let now = same_everywhere(&cluster, "one");
     assert_eq!((&now.node, now.fence), (&first.node, first.fence));
-    // The killed node does not resume its former children.
+    // The killed node does not resume its previous children.
     cluster.start_all();
     cluster.wait_until_settled();
     let now = same_everywhere(&cluster, "one");
@@ -281,7 +281,8 @@ fn a_singleton_of_a_frozen_node_runs_elsewhere_and_the_thawed_one_answers_no_mor
     // A lookup does not wait for other nodes.
     assert_eq!(cluster.get(other, "/registry/one")["fence"], now["fence"]);
     cluster.thaw(holder);
-    // The former node may still believe for a moment that it runs the child, but it must not reply with a stale fence.
+    // The previous node may still believe for a moment that it runs the child, but it must not reply with a stale
+    // fencing token.
     let answer = send_text(&cluster, holder, "one", "hello");
     assert!(answer.status != 200 || answer.json()["fence"].as_u64() >= Some(fence), "{}", answer.text());
     cluster.wait_until_settled();

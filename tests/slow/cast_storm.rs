@@ -190,7 +190,7 @@ impl Storm {
         Sender { node, before: Metrics::read(&http).await, http, streams }
     }
 
-    /// Inflicts a fault and ends it.
+    /// Injects a fault and then heals it.
     async fn inflict(&self, fault: Fault, partition: u32, victim: &Sender) {
         let cluster = &self.cluster;
         let number = self.victim.get();
@@ -282,7 +282,8 @@ impl Storm {
 
                 let context = format!("{fault:?}, {target:?} from node {number}: {counted:?}, {outcome:?}");
                 match fault {
-                    // The node's counters and queues have ended with it. So it may lose its last casts, but none in between.
+                    // The node's counters and queues were lost with it. So it may lose its last casts, but none in
+                    // between.
                     Fault::Kill if is_victim => assert!(outcome.lacks_only_the_end, "{context}"),
                     _ => check_losses(fault, target, is_victim, &outcome, &counted, &context),
                 }
@@ -344,7 +345,7 @@ fn check_losses(
         assert_eq!(missing, 0, "this fault must cost no cast. {context}");
     }
     if fault == Fault::Calm {
-        // A panic also ends the replies that its instance has kept.
+        // A panic also drops the replies that its instance has kept.
         let most = failed + outcome.count(Act::KeepReply);
         assert!(counted.all <= most, "a handled cast is counted. {context}");
     }

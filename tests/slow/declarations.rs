@@ -1,4 +1,4 @@
-//! A builder's declaration applies before the first start, and gives way to the former one if it can't start.
+//! A builder's declaration applies before the first start, and falls back to the previous one if it can't start.
 
 use std::cell::{Cell, RefCell};
 
@@ -88,7 +88,7 @@ async fn assert_all_run_with(cluster: &TestCluster, url: &str) {
     }
 }
 
-/// Returns the names of the troubled actors, after it has checked that all are held back for this reason.
+/// Returns the names of the unhealthy actors, after it has checked that all are held back for this reason.
 fn held_back(cluster: &TestCluster, reason: &str) -> String {
     let mut names = Vec::new();
     for actor in cluster.any_node().admin().troubled_actors() {

@@ -140,7 +140,7 @@ impl Handle<Visit> for First {
 async fn an_application_with_replicated_workers_gets_its_first_entity() {
     let before = |node: Builder| node.partitions(1).replicated::<First>(|w| w.handles::<Visit>());
     let cluster = TestCluster::new(3).seed(5).start(before).await;
-    // So many entries are cut from the log, and restarted nodes need a state snapshot.
+    // With this many entries the log is trimmed, so restarted nodes need a state snapshot.
     const MANY: u64 = 5500;
     let worker = async |_| cluster.node(0).call("any", Visit).await.unwrap();
     let entity = async |_| cluster.node(0).entity::<First>("ann").call(Visit).await.unwrap();

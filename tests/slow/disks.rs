@@ -44,7 +44,8 @@ async fn start(mode: Mode, replication: u32) -> TestCluster {
     TestCluster::new(3).seed(1).disks().start(setup).await
 }
 
-/// Runs `faults` beside clients on all nodes. Returns the acknowledged values, each with the time of its reply.
+/// Runs `faults` concurrently with clients on all nodes. Returns the acknowledged values, each with the time of its
+/// reply.
 async fn under_load(cluster: &TestCluster, faults: impl Future<Output = ()>) -> Vec<(u64, Instant)> {
     let recorder = Recorder::new();
     let is_done = Cell::new(false);

@@ -11,7 +11,7 @@ use crate::SECOND;
 use crate::clients::leader_first;
 use crate::http_client::http;
 
-/// Takes the money and never answers, or rejects a second charge.
+/// Takes the money and never responds, or rejects a second charge.
 async fn charge_once(is_charged: &AtomicBool) -> Result<()> {
     if is_charged.swap(true, Ordering::SeqCst) {
         return Err(Error::rejected("the card is empty"));

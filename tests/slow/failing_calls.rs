@@ -71,7 +71,7 @@ async fn offer(call: Call<'_>) {
     join_all((0..50).map(|number| sleep(GAP * number).then(move |()| call(number)))).await;
 }
 
-/// Each node names the receiver within 5 s, and stays ready. The reason ends without further calls.
+/// Each node names the receiver within 5 s, and stays ready. The reason clears without further calls.
 async fn assert_reported(cluster: &TestCluster, receiver: &str, call: Call<'_>) {
     let check = async {
         sleep(5 * SECOND).await;

@@ -1,5 +1,6 @@
-//! A storm in which the application's code panics, fails, hangs and is slow in every hook and handler, beside faults of nodes.
-//! While calls keep failing, health names their kind. Afterwards every actor runs exactly once, without an operator.
+//! A storm in which the application's code panics, fails, hangs and is slow in every hook and handler, combined with
+//! node faults. While calls keep failing, health names their kind. Afterwards every actor runs exactly once, without an
+//! operator.
 //!
 //! A seed aims at each hook of each kind, and four consecutive ones do so with each effect. `TUMEN_SEEDS` and
 //! `TUMEN_FIRST_SEED` select the seeds.
@@ -30,7 +31,8 @@ const HOOKS: [Hook; 5] = [Hook::Start, Hook::Message, Hook::Timer, Hook::HandOve
 /// Longest time for which all calls of a client may fail without a reason in health. That takes three late replies,
 /// each of a handler that is almost stuck.
 const EXPLAINED_WITHIN: Duration = Duration::from_secs(30);
-/// Longest time for which health reports an actor's restarts after the last one. Only time shows that a slow loop has ended.
+/// Longest time for which health reports an actor's restarts after the last one. Only time shows that a slow loop has
+/// stopped.
 const RESTARTS_SHOWN_FOR: Duration = Duration::from_secs(600);
 
 messages! {
@@ -48,7 +50,7 @@ struct Storm<const LIMITED: bool> {
     confirmed: RefCell<Vec<u64>>,
     /// The numbers whose errors said that nothing changed.
     refused: RefCell<Vec<u64>>,
-    /// The kinds whose handlers return an injected error now. That is the application's answer, and no trouble.
+    /// The kinds whose handlers return an injected error now. That is the application's response, not a health problem.
     rejecting: RefCell<Vec<&'static str>>,
     last_failure: RefCell<Option<String>>,
 }

@@ -1,4 +1,4 @@
-//! Partitions continue without a full minority. With a full majority they refuse writes that need room.
+//! Partitions continue without a full minority. With a full majority they reject writes that need space.
 
 use std::time::Duration;
 
@@ -181,7 +181,7 @@ async fn refuses_and_resumes(cluster: TestCluster, resource: &str, setting: &'st
     shelf.call(Take).await.unwrap();
     assert_eq!(node.call(&key, Note(None)).await.unwrap(), 0);
 
-    // The sent message waits for longer than a refused one is retried.
+    // The sent message waits for longer than a rejected one is retried.
     cluster.advance(25 * 3600 * SECOND).await;
     assert_eq!(shelf.query(Count).await.unwrap(), 0);
     delete_and_wait_for_room(&cluster, stored).await;

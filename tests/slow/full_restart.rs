@@ -20,7 +20,7 @@ async fn restarted_nodes_are_neither_lost_nor_unreachable() {
         for number in 0..3 {
             cluster.restart(number).await;
         }
-        // The nodes connect meanwhile.
+        // The nodes connect in the meantime.
         sleep(SECOND / 2).await;
         for _ in 0..100 {
             for (number, code) in (0..3).flat_map(|it| [(it, "node_lost"), (it, "node_unreachable")]) {

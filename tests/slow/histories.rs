@@ -53,7 +53,7 @@ impl EntityQuery<Read> for Register {
 
 const KEYS: usize = 6;
 
-/// Runs clients on all nodes, also on those that are cut off, during random faults. Returns the acknowledged values.
+/// Runs clients on all nodes, including isolated ones, during random faults. Returns the acknowledged values.
 async fn run_clients(
     cluster: &TestCluster,
     faults: usize,

@@ -11,7 +11,7 @@ use crate::{SECOND, assert_fails};
 
 /// Number of keys of each kind.
 const KEYS: u64 = 12;
-/// So many entries are cut from a log, and a new replica needs a state snapshot.
+/// With this many entries a log is trimmed, so a new replica needs a state snapshot.
 const MANY: u64 = 5500;
 
 /// Defines replicated workers of the same types, each with a message that adds to a key and returns the sum.

@@ -50,7 +50,7 @@ async fn kinds_come_and_go_between_restarts() {
         let node = start(register(builder(dir.path()), kinds)).await;
         sums.add_and_check(&node, kinds).await;
         if kinds == [Kind::Bonus] {
-            // So many changes make the replica write its state and cut its log.
+            // This many changes make the replica write its state and trim its log.
             for _ in 0..18 {
                 join_all((0..1000).map(async |_| add(&node, Kind::Bonus, 1000, 1).await.unwrap())).await;
             }

@@ -162,7 +162,7 @@ const KEYS: usize = 80;
 /// The checksums of the values of one writer.
 type Values = BTreeMap<usize, u64>;
 
-/// Repeats a request through random nodes until it has an answer.
+/// Retries a request through random nodes until it gets a response.
 async fn repeat(cluster: &TestCluster, request: &str, headers: &[(&str, &str)], body: &str) -> (u16, String) {
     let begun = Instant::now();
     loop {
@@ -330,7 +330,7 @@ fn seeds() -> Range<u64> {
 #[test]
 fn nothing_acknowledged_is_lost_by_faults_in_migrations_checkpoints_merges_and_copies() {
     for seed in seeds() {
-        // A runtime for each seed, so that the nodes of the former one end.
+        // A runtime for each seed, so that the nodes of the previous seed stop.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(Box::pin(run(seed)));
     }

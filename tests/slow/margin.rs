@@ -1,4 +1,4 @@
-//! What a cluster can lose: its answers about that, and what keeps the margin through deploys, stops and drains.
+//! What a cluster can lose: what it reports about that, and what keeps the margin through deploys, stops and drains.
 
 mod storm;
 mod wave_storm;
@@ -212,7 +212,8 @@ async fn a_lost_zone_is_reported_after_its_removal_and_returns_to_its_partitions
     assert!(margin.shortfall.unwrap().after_loss);
 
     cluster.restart_all().await;
-    // The former places are a preference, which a strategy's corrections for balance may override. Chance would give 12.
+    // The previous places are a preference, which a strategy's corrections for balance may override. Chance would give
+    // 12.
     let regained = [0, 1].map(|at| partitions_on(&cluster, 4 + at).intersection(&before[at]).count());
     assert!(regained[0] + regained[1] >= 20, "{regained:?} of 24");
     margin_within(&cluster, 60 * SECOND, |margin| margin.shortfall.is_none()).await;

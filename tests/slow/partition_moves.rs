@@ -1,4 +1,4 @@
-//! Optional moves of partitions spare workers that serve, and a drain ends a pin.
+//! Optional moves of partitions spare workers that serve, and a drain removes a pin.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -214,7 +214,7 @@ async fn a_busy_partition_lets_another_go_first() {
     assert_eq!(led_by(&cluster, &keys, 3), 2);
 }
 
-/// Opens a stream in each partition, and lets a node join. Returns the number of streams that were cut.
+/// Opens a stream in each partition, and lets a node join. Returns the number of streams that were aborted.
 async fn join_beside_streams(seconds: u32) -> usize {
     let cluster = TestCluster::new(3)
         .seed(1)

@@ -1,4 +1,4 @@
-//! Partitions avoid the nodes that lack a kind or can't start it.
+//! Partitions avoid the nodes that are missing a kind or can't start it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Projections under faults, in restores, in large builds and beside older nodes.
+//! Projections under faults, in restores, in large builds and alongside older nodes.
 
 #[path = "../applications/projections/application.rs"]
 #[allow(dead_code, reason = "the program `applications` uses the rest")]
@@ -154,7 +154,7 @@ async fn a_rolling_deploy_adds_a_projection_under_load() {
                 sleep(SECOND / 50).await;
                 let Some(node) = cluster.ready_nodes().pop() else { continue };
                 let cart = node.entity::<application::Cart>(keys[cluster.random(keys.len())]);
-                // A stopping node may refuse it.
+                // A stopping node may reject it.
                 drop(if cents % 7 == 0 { cart.erase().await } else { cart.add(cents).await });
             }
         };

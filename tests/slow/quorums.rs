@@ -1,4 +1,4 @@
-//! The floor of the write quorum, losses beside replicas that don't count, and power cuts of all nodes.
+//! The floor of the write quorum, losses alongside replicas that don't count, and power failures of all nodes.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 

@@ -1,4 +1,4 @@
-//! The runtime's refusals and the application's rejections are never taken for each other.
+//! A rejection by the runtime is never mistaken for one by the application, or the reverse.
 
 use tumen::collections::List;
 use tumen::prelude::*;
@@ -13,7 +13,7 @@ enum ShopError {
     Own(String),
 }
 
-/// Something that the runtime refuses a handler.
+/// An operation of a handler that the runtime rejects.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 enum Step {
     Item,

@@ -204,7 +204,8 @@ struct Expected {
 }
 
 impl Model {
-    /// Sends a random message of the release `used` to each account. Only one that a running release lacks may be refused.
+    /// Sends a random message of the release `used` to each account. Only a message that a running release doesn't know
+    /// may be rejected.
     async fn change(&mut self, cluster: &TestCluster, node: &Node, used: &Release, running: [&Release; 2]) {
         if let Some(desk) = used.desk.filter(|_| running.iter().all(|release| release.desk.is_some())) {
             self.desks.change(cluster, node, desk).await;

@@ -73,7 +73,7 @@ async fn start(nodes: usize) -> TestCluster {
     TestCluster::new(nodes).seed(1).start(setup).await
 }
 
-/// Waits, and returns the times of the rings meanwhile in tenths of a second since `begun`.
+/// Waits, and returns the times of the rings during the wait, in tenths of a second since `begun`.
 async fn rings(begun: Instant, time: Duration) -> Vec<u128> {
     RINGS.take();
     sleep(time).await;

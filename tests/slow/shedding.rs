@@ -96,7 +96,7 @@ struct Job {
     takes: Duration,
 }
 
-/// How the calls of one tenant have ended.
+/// The outcomes of one tenant's calls.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     /// Answered with a fifth of their time to spare.

@@ -1,4 +1,5 @@
-//! A handler that waits for long gets no other entity of its partition refused or delayed.
+//! A handler that waits for a long time doesn't cause calls to other entities of its partition to be rejected or
+//! delayed.
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};

@@ -65,7 +65,7 @@ fn blob(number: usize) -> String {
     text
 }
 
-/// Writes all blobs this many times. After four times, a single partition has cut its log.
+/// Writes all blobs this many times. After four times, a single partition has trimmed its log.
 async fn fill(node: &Node, times: usize) {
     let blobs: Vec<String> = (0..BLOBS).map(blob).collect();
     for round in (0..times).rev() {
@@ -130,7 +130,7 @@ async fn with_clients<T>(cluster: &TestCluster, nodes: &[usize], during: impl Fu
     result
 }
 
-/// Limits the links, runs `cause`, and checks how the node with this number catches up beside the `others`.
+/// Limits the links, runs `cause`, and checks how the node with this number catches up alongside the `others`.
 async fn assert_catches_up(
     cluster: &TestCluster,
     number: usize,
@@ -243,7 +243,7 @@ async fn a_node_catches_up_from_a_state_snapshot() {
 async fn a_new_primary_that_lags_fetches_the_state_once() {
     let cluster = start(TestCluster::new(3).seed(1), 1).await;
     let primary = cluster.primary_of("any");
-    // The first of the others by name takes over. It is cut off too briefly to learn that it lags.
+    // The first of the others by name takes over. It is isolated too briefly to learn that it lags.
     let (heir, source) = [(1, 2), (0, 2), (0, 1)][primary];
     cluster.split(&[heir]);
     fill(&cluster.node(primary), 4).await;
@@ -274,7 +274,7 @@ async fn nodes_stay_ready_while_they_take_over_the_replicas_of_another() {
     cluster.set_bandwidth(Some(2 * BYTES_PER_SECOND));
     let status = async |number, request| http(&cluster, number, request, &[], "").await.0;
 
-    // Without a data directory, a node ends only when its replicas are replaced. So they are copied during its stop.
+    // Without a data directory, a node exits only when its replicas are replaced. So they are copied during its stop.
     let probe = async {
         sleep(SECOND / 4).await;
         let mut strict = Vec::new();

@@ -185,7 +185,7 @@ async fn is_in_health(cluster: &TestCluster) -> bool {
     cluster.node(0).health().reasons.iter().any(|reason| reason.code() == "unknown_data")
 }
 
-/// Logs changes without an effect. 17 MiB cut the log.
+/// Logs changes without an effect. 17 MiB cause the log to be trimmed.
 async fn waste(cluster: &TestCluster, mebibytes: usize) -> Result<()> {
     for _ in 0..mebibytes {
         cluster.node(0).call("till", Waste(MIB)).await?;

@@ -1,4 +1,4 @@
-//! Queries that wait: with entities in files, through a restore, beside lost writes, and after the loss of their node.
+//! Queries that wait: with entities in files, through a restore, with lost writes, and after the loss of their node.
 
 use serde_json::Value;
 use tokio::task::JoinHandle;

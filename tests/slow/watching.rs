@@ -130,7 +130,7 @@ async fn watch_idle_entities(count: usize) {
         assert!(committed_at.elapsed() < SECOND / 100, "{:?}", committed_at.elapsed());
     }
 
-    // The watches of a crashed primary begin again, and calls find room meanwhile.
+    // The watches of a crashed primary restart, and calls are still admitted in the meantime.
     cluster.crash(2).await;
     for key in 1..20 {
         ticker(0, key).call(Tick(1)).await.unwrap();

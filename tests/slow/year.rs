@@ -1,4 +1,4 @@
-//! Cost follows what is alive, and a cluster that has reached a limit recovers by itself.
+//! Cost follows what is alive, and a cluster that has reached a limit recovers automatically.
 
 mod backlogs;
 mod kept_states;

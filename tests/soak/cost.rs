@@ -41,7 +41,7 @@ pub(crate) fn live_bytes() -> i64 {
 /// The figures at one moment. Traffic and dials are those of the staying nodes in an idle minute.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {
-    /// Without the entries of logs, which are cut by the thousand.
+    /// Excludes log entries, which are trimmed by the thousand.
     bytes: i64,
     tasks: usize,
     descriptors: u64,

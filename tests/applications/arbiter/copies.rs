@@ -1,4 +1,4 @@
-//! The copy costs its store little, and stays current and whole when that store loses, refuses or delays writes.
+//! The copy costs its store little, and stays current and whole when that store loses, rejects or delays writes.
 
 use std::sync::{Arc, Mutex};
 
@@ -301,7 +301,7 @@ async fn no_head_names_an_overwritten_part_while_two_pods_write() {
     let cluster = arbiter.start().await;
     fill(&cluster, 4).await;
 
-    // A new pod writes the copy for a window, beside the leader.
+    // A new pod writes the copy for a window, alongside the leader.
     for _ in 0..3 {
         let pod = cluster.add_node().await;
         for _ in 0..25 {

@@ -89,7 +89,7 @@ fn with_tallies(node: Builder) -> Builder {
     setup(node).register::<Tally>()
 }
 
-/// Starts a pod after all have ended, and waits for its singleton.
+/// Starts a pod after all have exited, and waits for its singleton.
 pub(super) async fn start_again(cluster: &TestCluster) -> usize {
     let pod = cluster.add_node().await;
     replaced_within(cluster, trace("job").fence, 3 * WINDOW).await;
@@ -173,7 +173,7 @@ async fn founders_that_die_during_the_restore_leave_the_copy_whole() {
     assert_eq!([draw(&cluster, "job").await, draw(&cluster, "child").await], [1, 1]);
     cluster.stop(0).await;
 
-    // Each founder gets further. The last one has a second pod beside it, which continues.
+    // Each founder gets further. The last one has a second pod alongside it, which continues.
     for (after_ms, has_survivor) in [(0, false), (30, false), (60, true)] {
         let copy = cluster.arbiter().copy();
         let mut pods = vec![cluster.add_node().await];
@@ -190,7 +190,7 @@ async fn founders_that_die_during_the_restore_leave_the_copy_whole() {
         cluster.kill(pods.iter().copied().find(is_founder).unwrap_or(pods[0])).await;
     }
 
-    // From its first moment a pod finds the child with its state, or says that it can't answer.
+    // From its first moment a pod finds the child with its state, or reports that it can't tell.
     let node = cluster.node(cluster.add_node().await);
     let begun = Instant::now();
     let drawn = loop {

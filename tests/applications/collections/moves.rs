@@ -161,7 +161,7 @@ fn version<T: Job>(node: Builder) -> Builder {
     node.partitions(1).entity::<Yard<T>>(|e| e.handles::<Play>())
 }
 
-/// The old version must leave what the new one would, or refuse. Returns the cases that it has refused.
+/// The old version must leave what the new one would, or reject the case. Returns the cases that it has rejected.
 async fn refused_of(cases: impl Iterator<Item = Case>, job: fn(u64) -> Value) -> Vec<String> {
     let cluster = TestCluster::new(1).seed(1).disks().start(version::<NewJob>).await;
     let call = async |key: usize, moves: &[Move]| {

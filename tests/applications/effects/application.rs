@@ -118,7 +118,7 @@ impl Order {
         cx.effect().mail(0)
     }
 
-    /// Sends as many messages as a handler may, and continues after an effect was refused for that.
+    /// Sends as many messages as a handler may, and continues after an effect was rejected because of that limit.
     pub(crate) fn crowd(&mut self, cx: &mut EntityContext<Self>, deletes: bool) -> Result<()> {
         (0..4096).try_for_each(|_| cx.send_to_after::<Self>("other", 3600 * SECOND).place(Vec::new()))?;
         let refusal = cx.effect().charge(Card::Takes(0)).unwrap_err();

@@ -225,7 +225,7 @@ async fn a_deploy_may_reorder_and_add_variants() {
     }
     use tumen::index::Index;
 
-    // The same index, as the former program knows it. Only the nodes' program writes rows.
+    // The same index, as the previous program knows it. Only the nodes' program writes rows.
     const FORMER: Index<Ticket, Status> = Index::<Ticket, Status>::new("shown", |_, _| {});
     let cluster =
         TestCluster::new(1).seed(2).start(|node| node.entity::<Ticket>(|e| e.index(next::STATUS))).await;

@@ -14,7 +14,7 @@ struct Alarm {
 
 #[tumen::entity("alarm")]
 impl Alarm {
-    /// Succeeds also if the schedule is refused, so that nothing is rolled back.
+    /// Succeeds even if the schedule is rejected, so that nothing is rolled back.
     fn set(
         &mut self,
         cx: &mut EntityContext<Self>,

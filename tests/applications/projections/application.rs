@@ -24,7 +24,7 @@ const SET: &str = "INSERT INTO sales VALUES ($1, $2, $3) ON CONFLICT (cart)
     DO UPDATE SET position = $2, cents = $3 WHERE sales.position < $2";
 
 thread_local! {
-    /// The version of `log` in the program that starts next. `None`: it lacks both projections.
+    /// The version of `log` in the program that starts next. `None`: it has neither projection.
     static VERSION: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
@@ -262,7 +262,7 @@ pub(super) async fn catch_up(cluster: &TestCluster) {
     }
 }
 
-/// Replaces all nodes at once, so that no partition changes between two programs.
+/// Replaces all nodes simultaneously, so that no partition changes between two programs.
 pub(super) async fn recreate(
     cluster: &TestCluster,
     program: impl Fn(Builder) -> Builder + Send + Sync + 'static,

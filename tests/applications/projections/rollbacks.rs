@@ -1,5 +1,5 @@
-//! A table stays right, or tumen says that it isn't: after a rollback to a program that can't read the events, and while a
-//! node lacks the projection.
+//! A table stays correct, or tumen reports that it isn't: after a rollback to a program that can't read the events, and
+//! while a node is missing the projection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

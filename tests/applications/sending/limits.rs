@@ -6,7 +6,7 @@ fn large(to: &str) -> Pass {
     Pass(to.into(), vec!["x".repeat(900_000)])
 }
 
-/// Sends large notes until one is refused, and returns the number that were not.
+/// Sends large notes until one is rejected, and returns the number that were accepted.
 async fn fill(cluster: &TestCluster, from: &str, to: &str) -> usize {
     for sent in 0..40 {
         if let Err(why) = desk(cluster, from).call(large(to)).await {

@@ -113,7 +113,7 @@ impl Consumer {
     /// The shards of a node end in no particular order.
     async fn on_stop(&mut self, cx: &mut ChildContext<Self>) {
         sleep(Duration::from_millis(cx.fence().0 * 37 % 100)).await;
-        // A node that was removed runs the hooks too, but has no lease until they have ended.
+        // A node that was removed runs the hooks too, but has no lease until they have finished.
         if cx.node_handle().runtime().lease_guard().is_open() {
             self.work(cx);
         }

@@ -19,7 +19,7 @@ use crate::SECOND;
 pub(crate) struct World {
     /// Name and fence of each object that exists.
     pub(crate) alive: Vec<(String, u64)>,
-    /// Starts and ends, as `+name` and `-name`.
+    /// Starts and exits, as `+name` and `-name`.
     pub(crate) log: Vec<String>,
     pub(crate) newest_fences: BTreeMap<String, u64>,
     /// Instances that have acted after a successor.

@@ -141,7 +141,7 @@ async fn children_stop_at_once_after_their_owner_whether_their_hooks_hang_or_pan
     cluster.inject(Injection::hang().name("a/0").hook(Hook::Stop));
     cluster.inject(Injection::panic().name("a/1").hook(Hook::Stop));
 
-    // The call's deadline ends before the hanging hook is killed.
+    // The call's deadline expires before the hanging hook is killed.
     drop(node.terminate_child("a").await);
     assert_eq!(alive(), ["a/0"]);
     expect(&node, "").await;

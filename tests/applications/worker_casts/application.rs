@@ -103,7 +103,7 @@ pub(crate) fn lines(count: u32) -> Vec<String> {
     (0..count).map(|number| format!("k{number}")).collect()
 }
 
-/// The worker has run a part of the batch and refused the rest, and the sender has none of the answers.
+/// The worker has run a part of the batch and rejected the rest, and the sender has none of the responses.
 pub(crate) async fn cut_off_within_a_batch() -> (TestCluster, usize) {
     let (cluster, sender) = start().await;
     let node = cluster.node(sender);
@@ -138,7 +138,7 @@ pub(crate) struct Listener;
 #[tumen::worker("listener")]
 impl Listener {
     pub(crate) async fn hear(&mut self, number: u32) -> Result<()> {
-        // The handler that loses the lease ends at its `await`.
+        // The handler that loses the lease is cancelled at its `await`.
         HEARD.lock().unwrap().push(number);
         sleep(SECOND / 200).await;
         if number % 50 == 7 { Err(Error::rejected("unwanted")) } else { Ok(()) }

@@ -55,7 +55,7 @@ async fn deposit_once(account: &EntityRef<Account>, number: u64) {
     retry(async || account.once_for(number.to_string())?.deposit().await).await;
 }
 
-/// The correct twin repeats each deposit with one idempotency key.
+/// The correct version retries each deposit with the same idempotency key.
 fn deposits(
     twin: Twin,
     mistaken: impl AsyncFn(&EntityRef<Account>, u64) + Send + Sync + 'static,

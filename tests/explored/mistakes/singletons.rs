@@ -1,4 +1,4 @@
-//! Mistakes of children that work by themselves.
+//! Mistakes of children that do background work.
 
 use tokio::time::sleep;
 use tumen::Builder;

@@ -1,4 +1,4 @@
-//! A network device that returns each packet after a delay. Many kernels lack `netem`, which does the same.
+//! A network device that returns each packet after a delay. Many kernels don't have `netem`, which does the same.
 
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};

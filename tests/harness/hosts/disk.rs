@@ -42,7 +42,7 @@ impl Disk {
         let content = self.data.with_extension("content");
         fs::create_dir(&content).unwrap();
         for file in fs::read_dir(&self.data).unwrap().map(Result::unwrap) {
-            // The node may have removed the file meanwhile.
+            // The node may have removed the file in the meantime.
             let copied = fs::copy(file.path(), content.join(file.file_name()));
             assert!(copied.is_ok() || !file.path().exists(), "{copied:?}");
         }

@@ -1,4 +1,4 @@
-//! A name server for the hosts of one test. It answers each name with the same addresses, like a headless service.
+//! A name server for the hosts of one test. It resolves each name to the same addresses, like a headless service.
 
 use std::net::{Ipv6Addr, UdpSocket};
 use std::path::Path;
@@ -48,12 +48,12 @@ impl NameServer {
         server
     }
 
-    /// Answers with the addresses of these hosts from now on.
+    /// Responds with the addresses of these hosts from now on.
     pub fn list(&self, hosts: impl IntoIterator<Item = usize>) {
         self.zone.lock().unwrap().hosts = hosts.into_iter().collect();
     }
 
-    /// Answers only with the addresses of [`Hosts::use_ipv6`](super::Hosts::use_ipv6) from now on.
+    /// Responds only with the addresses of [`Hosts::use_ipv6`](super::Hosts::use_ipv6) from now on.
     pub fn use_ipv6(&self) {
         self.zone.lock().unwrap().has_ipv6 = true;
     }

@@ -1,6 +1,6 @@
 //! Runs a test again in namespaces of its own, for the network and for processes.
 //!
-//! There the test is process 1. When it ends, the kernel ends all that it started, and the links and rules vanish.
+//! There the test is process 1. When it exits, the kernel kills all that it started, and the links and rules vanish.
 
 use std::process::{Command, Stdio};
 
@@ -16,7 +16,7 @@ const IS_ISOLATED: &str = "TEST_HAS_OWN_NETWORK";
 #[must_use]
 pub fn has_passed() -> bool {
     if is_isolated() {
-        // The pipe closes when the outer process ends, also if it is killed.
+        // The pipe closes when the outer process exits, even if it is killed.
         std::thread::spawn(|| {
             drop(std::io::copy(&mut std::io::stdin(), &mut std::io::sink()));
             std::process::exit(1);

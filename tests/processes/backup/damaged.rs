@@ -1,4 +1,4 @@
-//! Backups, exports and salvages of damaged data save the rest, and name what they lack.
+//! Backups, exports and salvages of damaged data save the rest, and report what is missing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -58,7 +58,7 @@ fn stopped_node() -> Cluster {
     cluster
 }
 
-/// The keys that a backup lacks. All others must be right, and saved once.
+/// The keys that are missing from a backup. All others must be correct, and saved once.
 fn absent_from(backup: &str) -> Vec<usize> {
     let mut absent: Vec<usize> = (0..VALUES + 3).collect();
     for record in lines(&Path::new(backup).join("kv.kind.jsonl.gz")) {

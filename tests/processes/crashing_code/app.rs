@@ -1,4 +1,4 @@
-//! An application whose code ends the process at each place for which its working directory has a file.
+//! An application whose code crashes the process at each place for which its working directory has a file.
 
 use std::hint::black_box;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use tumen::prelude::*;
 
 const SOON: Duration = Duration::from_millis(300);
 
-/// Ends the process in the way that the place's file names.
+/// Crashes the process in the way that the place's file names.
 fn pass(place: &str) {
     match std::fs::read_to_string(place).as_deref() {
         Ok("overflow") => _ = recurse(0),
@@ -105,7 +105,7 @@ impl Worker for Porter {
     }
 }
 
-/// Runs a node until its standard input ends.
+/// Runs a node until its standard input is closed.
 pub(super) fn run(_: &str) {
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter("tumen=info").init();
     std::thread::spawn(|| std::process::exit(std::io::stdin().lines().count() as i32));

@@ -10,7 +10,7 @@ use tumen_harness::node::print_tail;
 use tumen_harness::{Http, PATIENCE, check, own_process, ports, wait_until};
 
 const IS_NODE: &str = "CRASHING_NODE";
-/// A test fails at once after this many crashes.
+/// A test fails immediately after this many crashes.
 const CRASHES_MAX: usize = 12;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) struct Office {
     nodes: Vec<Process>,
     dir: TempDir,
     client: Http,
-    /// Number of processes that have ended by themselves.
+    /// Number of processes that have exited on their own.
     pub(super) crashes: usize,
 }
 
@@ -89,7 +89,7 @@ impl Office {
         self.nodes.iter_mut().for_each(|node| node.child = node.command.spawn().unwrap());
     }
 
-    /// Waits for a condition, and restarts the nodes that end meanwhile.
+    /// Waits for a condition, and restarts the nodes that exit in the meantime.
     pub(super) fn wait<T>(&mut self, what: &str, look: impl Fn(&Self) -> Result<T, String>) -> T {
         wait_until(what, PATIENCE, || {
             for node in &mut self.nodes {
@@ -130,12 +130,13 @@ impl Office {
         });
     }
 
-    /// Repeats an operator's request until it succeeds.
+    /// Retries an operator's request until it succeeds.
     pub(super) fn order(&mut self, path: &str, body: &Json) {
         self.wait(path, |office| office.post(path, body));
     }
 
-    /// Repeats a call while it is refused without a change. The test checks the effect of one whose reply a crash has lost.
+    /// Retries a call while it is rejected without a change. The test checks the effect of a call whose reply was lost
+    /// in a crash.
     pub(super) fn call_once(&mut self, key: &str, method: &str, body: &Json) {
         self.wait(method, |office| match office.call(key, method, body) {
             Err(why)

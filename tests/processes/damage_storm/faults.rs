@@ -52,7 +52,8 @@ impl Kind {
     }
 }
 
-/// Damages one file. Returns the keys whose newest values are cut off, or share a checksum with the flipped bit.
+/// Damages one file. Returns the keys whose newest values are lost to truncation, or share a checksum with the flipped
+/// bit.
 pub(super) fn strike(dir: &Path, kind: Kind, rows: &[Row], chance: &mut SeededRng) -> BTreeSet<usize> {
     let fault = FAULTS[chance.index(FAULTS.len())];
     let all = files(dir, kind.text());

@@ -21,14 +21,14 @@ pub(super) const HAS_GROUP: &str = "DEAD_CONNECTIONS_HAS_GROUP";
 
 const LOG_FILTER: &str = "warn,tumen=info,tumen_actors::transport::connections=debug,openraft=error";
 
-/// No transfer ends while this is set.
+/// No transfer finishes while this is set.
 static PROLONGS_TRANSFERS: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(super) enum Work {
     Calls,
     Writes,
-    /// Writes to other nodes, of which some are likely to be under way when a session ends.
+    /// Writes to other nodes, of which some are likely to be in flight when a session closes.
     SlowWrites,
     Casts,
     Streams,

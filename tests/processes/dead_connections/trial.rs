@@ -83,7 +83,7 @@ impl Outcome {
             .failures
             .iter()
             .filter(|(work, _)| matches!(work, Work::Calls | Work::Writes | Work::SlowWrites));
-        // A lease ends before its connection is replaced.
+        // A lease expires before its connection is replaced.
         let may_carry_lease = matches!(self.lane, Lane::Control | Lane::Bypass);
         let unexpected = repeatable.filter(|(_, why)| !(may_carry_lease && why.contains(r#""no_quorum""#)));
         problems.extend(unexpected.map(|(work, why)| format!("{work:?} failed: {why}")));
@@ -158,7 +158,7 @@ impl Trial {
         self
     }
 
-    /// Leaves a repeated call room on a busy machine.
+    /// Leaves time to retry a call on a busy machine.
     pub(super) fn with_long_deadline(mut self) -> Self {
         self.set("TUMEN_CALL_DEADLINE", |_| "8s".to_owned());
         self
@@ -296,7 +296,7 @@ impl Trial {
         check(answer.status == 200, || answer.text())
     }
 
-    /// Runs `trouble` while each node calls, and counts how often a node has lost a session meanwhile.
+    /// Runs `trouble` while each node calls, and counts how often a node has lost a session in that time.
     pub(crate) fn sessions_ended_by(&self, trouble: impl FnOnce()) -> usize {
         self.wait_until_even();
         let ended = |number| self.cluster.node(number).log().matches("node disconnected").count();

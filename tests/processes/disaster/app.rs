@@ -1,4 +1,4 @@
-//! A node with the tutorial's consumer, and accounts. It answers the lines of its test.
+//! A node with the tutorial's consumer, and accounts. It responds to the lines that its test sends.
 
 #![allow(clippy::print_stdout, reason = "the parent test reads the output")]
 

@@ -83,7 +83,7 @@ impl Pile {
     }
 }
 
-/// Runs a node that answers each line of its standard input with its readiness.
+/// Runs a node that responds to each line of its standard input with its readiness.
 #[allow(clippy::print_stdout, reason = "the parent test reads the output")]
 pub(super) fn run(depot: fn(tumen::Builder) -> tumen::Builder) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
@@ -102,7 +102,7 @@ pub(super) fn run(depot: fn(tumen::Builder) -> tumen::Builder) {
 }
 
 impl Shops {
-    /// Repeats a call while the cluster is unavailable and has changed nothing.
+    /// Retries a call while the cluster is unavailable and has changed nothing.
     fn post(&self, path: &str, body: &Value) -> Value {
         tumen_harness::wait_until("a call is served", PATIENCE, || {
             let answer = Http::new().post(&self.places[0].http.to_string(), path, body).unwrap();

@@ -168,7 +168,8 @@ impl<I: Item> Handle<I::Add> for Shop<I> {
     }
 }
 
-/// Runs a node that carries out commands from its standard input line by line, until the input ends or a signal arrives.
+/// Runs a node that carries out commands from its standard input line by line, until the input is closed or a signal
+/// arrives.
 pub fn run<I: Item>() {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(filter).init();

@@ -40,7 +40,7 @@ fn requests_succeed_again_and_health_names_the_cut() {
         show(forgotten)
     );
     assert!(last_failure <= RECOVERS_WITHIN, "{:?}", writer::failed(&writes).last());
-    // Writes that only wait for the end of the cut would not fail either.
+    // Writes that only wait for the link to be restored would not fail either.
     writes.retain(|write| write.sent > cut + RECOVERS_WITHIN && write.ended < cut + CUT_FOR);
     assert!(writes.len() >= 3 * 64, "only {} writes succeeded in the second half of the cut", writes.len());
     assert!(named.is_some() && forgotten.is_some(), "health must name the cut for as long as it lasts");

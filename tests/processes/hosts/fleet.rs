@@ -257,7 +257,7 @@ fn with_slow_disks_an_election_settles_and_health_names_them() {
     assert_eq!(instances(&cluster), before);
 }
 
-/// Starts a server that all hosts reach, and returns its URL. It ends with the test's namespaces.
+/// Starts a server that all hosts reach, and returns its URL. It terminates with the test's namespaces.
 fn start_postgres(cluster: &Cluster) -> &'static str {
     let script = "initdb --no-sync --username postgres arbiter
         echo 'host all all 10.77.0.0/16 trust' > arbiter/pg_hba.conf

@@ -13,7 +13,7 @@ use super::{options, start};
 
 const LEN: usize = 200_000;
 const WRITERS: usize = 6;
-/// Time for which writes must be refused before the nodes count as filled.
+/// Time for which writes must be rejected before the nodes count as filled.
 const REFUSED_FOR: Duration = Duration::from_secs(3);
 
 /// A value that doesn't compress.
@@ -45,7 +45,7 @@ fn assert_running(cluster: &Cluster) {
     }
 }
 
-/// Writes until that is refused, and returns the stored keys.
+/// Writes until a write is rejected, and returns the stored keys.
 fn fill(cluster: &Cluster) -> Vec<usize> {
     in_parallel(5000, |key| {
         let mut refused_since = None;
@@ -62,7 +62,7 @@ fn fill(cluster: &Cluster) -> Vec<usize> {
     })
 }
 
-/// The mount ends with the test's namespace.
+/// The mount disappears with the test's namespace.
 fn mount_small_disk(dir: &Path) {
     std::fs::create_dir_all(dir).unwrap();
     let mounted =
@@ -174,7 +174,7 @@ fn deletions_free_the_last_of(count: usize) {
 
     let other = dir.join("other program");
     std::fs::create_dir(&other).unwrap();
-    // The node cuts its logs meanwhile, and the other program takes that room too.
+    // The node trims its logs in the meantime, and the other program takes that space too.
     for round in 0..3 {
         let disk = rustix::fs::statvfs(&dir).unwrap();
         let taken = (disk.f_bavail * disk.f_frsize).saturating_sub(6_000_000);

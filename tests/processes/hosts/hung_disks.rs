@@ -78,7 +78,7 @@ fn if_all_disks_hang_acknowledgements_stop_and_a_power_cut_loses_only_the_last_o
         return;
     }
     let (mut cluster, disks) = start();
-    // A power cut may lose acknowledged writes in `sync`, so the checked history has a hang without one.
+    // A power failure may lose acknowledged writes in `sync`, so the checked history has a hang without one.
     with_checked_history(&mut cluster, |cluster| {
         disks.iter().for_each(Disk::hang);
         thread::sleep(Duration::from_secs(4));

@@ -1,4 +1,4 @@
-//! The lease changes: by itself on slow links, and by an operator during faults.
+//! The lease changes: automatically on slow links, and by an operator during faults.
 //!
 //! | Variable | Default | Meaning |
 //! |---|---|---|

@@ -77,7 +77,7 @@ fn a_copy_whose_connection_dies_is_repeated() {
 }
 
 fn start() -> Cluster {
-    // The test learns from health that the copy has ended.
+    // The test learns from health that the copy has finished.
     let mut cluster = Cluster::prepare(3, super::options().flags(&["--health-interval", "500ms"]));
     super::start(&mut cluster);
     cluster
@@ -99,7 +99,7 @@ fn fill(cluster: &Cluster) {
     }
 }
 
-/// Starts `receiver` on slow links, and checks the copy and all that clients see meanwhile.
+/// Starts `receiver` on slow links, and checks the copy and all that clients see during it.
 fn copy_to(cluster: &mut Cluster, receiver: usize) {
     cluster.wait_until_settled();
     cluster.hosts().limit_bandwidth(BITS_PER_SECOND);
@@ -150,7 +150,7 @@ fn time_copy(cluster: &mut Cluster, receiver: usize, share: u64) -> (Option<Dura
     (took, sent)
 }
 
-/// Runs `trouble` while `GET /ready` probes these nodes ten times a second. Returns all answers other than 200.
+/// Runs `trouble` while `GET /ready` probes these nodes ten times a second. Returns all responses other than 200.
 fn probe_during<T>(
     cluster: &mut Cluster,
     probed: &[usize],

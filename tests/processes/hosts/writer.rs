@@ -1,4 +1,4 @@
-//! Clients that record when each of their writes was sent and how it ended.
+//! Clients that record when each of their writes was sent and its outcome.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;

@@ -13,7 +13,7 @@ use super::instances::Answer;
 use crate::history::wire::{Lost, Wire};
 use crate::history::{Recorded, now};
 
-/// Timeout of a request. It is short, so that a frozen node doesn't hold all clients until its fault ends.
+/// Timeout of a request. It is short, so that a frozen node doesn't block all clients until its fault ends.
 const WITHIN: Duration = Duration::from_secs(1);
 
 static NEXT_CLAIM: AtomicU64 = AtomicU64::new(1);
@@ -22,7 +22,7 @@ static NEXT_CLAIM: AtomicU64 = AtomicU64::new(1);
 #[derive(Default)]
 pub(super) struct Log {
     pub(super) history: Recorded,
-    /// The answers of the children, by name.
+    /// The replies of the children, by name.
     pub(super) answers: BTreeMap<&'static str, Vec<Answer>>,
     /// Number of requests, by result.
     pub(super) counts: BTreeMap<&'static str, usize>,

@@ -1,4 +1,5 @@
-//! Checks the answers under one name: a fencing token belongs to one instance, tokens rise, and a replaced instance is silent.
+//! Checks the replies under one name: a fencing token belongs to one instance, tokens increase, and a replaced instance
+//! is silent.
 
 use tumen_core::Moment;
 

@@ -65,7 +65,7 @@ fn wait_for_success(cluster: &Cluster, command: &str) {
 }
 
 fn assert_loss_refused(cluster: &Cluster, why: &str) {
-    // An election is a reason for a refusal too.
+    // An election can cause a rejection too.
     wait_until(why, PATIENCE, || {
         let printed = run(cluster, 0, "partition accept-loss partition-0 --yes").unwrap_err();
         check(printed.contains(why), || printed.clone())
@@ -148,7 +148,7 @@ fn only_a_row_that_no_replica_has_is_given_up_and_only_once_all_nodes_answer() {
 #[ignore = "slow: .ci/full runs it"]
 fn an_index_never_returns_the_entities_that_were_given_up() {
     const ORDERS: usize = 200;
-    // It never answers, so all orders stay open.
+    // It never responds, so all orders stay open.
     let provider = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", provider.local_addr().unwrap());
     let envs = [

@@ -159,7 +159,7 @@ impl Receive<ShowTerms> for Billing {
     }
 }
 
-/// Runs a node until its standard input ends.
+/// Runs a node until its standard input is closed.
 pub fn run() {
     let filter = tracing_subscriber::EnvFilter::from_default_env();
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_env_filter(filter).init();

@@ -27,7 +27,7 @@ pub(super) enum Sort {
     Effect,
     Projection,
     Message,
-    /// A task without a watchdog would also be reported as a task, so a timer ends the instance.
+    /// A task without a watchdog would also be reported as a task, so a timer terminates the instance.
     Restart,
     /// A sharded job without a watchdog, which never reports a success.
     EndlessJob,
@@ -90,7 +90,7 @@ impl Sort {
         !matches!(self, Self::ChildSchedule | Self::ChildTimer | Self::WorkerTimer | Self::Restart)
     }
 
-    /// Any error ends a task, and a projection can't pass a change.
+    /// Any error terminates a task, and a projection can't pass a change.
     pub(super) const fn may_reject(self) -> bool {
         !matches!(self, Self::Task | Self::Restart | Self::Projection)
     }

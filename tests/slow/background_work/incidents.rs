@@ -106,7 +106,8 @@ impl Incident<'_> {
         cluster.settle().await;
     }
 
-    /// Lets time pass, and scrapes all nodes meanwhile. A scrape that was due during a disturbance is made up after it.
+    /// Lets time pass, and scrapes all nodes in that time. A scrape that was due during a disturbance is made up after
+    /// it.
     async fn pass(&mut self, time: Duration) {
         let until = Instant::now() + time;
         while Instant::now() < until {

@@ -58,7 +58,7 @@ impl Way {
         self.target.call(&self.node, &self.key, self.note(number, act), within).await
     }
 
-    /// Casts the note until it is refused, and returns the number of accepted casts.
+    /// Casts the note until it is rejected, and returns the number of accepted casts.
     fn fill(&self, note: &Note) -> usize {
         for accepted in 0..2 * LIMIT {
             if let Err(why) = self.target.cast(&self.node, &self.key, note.clone()) {
@@ -102,7 +102,7 @@ async fn send_without_end(distance: usize) {
         let mut accepted = way.fill(&note);
         assert_eq!(accepted, LIMIT, "{target:?}");
 
-        // Room may return only at the end of a run.
+        // Capacity may be released only at the end of a run.
         for _ in 0..4 {
             sleep(SECOND * 3 / 4).await;
             accepted += way.fill(&note);
@@ -289,7 +289,7 @@ async fn timers_and_calls_of_other_nodes_get_their_turn_in_a_flood_of_local_cast
         until("the timer fires", || TICKS.get() >= 3).await;
         assert!(FUEL.replace(0) > 0, "{target:?} has served others only after the flood");
 
-        // The panic ends the timer, whose ticks would count for the next receiver.
+        // The panic stops the timer, whose ticks would count for the next receiver.
         local.call(0, Act::Panic, 5 * SECOND).await.unwrap_err();
     }
 }

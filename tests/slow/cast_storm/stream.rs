@@ -39,7 +39,7 @@ struct Sent {
 enum Answer {
     CastAccepted,
     CallSucceeded,
-    /// A cast that was refused, or a call that tumen has not carried out.
+    /// A cast that was rejected, or a call that tumen has not carried out.
     NotSent,
     Unknown,
 }
@@ -66,7 +66,7 @@ impl Stream {
         self.target
     }
 
-    /// The sender's node has ended.
+    /// The sender's node has exited.
     pub(super) fn end(&self) {
         self.has_ended.set(true);
     }

@@ -130,7 +130,7 @@ async fn exports_have_the_items() {
     assert_eq!(serde_json::from_str::<Value>(&small).unwrap(), lines[2]["state"]);
 }
 
-/// It has keys and numbers that JSON lacks.
+/// It has keys and numbers that JSON can't represent.
 #[derive(Default, Serialize, Deserialize)]
 struct Odd {
     pairs: Map<(String, i8), u128>,

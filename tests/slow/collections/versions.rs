@@ -1,4 +1,5 @@
-//! Collections through deploys: a `Vec` becomes a `List`, items get a field, and a version lacks a whole collection.
+//! Collections through deploys: a `Vec` becomes a `List`, items get a field, and a version is missing a whole
+//! collection.
 
 use super::*;
 

@@ -90,7 +90,7 @@ async fn ordered_effects_keep_a_table_equal_to_the_entities() -> Result<()> {
     for key in (0..20).map(|key| key.to_string()) {
         let own: Vec<_> = requests.iter().filter(|row| row.0 == key).collect();
         assert!(own.is_sorted(), "{own:?}");
-        // The first request arrives once more, long after its attempt has ended.
+        // The first request arrives once more, long after its attempt has finished.
         database.execute(WRITE, own[0].clone()).await?;
 
         let stored = cluster.node(0).entities::<Customer>().get(&key).await?.map(|customer| customer.name);

@@ -190,7 +190,7 @@ impl Actor for Desk {
         (): &mut (),
     ) -> Result<(), ActorProcessingErr> {
         HANDLED.with_borrow_mut(|handled| handled.push(number));
-        // The caller may have given up.
+        // The caller may have stopped waiting.
         let _ = port.send(());
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Pods that are paused or cut off for a while.
+//! Pods that are paused or isolated for a while.
 
 use std::time::Duration;
 

@@ -144,7 +144,7 @@ impl Desk {
         }
     }
 
-    /// Returns the refusals, and panics at a wrong count.
+    /// Returns the rejections, and panics at a wrong count.
     async fn ask_all(&self) -> Vec<String> {
         let mut refusals = Vec::new();
         for (number, release) in self.releases.iter().enumerate() {
@@ -167,7 +167,7 @@ impl Desk {
         refusals
     }
 
-    /// Returns the refusals of lookups during an event. `is_written`: tickets change their values, but not the count.
+    /// Returns the rejections of lookups during an event. `is_written`: tickets change their values, but not the count.
     async fn beside_lookups(&self, is_written: bool, event: impl Future) -> Vec<String> {
         let has_ended = Cell::new(false);
         let asking = async {

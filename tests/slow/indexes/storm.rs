@@ -1,4 +1,4 @@
-//! Writes and deletions during faults, deploys, rollbacks and restores. Each lookup equals a full scan, or is refused.
+//! Writes and deletions during faults, deploys, rollbacks and restores. Each lookup equals a full scan, or is rejected.
 //!
 //! Releases change the index's values with and without announcing it. Each node is asked as its own release would ask.
 
@@ -156,7 +156,8 @@ impl Storm {
         }
     }
 
-    /// A node that a fault restarts runs the release that was deployed last. So only those that have it are asked meanwhile.
+    /// A node that a fault restarts runs the release that was deployed last. So only those that have it are queried in
+    /// the meantime.
     async fn fault(&self) {
         let deployed = self.deployed.get();
         let former = self.releases.each_ref().map(Cell::get);
@@ -203,7 +204,7 @@ impl Storm {
         let Some(after) = self.scan().await else { return 0 };
         let before = self.known.replace(after.clone());
 
-        // A reminder, or a write whose caller has given up, may have changed a parcel in between.
+        // A reminder, or a write whose caller has stopped waiting, may have changed a parcel in between.
         let is_stable = |key: &str| before.get(key) == after.get(key);
         for (number, factor, page) in &pages {
             let found = page.found.iter().map(|it| (it.value, &it.key)).filter(|(_, key)| is_stable(key));

@@ -38,7 +38,7 @@ impl Operator {
         self.explained.borrow().iter().any(|times| times.contains(&due))
     }
 
-    /// Returns the due time of the oldest run that has not ended.
+    /// Returns the due time of the oldest run that has not finished.
     pub(super) fn last_due(&self, cluster: &TestCluster) -> Option<u64> {
         cluster.any_node().admin().job("job")?.due_ms
     }

@@ -202,7 +202,7 @@ impl Part {
         drop(save(&self.id, cx).await);
 
         if model(|model| model.events.hooks_send) {
-            // A cast that is refused counts as missing.
+            // A cast that is rejected counts as missing.
             let node = cx.node_handle();
             drop(
                 node.child::<Self>("import")
@@ -267,7 +267,7 @@ pub(super) struct Account {
 
 #[tumen::entity("account")]
 impl Account {
-    /// Returns the former value.
+    /// Returns the previous value.
     pub(super) fn write(&mut self, cx: &mut EntityContext<Self>, stamp: Stamp) -> Result<Stamp> {
         let former = self.last;
         self.last = former.max(stamp);
@@ -319,7 +319,7 @@ impl Ledger {
         self.last = self.last.max(stamp);
     }
 
-    /// Returns the former value.
+    /// Returns the previous value.
     pub(super) fn write(&mut self, cx: &mut Context<Self>, stamp: Stamp) -> Result<Stamp> {
         let former = self.last;
         cx.commit(self, stamp)?;

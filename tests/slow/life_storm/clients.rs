@@ -99,7 +99,7 @@ pub(super) fn expect_cast(node: &Node, target: Target) -> Stamp {
     stamp
 }
 
-/// Makes a call that stores a value and returns the former one.
+/// Makes a call that stores a value and returns the previous one.
 async fn write(id: &str, call: impl AsyncFnOnce(Stamp) -> Result<Stamp>) -> Result<()> {
     let stamp = model(|model| model.offer(id));
     let former = call(stamp).await?;

@@ -113,7 +113,7 @@ impl Life {
         self.cluster.kill_all().await;
         drop(self);
 
-        // The new cluster was founded before the former one issued its last tokens.
+        // The new cluster was founded before the old one issued its last tokens.
         let builder = match platform {
             Platform::Disks => TestCluster::new(3).disks(),
             Platform::Pods => TestCluster::new(2).fleet().arbiter(),

@@ -38,7 +38,7 @@ pub(super) struct Run {
 }
 
 impl Life {
-    /// Checks the health of a node whose call has just ended.
+    /// Checks the health of a node whose call has just completed.
     pub(super) fn check_health(&self, node: &Node, target: Target, sent_at: Duration, sent: &Result<()>) {
         let reasons = &node.health().reasons;
         assert!(

@@ -1,4 +1,4 @@
-//! Effects that emit and finish in place. Each step has an entity of its own, which always has one of them under way.
+//! Effects that emit and finish in place. Each step has an entity of its own, which always has one of them in progress.
 
 use futures_util::StreamExt;
 use tokio::time::timeout;

@@ -28,7 +28,7 @@ pub(super) enum Step {
     Escalate(&'static str),
     /// One node fails, and returns.
     Fault,
-    /// A node is killed or cut off in the middle of a resize.
+    /// A node is killed or isolated in the middle of a resize.
     FaultInResize(u32),
     /// Faults of any number of nodes, and of the arbiter, overlap.
     Turmoil,
@@ -70,7 +70,7 @@ pub(super) enum Service {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
     Nothing,
-    /// The state of the child whose specification asks for a clean start.
+    /// The state of the child whose specification requests a clean start.
     Draft,
     /// Entities and replicated state, which pods keep only in memory.
     Memory,

@@ -38,7 +38,7 @@ impl Life {
             for node in self.cluster.ready_nodes() {
                 self.visitors.borrow_mut().on(&node);
             }
-            // Users also act on nodes that are cut off or stopping.
+            // Users also act on nodes that are isolated or stopping.
             for users in self.visitors.borrow_mut().0.values_mut() {
                 let acted = users.act();
                 assert!(matches!(acted, Ok(()) | Err(Error::Stopped)), "{acted:?}");

@@ -18,7 +18,7 @@ use super::rest::within;
 use crate::SECOND;
 
 thread_local! {
-    /// The version of the projection in the release that starts next. `None`: it lacks it.
+    /// The version of the projection in the release that starts next. `None`: that release doesn't have the projection.
     pub(super) static VERSION: Cell<Option<u32>> = const { Cell::new(None) };
 }
 

@@ -1,4 +1,4 @@
-//! After each step the cluster comes to rest by itself: exactly the ordered actors run, and each of them answers.
+//! After each step the cluster settles on its own: exactly the ordered actors run, and each of them replies.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,7 @@ struct Wanted {
     edition: u32,
 }
 
-/// Repeats a check until it passes, or the time is over.
+/// Retries a check until it passes, or times out.
 pub(super) async fn within(time: Duration, check: impl AsyncFn() -> Verdict) -> Verdict {
     let begun = Instant::now();
     loop {
@@ -54,7 +54,7 @@ impl Life {
         self.wait_for(after, check).await;
     }
 
-    /// Ends a life: each schedule still runs, at its former times.
+    /// Ends a life: each schedule still runs, at its previous times.
     pub(super) async fn wait_for_schedules(&self) {
         let node = self.cluster.any_node();
         let since = node.now();

@@ -130,7 +130,7 @@ impl Life {
 
     async fn escalate(&self, name: &str) {
         for _ in 0..=RESTARTS_MAX {
-            // Earlier failures count too, so the child may be given up already.
+            // Earlier failures count too, so the child may have failed permanently already.
             drop(self.cluster.any_node().child::<Part>(name).crash().await);
             sleep(SECOND / 10).await;
         }
@@ -218,7 +218,7 @@ impl Life {
         }
     }
 
-    /// Ends all faults, and starts nodes until at least `size` run.
+    /// Heals all faults, and starts nodes until at least `size` run.
     pub(super) async fn repair(&self, size: usize) {
         self.cluster.heal();
         if self.platform == Platform::Pods {
@@ -231,7 +231,7 @@ impl Life {
     }
 
     async fn recover(&self) {
-        // The survivor has received the former steps by then.
+        // The survivor has received the previous steps by then.
         sleep(SECOND / 4).await;
         let mut lost = self.cluster.numbers();
         let size = lost.len();
@@ -271,7 +271,7 @@ impl Life {
         self.repair(size).await;
     }
 
-    /// Lets the arbiter's copy receive the former steps, so that no fault may undo them.
+    /// Lets the arbiter's copy receive the previous steps, so that no fault may undo them.
     pub(super) async fn wait_for_copy(&self) {
         if self.platform == Platform::Pods {
             sleep(WINDOW / 2).await;

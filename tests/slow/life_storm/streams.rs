@@ -1,5 +1,5 @@
-//! Readers of streamed replies. Any step may cut a stream, but none may leave a gap, end it early without an error, or let
-//! it hang. At rest each stream is complete.
+//! Readers of streamed replies. Any step may abort a stream, but none may leave a gap, end it early without an error,
+//! or let it hang. At rest each stream is complete.
 
 use std::time::Duration;
 

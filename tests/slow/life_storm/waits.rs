@@ -1,5 +1,5 @@
-//! Before each step, each node begins to wait for an entity. At rest that gets its result, and each wait ends with it at once.
-//! Only the end of its own node may end a wait earlier.
+//! Before each step, each node begins to wait for an entity. Once the cluster has settled, the entity gets its result,
+//! and each wait returns that result immediately. A wait may finish earlier only if its own node exits.
 
 use futures_util::FutureExt;
 use tokio::task::JoinHandle;
@@ -41,7 +41,7 @@ impl Life {
             let gate = node.entity::<Gate>(&key).within(1_000_000 * SECOND);
             all.push((node, tokio::spawn(async move { gate.password().await })));
         }
-        // A wait that no primary has parked yet may be refused.
+        // A wait that no primary has parked yet may be rejected.
         sleep(SECOND / 10).await;
         Waits { key, all }
     }

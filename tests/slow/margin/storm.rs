@@ -1,5 +1,5 @@
-//! Checks that the answers are true. Each seed draws a layout and a history, waits for the best margin, asks about a random set
-//! of nodes, and kills that set.
+//! Checks that the margin reports are true. Each seed draws a layout and a history, waits for the best margin, asks
+//! about a random set of nodes, and kills that set.
 
 use futures_util::future::join_all;
 use tokio::time::sleep;

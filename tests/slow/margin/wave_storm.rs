@@ -1,5 +1,5 @@
-//! Waves: nodes that stop together. Each seed draws a cluster, the nodes that stop, the gaps between their signals, and the
-//! speed of copies. A client writes to every partition meanwhile.
+//! Waves: nodes that stop together. Each seed draws a cluster, the nodes that stop, the gaps between their signals, and
+//! the speed of copies. A client writes to every partition throughout.
 //!
 //! If the time allowed the copies, no write may fail. Otherwise a stopping node must have named each partition that fails.
 
@@ -94,7 +94,7 @@ struct Outcome {
     /// Number of states that were sent, including the parts of abandoned copies.
     copies: f64,
     least_copies: usize,
-    /// Time until the last node had ended.
+    /// Time until the last node had exited.
     took: Duration,
 }
 
@@ -255,7 +255,7 @@ impl Wave {
         builder.start(setup).await
     }
 
-    /// Returns the time until all these nodes have ended.
+    /// Returns the time until all these nodes have exited.
     async fn stop(&self, cluster: &TestCluster) -> Duration {
         let begun = Instant::now();
         let stops = self.stops.iter().map(async |(number, delay)| {
@@ -309,7 +309,7 @@ impl Wave {
     }
 }
 
-/// Gives each partition its state, and so long a log that it is cut. A new replica then needs a copy of the state.
+/// Gives each partition its state, and a log long enough to be trimmed. A new replica then needs a copy of the state.
 async fn fill(client: &Node, keys: &[u64]) {
     // Random letters, because repeated ones would compress to a few bytes.
     let mut random = SeededRng(0);

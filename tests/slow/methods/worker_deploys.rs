@@ -101,7 +101,7 @@ impl Sum {
         self.0 += n;
     }
 
-    /// Its calls carry their key, and those of the former message don't.
+    /// Its calls carry their key, and those of the previous message don't.
     #[was(slow::methods::worker_deploys::by_hand::Add { .. })]
     fn add(&mut self, cx: &mut Context<Self>, #[was(n)] amount: u64) -> Result<u64> {
         assert!(cx.key_bytes().is_none_or(|key| key.len() == 1));

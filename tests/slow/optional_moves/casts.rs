@@ -64,7 +64,7 @@ async fn cast_through_faults(seed: u64) {
     let casts = async {
         for number in 0..u32::MAX {
             let key = number % 16;
-            // A refused cast has no place in the order.
+            // A rejected cast has no place in the order.
             drop(node.shard::<Game>("set", key.to_string()).cast().score(key, number));
             sleep(SECOND / 150).await;
         }

@@ -102,8 +102,8 @@ async fn pay(node: &Node, from: usize, to: usize, amount: u64) -> Result<()> {
     node.entity::<Account>(name(from)).call(Transfer(name(to), amount)).await
 }
 
-/// Pays from four clients until `work` has ended. A ninth of the payments goes to an account that doesn't exist. Returns the
-/// number that were acknowledged.
+/// Pays from four clients until `work` has finished. A ninth of the payments goes to an account that doesn't exist.
+/// Returns the number that were acknowledged.
 pub(super) async fn pay_during<T>(
     cluster: &TestCluster,
     pause: Duration,

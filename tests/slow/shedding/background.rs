@@ -1,4 +1,4 @@
-//! Effects, projections and rebuilds under a declared limit, beside the calls of a workload.
+//! Effects, projections and rebuilds under a declared limit, alongside the calls of a workload.
 //!
 //! No permit stays free while ready work may use it, and no tenant or sort of work takes all.
 
@@ -74,7 +74,7 @@ impl Background {
         move |node, pool| pool.set_up(node, limit, projects).register::<Report>()
     }
 
-    /// Creates the entities of the rebuilds, while the program lacks the projection.
+    /// Creates the entities of the rebuilds, while the program doesn't have the projection.
     pub(super) async fn prepare(&self, node: &Node) {
         let items = self.items_to_rebuild(node);
         try_join_all(items.iter().map(|item| item.create())).await.unwrap();
@@ -126,7 +126,7 @@ impl Background {
         Ok(())
     }
 
-    /// Checks the permits of one node until all work has ended.
+    /// Checks the permits of one node until all work has finished.
     async fn watch(&self, pool: &Pool) -> Result<(), String> {
         let begun = Instant::now();
         let mut free_since = BTreeMap::new();

@@ -15,7 +15,7 @@ use crate::SECOND;
 /// Of seven nodes, two have no replica of the directories.
 pub(super) const NODES: usize = 7;
 
-/// Ends all nodes but one for good, and continues from that one.
+/// Permanently kills all nodes but one, and continues from that one.
 pub(super) async fn recover_from(cluster: &TestCluster, survivor: usize) {
     for number in (0..NODES).filter(|number| *number != survivor) {
         cluster.lose_disk(number).await;
@@ -27,7 +27,7 @@ pub(super) async fn recover_from(cluster: &TestCluster, survivor: usize) {
     node.admin().recover_cluster(&survey.missing, false).await.unwrap();
 }
 
-/// Ends two of the three replicas of a name's directory for good. Returns the losses that it has accepted.
+/// Permanently kills two of the three replicas of a name's directory. Returns the losses that it has accepted.
 pub(super) async fn lose_directory(cluster: &TestCluster, name: &str) -> Vec<PartitionId> {
     let snapshot = cluster.any_node().snapshot().unwrap();
     let replicas = &snapshot.assignment(directory_of(&Name::new(name).unwrap())).unwrap().copies;
@@ -106,7 +106,7 @@ async fn a_second_instance_is_reported_and_ended() {
     let node = cluster.node(0);
     draw(&cluster, "old/0").await;
 
-    // The directory is told, wrongly, that the instance has ended.
+    // The directory is told, wrongly, that the instance has exited.
     let key = era::key_of(directory_of(&Name::new("old/0").unwrap()));
     let era = serde_json::from_str(r#"{"generation": 1, "last_loss": 0}"#).unwrap();
     let request = Request::Reopen { key, era, vacated: vec![node.id().clone()] };

@@ -1,4 +1,4 @@
-//! `advance`: what happens meanwhile, what doesn't, and what it costs.
+//! `advance`: what happens during it, what doesn't, and what it costs.
 
 use std::cell::RefCell;
 use std::time::Duration;

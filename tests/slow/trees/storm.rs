@@ -1,4 +1,4 @@
-//! Trees are started, ended, moved and crashed while nodes fail. No orphan and no double instance remains.
+//! Trees are started, stopped, moved and crashed while nodes fail. No orphan and no double instance remains.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

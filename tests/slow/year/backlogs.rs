@@ -65,7 +65,7 @@ async fn start(nodes: usize) -> TestCluster {
     TestCluster::new(nodes).seed(1).start(setup).await
 }
 
-/// Repeats a step until it is refused, and returns the number of its successes.
+/// Repeats a step until it is rejected, and returns the number of its successes.
 async fn until_refused(step: impl AsyncFn(usize) -> Result<()>) -> usize {
     for nth in 0..500 {
         if let Err(why) = step(nth).await {
