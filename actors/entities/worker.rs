@@ -114,10 +114,10 @@ impl EntityWorker {
             (PartitionWorkerMsg::HandOver(done), Some(host)) => {
                 host.hand_over().await;
                 state.host = None;
-                // Dropping it reports the end of the handover, so the host goes first.
+                // Dropping `done` reports that the handover is complete, so the host must be dropped first.
                 drop(done);
             }
-            // Dropped deliveries answer `NotReady`.
+            // A dropped delivery responds with `NotReady`.
             (_, None) => {}
         }
 

@@ -14,7 +14,7 @@ use super::turn::ANSWER_LEN_MAX;
 
 /// Length of a response with its JSON, in bytes.
 const RESPONSE_LEN_MAX: u64 = 16 << 20;
-/// The same for a refusal.
+/// Maximum length of an error response, in bytes.
 const REFUSAL_LEN_MAX: u64 = 16 << 10;
 
 pub(crate) enum Piece {
@@ -28,7 +28,7 @@ pub(crate) enum Ending {
     Cut(String),
     /// Another attempt follows, unless this is a rejection.
     Failed(Error),
-    /// The server asks for a pause before the next attempt.
+    /// The server requests a delay before the next attempt.
     Busy {
         why: Error,
         pause: Duration,

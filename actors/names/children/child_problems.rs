@@ -1,4 +1,4 @@
-//! Reports the children of one directory that do not run to the overseer of its primary.
+//! Reports a directory's children that are not running to the watchdog on the directory's primary.
 
 use ractor::ActorRef;
 use tumen_core::SortedMap;
@@ -10,7 +10,7 @@ use super::child::actor_name;
 use super::supervision_link::DirectoryAgentMsg;
 use crate::supervision::{Count, Overseer, Reported};
 
-/// The reports end with this value. The directory's next primary makes its own.
+/// Dropping this value withdraws its reports. The directory's next primary makes its own.
 pub(crate) struct ChildTroubles {
     overseer: Overseer,
     agent: ActorRef<DirectoryAgentMsg>,
@@ -53,7 +53,7 @@ impl ChildTroubles {
                 (name, number, Count::Restart)
             }
             Change::Released { name, number, reason: Reason::GivenUp(why) } => {
-                tracing::error!(%name, error = why, "child given up, it does not run until it is started again");
+                tracing::error!(%name, error = why, "child permanently failed, it does not run until it is started again");
                 (name, number, Count::GiveUp)
             }
             _ => return,

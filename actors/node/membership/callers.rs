@@ -1,4 +1,4 @@
-//! Callers: members that only send requests. They have no data, no vote and no children, and never found a cluster.
+//! Callers: members that only send requests. They have no data, no vote and no children, and never bootstrap a cluster.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ pub(crate) fn accept_leader(parts: &Arc<Opaque<NodeParts>>, leader: &NodeBoot, c
     }
 
     if lease_guard.force_leaving() {
-        tracing::warn!(ours = %ours.cluster, theirs = %cluster, "cluster was founded anew, this caller joins it");
+        tracing::warn!(ours = %ours.cluster, theirs = %cluster, "cluster was bootstrapped again, this caller joins it");
         parts.identity.client_writes.force_leaving();
         parts.view.forget_leader();
         let node = Arc::clone(parts);

@@ -25,7 +25,7 @@ pub(crate) struct ClusterDamage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DamageReport {
     pub(crate) stage: Stage,
-    /// The ranges or the error, for people.
+    /// A readable description of the ranges or the error.
     pub(crate) detail: String,
 }
 
@@ -79,7 +79,7 @@ impl DamageReports {
         let DamageReport { stage, detail } = report;
         match stage {
             Stage::ReadErrors => {
-                tracing::warn!(%partition, detail, "disk refuses to read a table file, retrying");
+                tracing::warn!(%partition, detail, "disk fails to read a table file, retrying");
             }
             Stage::Waiting => {
                 tracing::warn!(%partition, detail, "replica is damaged, and waits for the rows of other nodes");

@@ -1,5 +1,5 @@
-//! Runs the handler of a turn under the overseer, and decides what its caller receives. The handler of an entity is part of a
-//! transaction, so `entities/handler.rs` runs that.
+//! Runs the handler of a turn under the watchdog, and decides what the caller receives. An entity's handler is part of
+//! a transaction, so `entities/handlers/run.rs` runs it instead.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -133,7 +133,7 @@ impl Turn<'_> {
     ) -> Result<Reply, Interrupted> {
         let caller = delivery.caller();
         let deadline = delivery.deadline;
-        // A cast also waits on the node of its sender.
+        // `None` for a cast, because a cast also spends time waiting on the sender's node.
         let arrived_at = caller.and(delivery.arrived_at);
         let gate = self.gate(delivery);
         let body = delivery.take_body();
@@ -141,7 +141,7 @@ impl Turn<'_> {
 
         let mut changes = HandlerChanges::default();
         let handled = {
-            // A query runs at once, so its beginning belongs in the watched future too.
+            // A query runs inside `begin`, so `begin` has to be part of the supervised future too.
             let handler = pin!(async {
                 let callers = &delivery.callers;
                 let request = Request {
@@ -172,7 +172,8 @@ impl Turn<'_> {
         handled
     }
 
-    /// The same for a cast that travels with others, and has neither a caller nor a trace. Returns the handler's error.
+    /// Like `run`, for a cast that travels in a group and has neither a caller nor a trace. Returns the handler's
+    /// error.
     pub(crate) async fn run_cast(
         self,
         handlers: &mut impl Handlers,
@@ -206,7 +207,8 @@ impl Turn<'_> {
         }
     }
 
-    /// The handler has returned an error. Returns the reply that it has kept for later, in which case the error is void.
+    /// Handles an error from the handler. If the handler has kept its reply for later, the error is ignored and the
+    /// kept reply is returned.
     #[cold]
     pub(crate) fn handle_failure(
         self,
@@ -220,7 +222,8 @@ impl Turn<'_> {
         kept
     }
 
-    /// Tells a message that crashes the process from others of its type. That is needed only after a crash.
+    /// Returns a hash that distinguishes a message that crashes the process from other messages of its type. It is
+    /// needed only after a crash.
     #[inline]
     fn content_of(self, encoded: &[u8], plain: Option<&mut PlainBody>) -> u64 {
         if !self.watched.overseer().crashes().is_alert() {

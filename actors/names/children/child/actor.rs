@@ -5,7 +5,8 @@
 //!               └─ Stop{moves} ─▶ hand_over ─▶ stop
 //! ```
 //!
-//! An instance whose handler was interrupted may be half changed. It ends without its hooks.
+//! If a handler was interrupted, the instance's state may be half changed. Such an instance exits without running its
+//! hooks.
 
 mod batches;
 mod tasks;
@@ -43,7 +44,7 @@ use crate::supervision::{Failure, Interrupted, catch_panic, panic_text};
 use crate::tasks::{Owner, Tasks};
 use crate::{call_chain, task};
 
-/// Interval at which a child checks whether a start or a timer may run that had to wait.
+/// Interval at which a child checks whether a deferred start or timer may run now.
 const CHECK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 
 /// The error with which an instance crashes. Its text is the reason that the supervisor reports.
@@ -55,7 +56,7 @@ pub(crate) enum ChildMsg {
     Deliver(Vec<Arrival>),
     /// A timer may be due, or an operator wants a restart.
     Alarm,
-    /// The child must end. If it `moves`, it continues on another node.
+    /// The child must stop. If `moves` is true, it continues on another node.
     Stop { moves: bool },
 }
 
@@ -94,18 +95,18 @@ impl ChildInbox {
 
 /// A message in a child's inbox.
 pub(crate) enum Arrival {
-    /// A message. It receives exactly one answer.
+    /// A message. It gets exactly one response.
     Delivery(Delivery),
-    /// Casts of one node that followed each other.
+    /// Consecutive casts from one node.
     Casts(CastBatch),
 }
 
 /// What an instance does after a message or a timer.
 enum Next {
     Continue,
-    /// An operator wants the next instance.
+    /// An operator has requested a restart.
     Restart,
-    /// A handler or a task has requested this end.
+    /// A handler or a task has requested this exit.
     Exit(Result<(), Failure>),
     Interrupted(Interrupted),
     /// The supervisor has sent [`ChildMsg::Stop`].
@@ -126,7 +127,7 @@ pub(crate) struct ChildActor {
     pub(crate) tasks: Tasks,
     pub(crate) table: NameTable,
     pub(crate) handovers: Arc<Handovers>,
-    /// The directory's epoch at the command to start.
+    /// The directory's epoch when it sent the start command.
     pub(crate) epoch: Epoch,
 }
 
@@ -136,7 +137,8 @@ pub(crate) struct ChildState {
     deferred: Option<Box<DeferredStart>>,
     label: ActorLabel,
     alarm: Alarm,
-    /// True once a message has returned to its sender. No later one may overtake it.
+    /// True once a message was returned to its sender. All later messages must be returned too, or they would overtake
+    /// it.
     returns_messages: bool,
     cast_pace: CastPace,
 }
@@ -147,7 +149,7 @@ struct DeferredStart {
     _waker: AbortOnDropHandle<()>,
 }
 
-/// Takes the place of a child whose start waits for a restore. The child keeps its name meanwhile.
+/// A placeholder for a child whose start is waiting for a restore. The child keeps its name while it waits.
 struct NotStarted;
 
 impl ChildHost for NotStarted {
@@ -187,7 +189,7 @@ impl ChildActor {
 
     async fn begin(&self, start_info: ChildStartInfo) -> Result<ChildState, Crash> {
         let label = child_label(&self.name);
-        // Until a start has used the data, it is still good for the next instance.
+        // Until a start has consumed the handover data, the data is still valid for the next instance.
         self.control.outcome.lock().handed = start_info.handed.clone();
         let inbox = self.inbox.clone();
         let mut alarm = Alarm::with(move || {
@@ -357,7 +359,7 @@ impl ChildActor {
                 return Ok(host);
             }
             Ok(Err(FactoryError::Ignored)) => return Err(ChildStartError::Ignored),
-            // A start that gives way to a stop has no fault.
+            // A start that fails because the child is being stopped is not the child's fault.
             Ok(Err(FactoryError::Failed(why) | FactoryError::Refused(why))) if self.control.is_stopping() => {
                 return Err(ChildStartError::Failed(Blameless::escape(why)));
             }
@@ -371,7 +373,7 @@ impl ChildActor {
                 ChildStartError::Failed(why.to_string())
             }
         };
-        // A start that the cluster has ended says nothing about this node's program.
+        // A start that the cluster has aborted reveals nothing about this node's program.
         let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
         if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
             watched.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
@@ -439,7 +441,7 @@ impl ChildActor {
     /// Runs the part of a handler that follows its reply.
     async fn finish_work(&self, host: &mut dyn ChildHost) -> Result<(), Interrupted> {
         let Some(work) = host.remaining_work() else { return Ok(()) };
-        // As a message, it would be admitted and counted a second time.
+        // Run it as `Activity::Other`. As a message, it would be admitted and counted a second time.
         match Box::pin(self.control.watched.run(Activity::Other, work)).await {
             // The work was not polled, because of a crash or an injected error. The message has its reply.
             Err(Interrupted::Failed(_)) => Ok(()),
@@ -471,7 +473,7 @@ impl ChildActor {
         }
     }
 
-    /// The overseer logs a hook that panics or takes too long.
+    /// Runs the stop hooks. The watchdog logs a hook that panics or times out.
     async fn run_hooks(&self, host: &mut dyn ChildHost, moves: bool) {
         let watched = &self.control.watched;
         self.tasks.close();
