@@ -1,4 +1,4 @@
-//! Waits that double.
+//! Exponential backoff.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! The requests by which a backup copies all partitions and directories at one moment, and by which a restore writes what
-//! belongs to no kind. A partition's primary answers them beside its workers. Their ids are arbitrary, but must never change.
+//! The requests by which a backup takes a consistent snapshot of all partitions and directories, and by which a restore
+//! writes the data that belongs to no kind. A partition's primary handles them itself, alongside its workers. The
+//! message ids are arbitrary, but must never change.
 //!
 //! ```text
 //!  partition A   ──Hold━━━━━━━━━━━━━━━━━━━━━━━━━━Release── Collect ─ Complete ─ Read .. End
@@ -7,8 +8,9 @@
 //!  configuration                  read
 //! ```
 //!
-//! A *cut* has each log up to its end at `Hold`. No later entry commits before `Release`, so nobody can act on it while any
-//! partition still adds to the cut. A write that the cut lacks has therefore caused no write that it has (B7).
+//! The consistent snapshot, called a *cut* in the code, contains each log up to where it stood at `Hold`. No later
+//! entry commits before `Release`, so nothing can act on such an entry while any partition still adds to the snapshot.
+//! A write that is missing from the snapshot has therefore caused no write that is in it (B7).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,51 +25,55 @@ use crate::names::children::tree::Record;
 use crate::names::{Claim, Directory, Name};
 use crate::partitions::session::key_rows::CopiedKey;
 
-/// Type of the id of a cut with a [`Step`].
+/// Type of the message that contains the id of a consistent snapshot and a [`Step`].
 pub const CUT: MessageId = MessageId(0x7475_6d65_6e2e_6275);
-/// Type of a [`KeyOrder`]. The reply is a `bool`: true if the order has to be repeated, because keys are left.
+/// Type of a [`KeyOrder`]. The reply is a `bool`: true if the command has to be sent again, because keys are left.
 pub const KEYS: MessageId = MessageId(0x7475_6d65_6e2e_6b79);
-/// Type of an epoch. A primary of that epoch or an earlier one releases the partition, and a later one answers.
+/// Type of the message that contains an epoch. A primary of that epoch or an earlier one releases the partition, and a
+/// primary of a later epoch replies.
 pub const RENEW: MessageId = MessageId(0x7475_6d65_6e2e_726e);
 
-/// The kind of worker that answers a [`DirectoryQuery`].
+/// The kind of worker that responds to a [`DirectoryQuery`].
 pub const DIRECTORY_KIND: &str = "directory";
 /// Approximate length of a page, in bytes.
 pub const PAGE_LEN: usize = 256 << 10;
 
-/// One step of a cut, in the order in which they are taken. Each can be repeated.
+/// The steps of a consistent snapshot, in the order in which they are taken. Each can be retried.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Step {
-    /// Ends the cut at the present end of the log, and commits nothing behind it.
+    /// Fixes the snapshot at the current end of the log, and pauses the commits of later entries.
     Hold {
-        /// Time after which the partition continues by itself. The cut is then lost.
+        /// Time after which the partition resumes automatically. The snapshot is then lost.
         within: Duration,
     },
-    /// Confirms that the hold has lasted, ends it, and begins to copy the state.
+    /// Confirms that the pause has lasted until now, resumes commits, and begins to copy the state.
     Release,
-    /// Waits for that copy. The reply has its marks of accepted letters, by the index of their sender.
+    /// Waits for that copy. The reply states up to which number the partition has accepted messages, by the index of
+    /// the sending partition.
     Collect,
     /// Adds what only the others know.
     Complete {
-        /// The marks that the receivers have of this partition's letters, by their indexes.
+        /// Up to which number each receiving partition has accepted this partition's messages, by the receiver's index.
         accepted: BTreeMap<u32, Number>,
-        /// The keys and values of the configuration. The directories keep them, so that any node can serve the cut.
+        /// The keys and values of the configuration. The directories keep them, so that any node can serve the
+        /// snapshot.
         configuration: Vec<(String, String)>,
     },
     /// Reads a page of the copy.
     Read(Section),
     /// Keeps the copy for a few more minutes.
     Keep,
-    /// Frees the copy, and ends the hold.
+    /// Frees the copy, and resumes commits if they are still paused.
     End,
 }
 
 /// A page of a partition's copy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Section {
-    /// The parts of entities and letters from this one on, as a [`CutPage`](crate::entities::messages::requests::CutPage).
+    /// The parts of entities and messages from this index on, as a
+    /// [`CutPage`](crate::entities::messages::requests::CutPage).
     Entities(u64),
-    /// The answer of a replicated worker or a directory to a query.
+    /// The response of a replicated worker or a directory to a query.
     State(MessageId, Bytes),
     /// The idempotency keys from this one on. An empty list is the end.
     Keys(u64),
@@ -75,7 +81,7 @@ pub enum Section {
     Configuration,
 }
 
-/// The query for a page of a directory. It begins behind this name, and an empty page is the end.
+/// The query for a page of a directory. The page begins after this name, and an empty page is the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum DirectoryQuery {
     /// The metadata that has a meaning in other clusters.
@@ -84,7 +90,7 @@ pub enum DirectoryQuery {
     Children(Bytes),
 }
 
-/// The answer to a [`DirectoryQuery`].
+/// The response to a [`DirectoryQuery`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct DirectoryPage {
     /// Keys with their values.
@@ -94,7 +100,7 @@ pub struct DirectoryPage {
 }
 
 impl DirectoryQuery {
-    /// Answers the query.
+    /// Returns the response to the query.
     pub fn answer(&self, directory: &Directory) -> DirectoryPage {
         // Upper bound of a record's length besides its names and values.
         const OVERHEAD: usize = 128;
@@ -132,9 +138,9 @@ impl DirectoryQuery {
 /// A change of a partition's idempotency keys by a restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum KeyOrder {
-    /// Deletes the next part of them. Only the restore with this id may do that (B5).
+    /// Deletes the next batch of idempotency keys. Only the restore with this id may do that (B5).
     Clear(ConfigVersion),
-    /// Deletes those of these [owners](crate::partitions::session::keys::owner_of).
+    /// Deletes the idempotency keys of these [owners](crate::partitions::session::keys::owner_of).
     Forget(Vec<u64>),
     /// Adds these.
     Write(Vec<CopiedKey>),

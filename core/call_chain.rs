@@ -1,4 +1,4 @@
-//! Call chains: the handlers that wait for a call. A call to one of them could never be answered, so it is rejected.
+//! Call chains: the handlers that wait for a call. A call to one of them would deadlock, so it is rejected.
 //!
 //! ```text
 //!  client ─▶ cart/ann ─[cart/ann]─▶ stock/tea ─[cart/ann, stock/tea]─▶ cart/ann: a cycle
@@ -17,7 +17,7 @@ use crate::partitions::refusal::refused;
 use crate::partitions::request::CallError;
 use crate::trace_context::TraceContext;
 
-/// Number of handlers that a chain keeps. A longer cycle ends at the deadline of its calls.
+/// Number of handlers that a chain keeps. A longer cycle isn't detected, and its calls time out.
 pub const CHAIN_LEN_MAX: usize = 64;
 
 const ACTORS: Field = Field::optional(1);
@@ -140,7 +140,7 @@ impl CallChain {
         })))
     }
 
-    /// Checks that `target` can answer a call with this chain.
+    /// Checks that `target` can handle a call with this chain without a deadlock.
     ///
     /// # Errors
     /// `target` waits for this call. The error names the cycle.

@@ -25,7 +25,7 @@ const KEY_NOTE: Field = Field::optional(4);
 /// Number of bytes that suffice for most headers.
 const USUAL_LEN: usize = 128;
 
-/// The tagged part of a call's header. It ends at the receiver, except for the chain.
+/// The tagged part of a call's header. Only the chain is passed on to the receiver's own calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CallHeader {
     /// What the handler's own calls inherit: the waiting actors, the trace and the client's identity.

@@ -40,7 +40,8 @@ impl SeededRng {
     /// One of the items.
     ///
     /// # Panics
-    /// There is none.
+    ///
+    /// `items` is empty.
     pub fn pick<'a, T>(&mut self, items: &'a [T]) -> &'a T {
         &items[self.index(items.len())]
     }

@@ -1,10 +1,11 @@
-//! All keys under which tumen stores its own cluster-wide state, and what carries each key beyond its cluster.
+//! All keys under which tumen stores its own cluster-wide state, and whether each key is included in the arbiter's copy
+//! and in backups.
 //!
 //! To add a key, add a row to [`ConfigKey`] or [`MetaKey`], and take the key's text from that row. A test rejects a reserved key
 //! that is spelt anywhere else.
 //!
-//! - `copy`: the arbiter's copy has the key, so it outlives all pods. That is right for an operator's order, and wrong for a fact
-//!   about nodes, logs or entities, which end with the pods.
+//! - `copy`: the arbiter's copy has the key, so it outlives all pods. That is right for an operator's command, and
+//!   wrong for a fact about nodes, logs or entities, which disappear with the pods.
 //! - `backup`: a backup has the key, and a restore writes it into any cluster.
 //!
 //! A name that ends in a slash is a prefix. Any other name also covers the keys that continue with a slash.
@@ -12,7 +13,7 @@
 /// Prefix of each reserved key.
 pub(crate) const PREFIX: &str = "tumen:";
 
-/// What carries a key beyond its cluster.
+/// Where a key is stored outside its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Carriers {
     /// The arbiter's copy.
@@ -21,7 +22,7 @@ pub struct Carriers {
     pub backup: bool,
 }
 
-/// Declares the reserved keys of one store. `others` returns the carriers of a key that has no row.
+/// Declares the reserved keys of one store. `others` returns the `Carriers` of a key that has no row.
 macro_rules! declare {
     (
         $(#[$about:meta])* $store:ident, others: $others:expr;
@@ -73,7 +74,7 @@ declare! {
     /// Work that was running when a node crashed.
     Crash = "tumen:crash/", copy: true, backup: false;
 
-    /// The floor of the write quorum. Like the mode and the number of replicas, it belongs to one cluster.
+    /// The minimum write quorum. Like the mode and the number of replicas, it belongs to one cluster.
     MinReplicas = "tumen:min-replicas", copy: false, backup: false;
     /// The previous mode and number of replicas.
     Lowered = "tumen:lowered", copy: false, backup: false;
@@ -87,7 +88,7 @@ declare! {
     Pins = "tumen:pins", copy: false, backup: false;
     /// Partitions that may have lost writes.
     PowerCut = "tumen:power-cut/", copy: false, backup: false;
-    /// It never has a value.
+    /// A key that never has a value.
     Nothing = "tumen:nothing", copy: false, backup: false;
 }
 
@@ -127,7 +128,7 @@ declare! {
     Fences = "tumen:fences/", copy: false, backup: false;
 }
 
-/// The users' keys are carried. A reserved key without a row is that of a later version, and may describe nodes.
+/// The users' keys are included. A reserved key without a row comes from a later version, and may describe nodes.
 fn of_other_config_key(key: &[u8]) -> Carriers {
     let is_users = !key.starts_with(PREFIX.as_bytes());
     Carriers { copy: is_users, backup: is_users }

@@ -30,11 +30,11 @@ pub struct Broken {
 pub enum Finding<'a> {
     /// A `validate` has failed.
     Broken(&'a Broken),
-    /// This thread has reached a mark for the first time.
+    /// This thread has reached a `mark!` for the first time.
     Mark(&'static str),
 }
 
-/// No decision depends on it, so the state machines may share it.
+/// No decision depends on the listener, so the state machines stay deterministic although they share it.
 static LISTENER: OnceLock<fn(Finding<'_>)> = OnceLock::new();
 
 /// Passes all findings of this process to `listener`, unless it has one already.
@@ -91,7 +91,7 @@ macro_rules! check {
 #[macro_export]
 macro_rules! mark {
     ($text:literal) => {{
-        // Each test has a thread of its own, so the report can tell which tests came here.
+        // Each test has a thread of its own, so the report can tell which tests reached this branch.
         ::std::thread_local!(static IS_NOTED: ::std::cell::Cell<bool> = const { ::std::cell::Cell::new(false) });
         if !IS_NOTED.replace(true) {
             $crate::self_checks::note_mark($text);

@@ -48,7 +48,7 @@ impl<K, V> SortedMap<K, V> {
         Self { chunks: Vec::new(), len: 0 }
     }
 
-    /// Inserts an entry, and returns the former value of its key.
+    /// Inserts an entry, and returns the previous value of its key.
     pub fn insert(&mut self, key: K, value: V) -> Option<V>
     where
         K: Ord,
@@ -236,7 +236,8 @@ impl<K, V> SortedMap<K, V> {
     }
 }
 
-/// Returns the number of indices below `len` that are leading. They precede all others.
+/// Returns the number of leading indices below `len` for which the predicate is true. They must precede all other
+/// indices.
 fn count_leading(len: usize, is_leading: impl Fn(usize) -> bool) -> usize {
     let mut low = 0;
     let mut high = len;

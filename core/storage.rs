@@ -12,13 +12,13 @@ use crate::ids::{Boot, Life};
 /// Progress of one writer to the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Writes {
-    /// Number of writes that have ended.
+    /// Number of writes that have completed.
     pub ended: u64,
-    /// True if a write is under way.
+    /// True if a write is in progress.
     pub is_waiting: bool,
 }
 
-/// Progress of a store. Among marks of one store id, a later mark is greater.
+/// Marks how far a store has progressed. Among the marks of one store id, a later mark is greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreMark {
     /// Store id.

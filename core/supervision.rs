@@ -12,7 +12,7 @@
 //! Strategies, restart types and intensity follow Erlang/OTP (`supervisor`, "Design Principles"). The back-off is an
 //! addition: OTP restarts without a delay.
 //!
-//! This supervises the node's own actors. Those of the application follow their kind's [`Supervision`].
+//! This module supervises the node's own actors. The application's actors follow their kind's [`Supervision`].
 
 mod actor;
 mod policy;
@@ -66,9 +66,9 @@ pub enum RestartStrategy {
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Exit {
-    /// The child stopped by itself, or on request.
+    /// The child exited normally, or was stopped on request.
     Normal,
-    /// The child failed, panicked, was killed, or could not be started.
+    /// The child crashed, was killed, or could not be started.
     Failed(String),
 }
 
@@ -150,7 +150,7 @@ impl RestartPolicy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ChildId(pub usize);
 
-/// Decision about a child that ended.
+/// Decision about a child that has exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
     /// No action: the child is not restarted, or it was stopped on purpose.
@@ -178,9 +178,9 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{child} ended again after {restarts} restarts within {window:?}; last exit: {exit}")]
 pub struct TooManyRestarts {
-    /// Name of the child that ended last.
+    /// Name of the child that exited last.
     pub child: String,
-    /// Its result.
+    /// How that child exited.
     pub exit: Exit,
     /// Number of restarts within the window.
     pub restarts: u32,
@@ -213,7 +213,7 @@ enum State {
     /// To be started, for the first time or again.
     Pending,
     Running,
-    /// Ended, without another start.
+    /// Exited, and won't be started again.
     Gone,
 }
 
@@ -251,7 +251,7 @@ impl Supervisor {
         }
     }
 
-    /// A running child ended, or a pending child could not be started.
+    /// A running child has exited, or a pending child could not be started.
     pub fn handle_exit(&mut self, now: Moment, id: ChildId, exit: &Exit) -> Verdict {
         let Some(child) = self.children.get_mut(id.0).filter(|child| child.state != State::Gone) else {
             return Verdict::Ignore;
@@ -320,7 +320,7 @@ impl Supervisor {
         self.children.get(child.0).map_or("", |child| &child.name)
     }
 
-    /// Number of restarts within the window that ends at `now`.
+    /// Number of restarts within the window before `now`.
     pub fn restarts(&self, now: Moment) -> usize {
         self.restarts.iter().filter(|at| now.since(**at) < self.policy.window).count()
     }
@@ -377,7 +377,7 @@ mod tests {
         assert_eq!(directive, Verdict::Restart { stop: ids(&[3, 2]), at: at(150), start: ids(&[1, 2, 3]) });
         assert!(supervisor.is_running(ChildId(0)));
         // An earlier child fails while these wait. One decision then covers all of them, and never starts them before
-        // its back-off ends.
+        // its back-off has passed.
         let directive = supervisor.handle_exit(at(120), ChildId(0), &failed());
         assert_eq!(directive, Verdict::Restart { stop: vec![], at: at(170), start: ids(&[0, 1, 2, 3]) });
 

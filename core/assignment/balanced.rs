@@ -14,8 +14,9 @@
 //!
 //! If goals conflict, the earlier one takes precedence: replicas on different nodes, zones apart (the fewest possible
 //! replicas in one zone), shares by weight, fewest moves. Primaries are chosen afterwards and move no replica: as
-//! evenly as the rows allow, then with as few cold ones as possible, then with as few changes as possible. With
-//! [`warm_only`](crate::assignment::Problem::warm_only), warm primaries take precedence over balance.
+//! evenly as the rows allow, then with as few cold primaries (which don't have the partition's state) as possible, then
+//! with as few changes as possible. With [`warm_only`](crate::assignment::Problem::warm_only), warm primaries take
+//! precedence over balance.
 //!
 //! Prior art: Garage's layout (maximum flow), Kafka's sticky assignor, Riak's claim.
 

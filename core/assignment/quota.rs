@@ -9,10 +9,10 @@
 //! Shares are exact fractions. A layout contains whole replicas, so each node gets its share rounded down or up.
 //!
 //! **Rounding needs no search.** Consider the sets of nodes that may be rounded up together: for each zone at most as
-//! many as its cap has room for, and in total at most as many as are missing. They are the independent sets of a
-//! laminar matroid. Repeatedly taking the most wanted node that still fits therefore gives the most wanted set. This
-//! set is always complete, because the exact shares are themselves a fractional solution. Only shares that were rounded
-//! too early could leave a remainder.
+//! many as its cap allows, and in total at most as many as are missing. They are the independent sets of a laminar
+//! matroid. Repeatedly taking the most wanted node that still fits therefore gives the most wanted set. This set is
+//! always complete, because the exact shares are themselves a fractional solution. Only shares that were rounded too
+//! early could leave a remainder.
 
 use crate::assignment::live_nodes::UNCAPPED_ZONE;
 
@@ -159,7 +159,7 @@ impl Distribution<'_> {
         }
     }
 
-    /// Same for nodes that share a cap of their own.
+    /// Distributes a zone's cap among the nodes of that zone.
     fn distribute_in_zone(&mut self, active: Vec<usize>, total: u64) {
         self.raise_level(active, total, Vec::new());
     }

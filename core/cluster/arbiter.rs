@@ -1,4 +1,5 @@
-//! The rules of the arbiter: one record outside the cluster decides which generation may serve.
+//! The rules of the arbiter, an external tie-breaker: one record outside the cluster decides which generation may
+//! serve.
 //!
 //! ```text
 //!  generation 1   stamp ─ swap ─▶ permit ────────────────────┤ stamp + window: no lease reaches further
@@ -72,7 +73,7 @@ impl ArbiterConcern {
     }
 }
 
-/// Returns whether a node is an *outsider*: it would serve without asking the arbiter.
+/// Returns whether a node is an *outsider*: a node that would serve without consulting the arbiter.
 pub fn is_outsider(node: &NodeInfo) -> bool {
     !node.is_caller() && !node.shows(Mark::Arbiter)
 }
@@ -82,7 +83,7 @@ pub fn has_outsiders(snapshot: &Snapshot) -> bool {
     snapshot.members.iter().any(|member| is_outsider(&member.info))
 }
 
-/// Returns whether the cluster's entities and replicated state end with the one member that still serves.
+/// Returns whether the cluster's entities and replicated state would be lost with the one member that still serves.
 pub fn is_data_at_risk(snapshot: &Snapshot) -> bool {
     let is_in_memory = snapshot.servers().all(|member| member.info.shows(Mark::InMemory));
     let serving = snapshot.servers().filter(|member| member.status.may_serve());

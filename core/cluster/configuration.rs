@@ -7,9 +7,9 @@
 //!                                             └ Refused: nothing changed                or the whole configuration
 //! ```
 //!
-//! All keys share one version, the number of the last change. So a version is a position in the one order of changes, the
-//! same for every reader. A write is recognised by its id as long as the last changes are remembered, so a repeated write is
-//! carried out once.
+//! All keys share one version, the number of the last change. So a version is a position in the one order of changes,
+//! the same for every reader. A write is recognised by its id as long as the last changes are remembered, so a retried
+//! write is carried out once.
 
 mod inherited;
 pub mod reserved_keys;
@@ -45,9 +45,10 @@ pub const CHANGES_SIZE_MAX: u64 = 1 << 20;
 /// Number of last writes that are recognised by their ids.
 pub const WRITE_IDS_MAX: usize = 4096;
 
-/// The reserved key of the *floor of numbers*. A cluster that restores another cluster's backup writes the time in microseconds
-/// here, and that change gets this number as its version. Versions of values and reported epochs continue above it too. So no
-/// number that a client or another system has kept from the other cluster is taken for a present one.
+/// The reserved key of the *floor of numbers*. A cluster that restores another cluster's backup writes the time in
+/// microseconds here, and that change gets this number as its version. Versions of values and reported epochs continue
+/// above it too. So a number that a client or another system has kept from the other cluster is never mistaken for a
+/// current one.
 pub const FLOOR_KEY: &str = ConfigKey::NumberFloor.name();
 
 /// Key of a value: 1 to [`KEY_LEN_MAX`] bytes of text without control characters. Cheap to clone.
@@ -99,7 +100,7 @@ pub enum ExpectedVersion {
 /// A request to change the value of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Write {
-    /// Id by which a repeated write is recognised.
+    /// Id by which a retried write is recognised.
     pub id: u64,
     /// The version that its sender knew when it first sent the write. If more changes came since than are remembered, the
     /// write may have been carried out before. It is then rejected.

@@ -1,6 +1,6 @@
 //! Consensus: the state that the voters commit with Raft, and the leases that the leader grants.
 //!
-//! The way of a change, such as an operator's drain:
+//! A change, such as an operator's drain, takes these steps:
 //!
 //! 1. Any node sends one of the [`requests`] to the leader.
 //! 2. The leader proposes a command of [`control`], which a majority of the [`voters`] commits.

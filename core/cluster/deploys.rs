@@ -1,6 +1,6 @@
 //! Deploys: how different versions of tumen and of the application work in one cluster.
 //!
-//! The way of a node with a new version:
+//! A node with a new version goes through these steps:
 //!
 //! 1. Its features tell the others its [`release`]. It may join only if it meets the [`requirements`] of the cluster's data.
 //! 2. [`programs`] compares its kinds with those of the other members, and [`kinds`] decides when a new or renamed kind may run.

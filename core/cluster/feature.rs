@@ -1,4 +1,5 @@
-//! Features: abilities that earlier versions lack. They let old and new nodes work in one cluster during an upgrade.
+//! Features: abilities that earlier versions don't have. They let old and new nodes work in one cluster during an
+//! upgrade.
 //!
 //! A node announces its features, and older nodes ignore those that they don't know. Data that an older node could not
 //! read is written only once every member of the committed snapshot has the feature.
@@ -22,9 +23,10 @@ pub enum Feature {
     ControlBypass,
     /// The node reads state snapshots that are compressed as an LZ4 frame.
     StateFrames,
-    /// The node reports its replicas that lag, and the progress of the copies that it sends.
+    /// The node reports its lagging replicas, and the progress of the transfers that it sends.
     CatchUp,
-    /// The node takes the numbers of kinds from its cluster, reads kinds by name, and keeps the data of kinds that it lacks.
+    /// The node takes the ids of kinds from its cluster, reads kinds by name, and keeps the data of kinds that it
+    /// doesn't have.
     KindNames,
     /// The node reads calls whose idempotency key has a note.
     KeyNotes,
@@ -38,17 +40,19 @@ pub enum Feature {
     Relays,
     /// The node receives a table as a stream of rows, and hashes tables row by row.
     TableFiles,
-    /// The node sets replicas aside instead of deleting them, repairs damaged ranges, and keeps the floor of write quorums.
+    /// The node quarantines replicas instead of deleting them, repairs damaged ranges, and obeys the minimum write
+    /// quorum.
     Repairs,
-    /// The node supervises users' code by its kind's policy, reports troubled actors, and knows callers.
+    /// The node supervises users' code by its kind's policy, reports unhealthy actors, and knows caller nodes.
     Supervision,
     /// The node knows trees of children, durable schedules and effects, and reports its supervision tree.
     Trees,
     /// The node takes the lease from snapshots, and reports its last contact with a leader when it votes.
     LeaseSetting,
-    /// The node stores the attempts of effects, and obeys their cancellations and holds.
+    /// The node stores the attempts of effects, and obeys their cancellations and pauses.
     EffectControl,
-    /// The node knows saved state, named arguments and declarations, and ends its children when their directory loses data.
+    /// The node knows saved state, named arguments and declarations, and stops its children when their directory loses
+    /// data.
     Singletons,
     /// The node reads casts to workers in batches, and heartbeats in rounds.
     Batches,
@@ -64,7 +68,7 @@ pub enum Feature {
     KeptState,
     /// The node reads an arbiter's copy that is stored in parts.
     CopyParts,
-    /// The node moves its children when it leaves, and its directories take the orders of movers.
+    /// The node moves its children when it leaves, and its directories accept the commands of movers.
     Mover,
     /// The node moves a child between two handlers if a mover offers that, fetches large handovers, and reads requests for
     /// optional releases.
@@ -83,7 +87,7 @@ pub enum Feature {
     TaggedFields,
     /// The node reads the times at which the requests of a data lane were made.
     RequestTimes,
-    /// The node's directories read the report of a child that has ended with a refusal of tumen.
+    /// The node's directories read the report of a child that has exited because tumen rejected one of its requests.
     RefusedEnds,
     /// The node reports its busiest actors, keys and methods.
     Top,
@@ -91,19 +95,21 @@ pub enum Feature {
     Presence,
     /// The node reports the work of its actors, and obeys [pins](super::placement::pins).
     Pins,
-    /// The node parks [waits](crate::entities::watches::waits) for events and queries on lines.
+    /// The node parks [waits](crate::entities::watches::waits) for events and queries, and reports their results on
+    /// subscriptions.
     Waits,
     /// The node keeps the unread events of [projections](crate::entities::projections).
     Projections,
-    /// The node takes part in a [cut](crate::backup) of all data, restores idempotency keys, reads the ids of letters, and obeys
-    /// a hold of all work.
+    /// The node takes part in a [consistent snapshot](crate::backup) of all data, restores idempotency keys, reads the
+    /// ids of durable messages, and obeys a pause of all work.
     Cuts,
     /// The node derives the ids of effects from the parameters of messages, and obeys the
     /// [floor of numbers](super::configuration::FLOOR_KEY).
     SafeRestores,
     /// The node knows the records of [jobs](crate::names::children::jobs), and obeys their pauses.
     Jobs,
-    /// The node gives every letter an identity, and takes the steps that restore [one entity](crate::entities::backup::one_entity).
+    /// The node gives every durable message an id, and takes the steps that restore [one
+    /// entity](crate::entities::backup::one_entity).
     LetterIdentities,
 }
 

@@ -6,10 +6,10 @@
 //!  reports of primaries ──────────────┘              └──────────▶ Change        differences from the last check, once each
 //! ```
 //!
-//! The numbers are those of one check. A *reason* that can come and go by itself counts only after it has lasted for a
-//! while. If it would flap, it also stops counting only after it has been absent for a while. Committed facts count
-//! immediately, and so does everything that a node without a lease misses. A cluster doesn't become healthy while a problem
-//! blocks requests, however new that is. The health monitor only reports, and takes no action.
+//! The numbers come from a single check. A *reason* that can be transient counts only after it has lasted for a while.
+//! If it would flap, it also stops counting only after it has been absent for a while. Committed facts count
+//! immediately, and so does everything that a node without a lease misses. A cluster doesn't become healthy while a
+//! problem blocks requests, however new the problem is. The health monitor only reports, and takes no action.
 
 pub(crate) mod actor_problems;
 mod balance;
@@ -182,8 +182,8 @@ struct HealthFinding {
     /// Time at which it was last found.
     last_found: Moment,
     is_raised: bool,
-    /// True if it must be absent for a while before it stops counting. False if the node was cut off when it started to
-    /// count.
+    /// True if the reason must be absent for a while before it stops counting. False if the node was isolated when it
+    /// started to count.
     flaps: bool,
 }
 
@@ -257,7 +257,7 @@ impl Monitor {
             });
         }
         if reported.contains(&Reason::NodeLeft) {
-            // Nobody tells such a node about the cluster any more, so all else that it finds is outdated.
+            // Such a node gets no more updates about the cluster, so all its other findings are outdated.
             found = vec![Reason::NodeLeft];
             self.findings.retain(|_, finding| finding.reason == Reason::NodeLeft);
         }
@@ -267,7 +267,7 @@ impl Monitor {
         let (mut reasons, others): (Vec<Reason>, Vec<Reason>) = raised.partition(Reason::is_first_cause);
         reasons.extend(others);
         if let Some(at) = reasons.iter().position(|it| matches!(it, Reason::CallsFailing { .. })) {
-            // Any other reason may be its cause.
+            // Failing calls come last, because any other reason may be their cause.
             reasons[at..].rotate_left(1);
         }
 
@@ -319,7 +319,7 @@ impl Monitor {
         self.findings.get(&ReasonKey { code, node: None }).is_some_and(|stands| stands.is_raised)
     }
 
-    /// Updates the reasons from the findings of this check: each begins, continues or ends.
+    /// Updates the reasons from the findings of this check: each begins, continues or clears.
     fn record_findings(&mut self, now: Moment, cut_off: bool, found: Vec<Reason>) {
         let config = self.config;
         for reason in found {
@@ -348,14 +348,14 @@ impl Monitor {
         });
         self.delay_recovery();
 
-        // The end of a blockage requests no check.
+        // Nothing triggers a check when requests stop being blocked.
         let may_change =
             |one: &HealthFinding| !one.is_raised || one.last_found != now || one.reason.blocks_requests();
         self.recheck_soon = self.findings.values().any(may_change);
     }
 
-    /// Lets the problems that block requests count at once, if the cluster would otherwise become healthy. After a restart
-    /// the nodes are back before their partitions serve.
+    /// Lets the problems that block requests count immediately, if the cluster would otherwise become healthy. After a
+    /// restart the nodes are back before their partitions serve.
     fn delay_recovery(&mut self) {
         let was_healthy = self.last.as_ref().is_some_and(|last| last.status == Status::Healthy);
         if was_healthy || self.findings.values().any(|one| one.is_raised) {

@@ -1,6 +1,6 @@
 //! Placement of partitions: which node is the primary of each partition, and which nodes have its replicas.
 //!
-//! The way from a lost node to the next snapshot:
+//! A lost node leads to the next snapshot in these steps:
 //!
 //! 1. The [`coordinator`] on the leader decides that a new snapshot is needed.
 //! 2. [`draft`] replaces each lost primary by one of its replicas, and raises the epoch. A strategy of [`crate::assignment`] places the

@@ -6,8 +6,9 @@
 //!                    exact id     another hash of the whole name, if the sender has two types `Add`
 //! ```
 //!
-//! A receiver that doesn't know a movable id takes its only message with the same 40 bits. A path id can't be split, so it is
-//! compared with those of the enclosing modules, such as `shop::Add`.
+//! If a receiver doesn't know a movable id, it uses its only message type with the same 40 bits. A path id can't be
+//! split, so the receiver compares it with the path ids that its types would have in their enclosing modules, such as
+//! `shop::Add`.
 
 use super::request::MessageId;
 use crate::encoding::Encoding;
@@ -34,8 +35,8 @@ impl MessageId {
         ids.into_iter().flat_map(|id| ENCODINGS.map(|encoding| (id.in_encoding(encoding), encoding)))
     }
 
-    /// Finds the message that the sender of this unknown id has in another module. `registered` has ids and names. Returns a
-    /// registered id in the same encoding, or `None` if no message or several could be meant.
+    /// Finds the registered message type that the sender of this unknown id has in another module. `registered` yields
+    /// ids and names. Returns a registered id in the same encoding, or `None` if no type or several types match.
     #[cold]
     pub fn find_moved<'a>(self, registered: impl Iterator<Item = (Self, &'a str)> + Clone) -> Option<Self> {
         let same_name = registered.clone().filter(|(id, _)| id.0 & !PATH_BITS == self.0 & !PATH_BITS);
@@ -58,8 +59,8 @@ pub fn short_name(name: &str) -> String {
     replace_modules(name, |_| Some(""))
 }
 
-/// The names that a type had if it has moved here from an enclosing module, the nearest first. Its type arguments have moved
-/// with it, if they are in that module or below.
+/// The names that a type would have had before it moved here from an enclosing module, the nearest first. Type
+/// arguments in that module or below are assumed to have moved with it.
 pub fn enclosing_names(name: &str) -> impl Iterator<Item = String> {
     let path = name.split(|letter| !is_in_path(letter)).next().unwrap_or_default();
     let modules = path.rmatch_indices("::").map(move |(at, _)| &path[..at + 2]);
@@ -98,7 +99,7 @@ fn is_in_path(letter: char) -> bool {
 mod tests {
     use super::*;
 
-    /// The name of the registered message that a receiver takes for an id.
+    /// The name of the registered message type that a receiver chooses for an id.
     fn receive<'a>(id: MessageId, names: &[&'a str]) -> Option<&'a str> {
         let ids = |name: &&'a str| MessageId::all_of(name).map(|(id, _)| (id, *name)).collect::<Vec<_>>();
         let registered: Vec<_> = names.iter().flat_map(ids).collect();

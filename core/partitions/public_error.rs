@@ -1,4 +1,5 @@
-//! The error of a call as the API has it. It is exhaustive, so it can't grow. The runtime uses [`super::request::CallError`].
+//! The public error of a call. The enum is exhaustive, so it can't get new variants. The runtime uses
+//! [`super::request::CallError`] instead.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,8 @@ use crate::ids::Version;
 
 /// Why a call returned no reply. Each error states what to do next, and whether anything may have changed.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-// With a tag of one byte, each result that may hold this error is copied in unaligned pieces, which stalls the processor.
+// With a one-byte discriminant, every `Result` that may contain this error would be copied in unaligned pieces, which
+// stalls the processor.
 #[repr(u64)]
 pub enum CallError {
     /// The caller's snapshot (its partition assignment) is older than the receiver's. Nothing changed. Wait
@@ -52,7 +54,7 @@ pub enum CallError {
     /// The worker rejected the call. The text is meant for the caller.
     #[error("{}", failure::describe_rejection(.0, doubt::is_in(.0)))]
     Rejected(String),
-    /// The worker panicked or could not be started.
+    /// The worker crashed or could not be started.
     #[error("the worker failed, and the call may have been carried out: {}", failure::readable(.0))]
     WorkerFailed(String),
 }

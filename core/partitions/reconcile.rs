@@ -20,8 +20,8 @@ use crate::ids::{Epoch, NodeBoot, PartitionId, Version};
 /// An action for the caller. Stops come before starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Hold back all further replies of this partition's workers, then stop them. Report the end with
-    /// [`Reconciler::handle_stopped`].
+    /// Withhold all further replies of this partition's workers, then stop the workers. Call
+    /// [`Reconciler::handle_stopped`] once they have stopped.
     Stop {
         /// The partition.
         partition: PartitionId,
@@ -138,11 +138,11 @@ impl Reconciler {
         self.served.is_empty()
     }
 
-    /// The leader requests the release of a partition. Without a worker the release follows immediately, otherwise
-    /// after the worker stopped. Repeated requests have no further effect.
+    /// The leader requests the release of a partition. Without a worker the release follows immediately, otherwise once
+    /// the worker has stopped. Duplicate requests have no further effect.
     pub fn handle_release_requested(&mut self, partition: PartitionId, epoch: Epoch) -> Vec<Effect> {
         if self.is_released(partition, epoch) {
-            // The leader repeats the request because the release did not reach it, so the release is sent again.
+            // The leader retries the request because the release did not reach it, so the release is sent again.
             let stopping = self.served.get(&partition).is_some_and(|served| served.epoch <= epoch);
             return if stopping { Vec::new() } else { vec![Effect::Release { partition, epoch }] };
         }
@@ -204,7 +204,7 @@ impl Reconciler {
     }
 
     fn start_if_missing(&mut self, partition: PartitionId, epoch: Epoch) -> Option<Effect> {
-        // If the worker of the former epoch is still stopping, the new one starts after it.
+        // If the worker of the previous epoch is still stopping, the new worker starts after it.
         if self.served.contains_key(&partition) || self.is_released(partition, epoch) {
             return None;
         }

@@ -1,4 +1,5 @@
-//! The runtime's own refusals of a call. Older releases recognise the texts in this file, so they never change.
+//! The reasons for which the runtime itself rejects a call. Older versions match the texts in this file, so the texts
+//! never change.
 
 use super::failure::{Cause, Failure};
 use super::identity::Fingerprint;
@@ -12,15 +13,15 @@ pub const NEEDS_IDENTITY: &str =
 /// Text of [`Refusal::NoSuchEntity`].
 pub const NO_SUCH_ENTITY: &str =
     "the entity does not exist, and this message is only for one that does; nothing changed";
-/// Beginning of every refusal because of a backlog.
+/// Start of the text of every rejection because of a backlog.
 pub const BACKLOG_FULL: &str = "a backlog of sent messages is full";
-/// Refusal of a backup without a cut, by a partition that has to do with messages.
+/// Rejection of a backup without a consistent snapshot, by a partition that uses durable messages.
 pub const NEEDS_CUT: &str = "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` of \
     version 0.1.2 or later";
-/// Refusal of an order about a letter that doesn't exist.
+/// Rejection of an operator's command for a durable message that doesn't exist.
 pub const NO_SUCH_LETTER: &str =
     "there is no such message, or this order doesn't apply to it; nothing changed";
-/// Refusal of a step of a cut that the primary doesn't know.
+/// Rejection of a step of a consistent snapshot that the primary doesn't know.
 pub const CUT_LOST: &str = "a partition moved or was too slow while a consistent copy of the entities was read; nothing \
     changed; repeat the command";
 /// Precedes the id of a message type that the receiver doesn't know.
@@ -32,32 +33,32 @@ pub(crate) const UNDECIDED: &str = "this idempotency key was used for another re
     before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
     took effect before you choose another key; fingerprint ";
 
-/// Reason why the runtime refused a call.
+/// Reason why the runtime rejected a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// A node with a replica of the partition has no room for further data.
+    /// A node with a replica of the partition has no free space for further data.
     NodeFull,
     /// Too many sent messages wait.
     BacklogFull,
     /// The partition's worker waits for its restart.
     NotRunning,
-    /// The partition has no room for a new idempotency key.
+    /// The partition has no capacity for a new idempotency key.
     KeysFull,
     /// The idempotency key belongs to another request.
     KeyReused,
     /// The idempotency key belongs to a request with this fingerprint, which may be the same request.
     KeyUndecided(Fingerprint),
-    /// An operator's order applies to no message.
+    /// An operator's command matches no message.
     NoSuchLetter,
     /// The message is only for a stored entity.
     NoSuchEntity,
     /// The receiver knows the message's type, but can't decode it.
     UnreadableMessage,
-    /// A backup of entities that send messages was requested without a cut.
+    /// A backup of entities that send messages was requested without a consistent snapshot.
     NeedsCut,
-    /// The partition no longer has the requested cut.
+    /// The partition no longer has the requested consistent snapshot.
     CutLost,
-    /// The caller's release has the message as a query, and the primary's as a handler.
+    /// The message is a query in the caller's version of the program, but may change state in the primary's version.
     NeedsIdentity,
     /// The actor has no handler for this type of message.
     UnknownMessage(MessageId),
@@ -67,7 +68,7 @@ pub enum Refusal {
     Invalid,
     /// The handler needed something that is overloaded or not served at present.
     Unavailable,
-    /// Any other refusal, also one that a handler has received and passed on.
+    /// Any other rejection by the runtime, including one that a handler has received and passed on.
     Other,
 }
 
@@ -82,18 +83,18 @@ pub fn invalid(why: impl Into<String>) -> CallError {
 }
 
 impl Refusal {
-    /// Returns the refusal that an error carries.
+    /// Returns the reason for the rejection that an error carries.
     pub fn of(error: &CallError) -> Option<Self> {
         error.failure()?.refusal()
     }
 
-    /// Creates the error for this refusal, with a text for people.
+    /// Creates the error for this rejection, with a human-readable text.
     #[cold]
     pub fn error(self, text: impl Into<String>) -> CallError {
         CallError::Rejected(Failure::new(Cause::Refused(self), text))
     }
 
-    /// Returns the type of message for which an error's sender has no handler.
+    /// Returns the message type for which the node that sent this error has no handler.
     pub fn unknown_type(error: &CallError) -> Option<MessageId> {
         match Self::of(error)? {
             Self::UnknownMessage(message) | Self::NoWorker(message) => Some(message),
@@ -101,7 +102,8 @@ impl Refusal {
         }
     }
 
-    /// True if it concerns the request's own key, message or receiver, and so precedes any handler.
+    /// True if the rejection concerns the request's own key, message or receiver, and so happens before any handler
+    /// runs.
     pub const fn is_about_request(self) -> bool {
         !matches!(
             self,

@@ -16,8 +16,9 @@
 //! the primary and the members, and the replicas store the log. If two logs contain the same [`LogPosition`], they are the
 //! same up to that entry.
 //!
-//! W is the write quorum: an entry is committed once W members hold it. S is the seal quorum: a new primary needs the
-//! answers of S members. The commit index is the sequence number of the last committed entry that a node knows of.
+//! W is the write quorum: an entry is committed once W members have it. To *seal* a replica is to make it promise to
+//! accept nothing from older epochs. S is the seal quorum: a new primary must seal S members. The commit index is the
+//! sequence number of the last committed entry that a node knows of.
 
 pub mod heartbeats;
 mod log;
@@ -48,7 +49,7 @@ pub struct Config {
     pub mode: Mode,
     /// No change of the replica set lowers the write quorum below this [floor](crate::cluster::replication::quorum_floor). Default 1.
     pub floor: u32,
-    /// Maximum number of unanswered entries on their way to one replica. Default 4,096.
+    /// Maximum number of unacknowledged entries in flight to one replica. Default 4,096.
     pub window_entries: u64,
     /// Maximum number of entries that wait for W replicas. Further ones are rejected. The limit bounds the entries that
     /// `async` can lose and that an isolated primary collects. Default 16,384, at least `window_entries`.
@@ -59,7 +60,7 @@ pub struct Config {
     pub fetch_entries_max: usize,
     /// Maximum size of such a batch in bytes. Its first entry may exceed it. Default 256 KiB.
     pub fetch_bytes_max: usize,
-    /// Time without an answer after which a request is repeated. Default 100 ms.
+    /// Time without a response after which a request is retried. Default 100 ms.
     pub retry_every: Duration,
     /// Interval in which an idle replica receives the commit index. It bounds the age of reads on that replica, and the
     /// time until a lost store on an idle partition is detected. Default 500 ms.
@@ -68,7 +69,7 @@ pub struct Config {
     /// older, and each write costs one message less.
     pub sends_commit_index_at_once: bool,
     /// Number of entries that a replica keeps before its newest state snapshot, so that others can catch up from the
-    /// log. Default 4,096. A primary without a disk keeps only those that a replica lacks.
+    /// log. Default 4,096. A primary without a disk keeps only the entries that some replica is missing.
     pub keep_entries: u64,
     /// Number of bytes that a primary's log keeps for a replica that catches up. Default 16 MiB.
     pub catch_up_bytes: usize,

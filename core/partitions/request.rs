@@ -14,14 +14,14 @@ pub use crate::partitions::public_error::CallError as PublicCallError;
 use crate::partitions::refusal::Refusal;
 
 /// Header of a call to one partition's worker. It contains the fence that the caller expects, the message type, which
-/// also determines the worker's kind, and an optional id that identifies repetitions of the call.
+/// also determines the worker's kind, and an optional id that identifies retries of the call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// Expected fence of the receiver.
     pub fence: Fence,
     /// Type of the message.
     pub message: MessageId,
-    /// Id by which the receiver recognises a repetition of the call. `None` for workers without replicated state.
+    /// Id by which the receiver recognises a retry of the call. `None` for workers without replicated state.
     pub identity: Option<RequestIdentity>,
 }
 
@@ -77,7 +77,8 @@ pub const BODY_LEN_MAX: usize = 8 << 20;
 
 /// Reason why a call has no reply. The API makes its [`PublicCallError`] from it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// With a tag of one byte, each result that may hold this error is copied in unaligned pieces, which stalls the processor.
+// With a one-byte discriminant, every `Result` that may contain this error would be copied in unaligned pieces, which
+// stalls the processor.
 #[repr(u64)]
 pub enum CallError {
     /// The caller's snapshot is older than the receiver's. Nothing changed. Wait for `version`, then retry.
@@ -104,9 +105,9 @@ pub enum CallError {
         /// True if the worker may have processed the call, or may still do so.
         maybe_applied: bool,
     },
-    /// The worker rejected the call, or the runtime refused it.
+    /// The worker or the runtime rejected the call.
     Rejected(Box<Failure>),
-    /// The worker panicked or could not be started.
+    /// The worker crashed or could not be started.
     WorkerFailed(#[serde(deserialize_with = "Failure::deserialize_failed")] Box<Failure>),
 }
 
@@ -146,7 +147,8 @@ impl CallError {
         }
     }
 
-    /// True if a refusal has ended a handler that may have done things which tumen can't see.
+    /// True if the runtime's rejection has aborted a handler that may already have had external effects, which tumen
+    /// can't see.
     pub const fn maybe_unseen(&self) -> bool {
         matches!(self, Self::Rejected(failure) if failure.maybe_unseen)
     }
@@ -177,8 +179,8 @@ impl CallError {
         }
     }
 
-    /// Returns this error for a request whose handler may have done things that tumen can't see. With a rejection of its own,
-    /// a handler declares that it has done none.
+    /// Returns this error for a request whose handler may have had external effects, which tumen can't see. A handler's
+    /// own rejection is unchanged, because with it the handler declares that it has had no effects.
     #[cold]
     #[must_use]
     pub fn after_unseen(mut self) -> Self {

@@ -1,4 +1,5 @@
-//! Request statistics. Every accepted request ends in exactly one way: answered, rejected with a reason, or expired.
+//! Request statistics. Every accepted request has exactly one outcome: it gets a reply, is rejected with a reason, or
+//! expires.
 //!
 //! ```text
 //! accepted ──▶ open ──┬──▶ answered
@@ -19,11 +20,11 @@ use crate::ids::{Epoch, PartitionId};
 use crate::partitions::request::{CallError, Reply};
 use crate::sorting::{CollectOrdered, SharedSort};
 
-/// Reasons of rejections, by the names of their errors for programs.
+/// Reasons for rejections, by their machine-readable error codes.
 const REASONS: [&str; 8] =
     ["stale", "not_ready", "no_quorum", "fenced", "overloaded", "no_partition", "rejected", "worker_failed"];
 
-/// End of a request.
+/// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Ending {
     /// The worker replied.
@@ -57,7 +58,7 @@ impl fmt::Display for Reason {
 }
 
 impl Ending {
-    /// The end that corresponds to this result.
+    /// The outcome that corresponds to this result.
     pub const fn of(reply: &Reply) -> Self {
         match reply {
             Ok(_) => Self::Answered,
@@ -65,7 +66,7 @@ impl Ending {
         }
     }
 
-    /// The end that corresponds to this error.
+    /// The outcome that corresponds to this error.
     pub const fn of_failure(failure: &CallError) -> Self {
         let reason = match failure {
             CallError::Timeout { .. } => return Self::Expired,
@@ -81,10 +82,10 @@ impl Ending {
         Self::Rejected(Reason(reason))
     }
 
-    /// Number of different ends.
+    /// Number of different outcomes.
     pub const COUNT: usize = 2 + REASONS.len();
 
-    /// Index among all ends, for counters in an array: see [`Counts::counted`].
+    /// Index among all outcomes, for counters in an array: see [`Counts::counted`].
     pub const fn index(self) -> usize {
         match self {
             Self::Answered => 0,
@@ -94,7 +95,7 @@ impl Ending {
     }
 }
 
-/// Counters of accepted and ended requests. [`Self::merge`] adds two of them.
+/// Counters of accepted and completed requests. [`Self::merge`] adds two sets of counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "SerializedCounts", into = "SerializedCounts")]
 pub struct Counts {
@@ -103,12 +104,12 @@ pub struct Counts {
     rejected: [u64; REASONS.len()],
     expired: u64,
     unknown: u64,
-    /// Number of ends without an open request. Each one is a bug in tumen.
+    /// Number of outcomes without an open request. Each one is a bug in tumen.
     excess: u64,
 }
 
 impl Counts {
-    /// Creates the counters from another component's array: the number of accepted requests, the number of ends by
+    /// Creates the counters from another component's array: the number of accepted requests, the number of outcomes by
     /// [`Ending::index`], and the number of expired requests with an unknown outcome.
     pub fn counted(sent: u64, ended: [u64; Ending::COUNT], unknown: u64) -> Self {
         let [answered, expired, rejected @ ..] = ended;
@@ -121,7 +122,7 @@ impl Counts {
         self.sent += 1;
     }
 
-    /// Counts the end of an open request.
+    /// Counts the outcome of an open request.
     pub const fn end(&mut self, ending: Ending) {
         if self.open() == 0 {
             self.excess += 1;
@@ -192,12 +193,12 @@ impl Counts {
         self.sent.saturating_sub(self.answered + self.rejected_total() + self.expired)
     }
 
-    /// True if no request ended twice, or without having been accepted.
+    /// True if no request completed twice, or without having been accepted.
     pub const fn is_balanced(&self) -> bool {
         self.excess == 0 && self.answered + self.rejected_total() + self.expired <= self.sent
     }
 
-    /// True if every accepted request has ended exactly once.
+    /// True if every accepted request has completed exactly once.
     pub const fn is_closed(&self) -> bool {
         self.is_balanced() && self.open() == 0
     }
@@ -258,20 +259,21 @@ impl From<SerializedCounts> for Counts {
 /// Requests of a partition during one handover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Handover {
-    /// The former epoch.
+    /// The previous epoch.
     pub from: Epoch,
-    /// The new epoch. `None`: the former one continues, or the new one is on another node.
+    /// The new epoch. `None` if the previous epoch continues, or the new epoch is on another node.
     pub to: Option<Epoch>,
     /// Number of open requests at the beginning.
     pub open_before: u64,
     /// Number of open requests at the end. Zero until then.
     pub open_after: u64,
-    /// Counters in between. They include the ends of requests that were open at the beginning.
+    /// Counters for the duration of the handover. They include the outcomes of requests that were open at the
+    /// beginning.
     pub during: Counts,
 }
 
 impl Handover {
-    /// True if every request that was open at the beginning, or arrived during the handover, ended once or is still
+    /// True if every request that was open at the beginning, or arrived during the handover, completed once or is still
     /// open.
     pub const fn is_balanced(&self) -> bool {
         let Self { open_before, open_after, during, .. } = self;
@@ -289,7 +291,7 @@ pub struct Account {
     counts: Counts,
     handovers: VecDeque<Handover>,
     handovers_total: u64,
-    /// Number of handovers in which a request was lost or ended twice.
+    /// Number of handovers in which a request was lost or completed twice.
     handovers_unbalanced: u64,
     #[serde(skip)]
     handover_start: Option<HandoverStart>,
@@ -323,7 +325,7 @@ impl Account {
         self.handover_start = Some(HandoverStart { from, before: self.counts });
     }
 
-    /// The handover ended. The partition is served under the epoch `to`, or as before if `to` is `None`.
+    /// The handover is complete. The partition is served under the epoch `to`, or as before if `to` is `None`.
     pub fn handle_handover_ended(&mut self, to: Option<Epoch>) {
         let Some(HandoverStart { from, before }) = self.handover_start.take() else { return };
         let during = self.counts.difference_to(&before);
@@ -348,7 +350,7 @@ impl Account {
         self.handovers_total
     }
 
-    /// True if no request was lost or ended twice, during handovers or otherwise.
+    /// True if no request was lost or completed twice, during handovers or otherwise.
     pub const fn is_balanced(&self) -> bool {
         self.counts.is_balanced() && self.handovers_unbalanced == 0
     }
@@ -498,7 +500,7 @@ mod tests {
         let handover = account.handovers().next().unwrap();
         assert_eq!((handover.open_before, handover.open_after), (4, 3));
         assert!(handover.is_balanced());
-        // One end too many is detected.
+        // A request that completes twice is detected.
         (0..4).for_each(|_| account.counts_mut().end(Ending::Answered));
         assert!(!account.is_balanced());
     }

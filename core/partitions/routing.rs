@@ -113,7 +113,8 @@ impl Default for RoutingTable {
 impl RoutingTable {
     /// Builds the table of a snapshot.
     pub fn new(snapshot: &Snapshot) -> Self {
-        // Calls to a silent member wait at their sender, so that they are not in doubt if it is lost.
+        // Calls to a silent member wait on the sender's node, so that their outcome isn't unknown if the member is
+        // lost.
         let answers: Vec<bool> =
             snapshot.members.iter().map(|it| it.status.may_serve() && !snapshot.is_silent(it)).collect();
         let routes = |group: &GroupPlan| GroupRoutes {
@@ -152,7 +153,7 @@ impl RoutingTable {
         }
     }
 
-    /// The reason why a partition must not store its first entity, with the way out.
+    /// The reason why a partition must not store its first entity, and what to do about it.
     pub fn entity_obstacle(&self) -> Option<&str> {
         self.entity_obstacle.as_deref()
     }
@@ -197,12 +198,12 @@ impl RoutingTable {
         !self.without_fields.contains(node)
     }
 
-    /// True if all members read letters that have an id.
+    /// True if all members can read durable messages that have an id.
     pub const fn all_read_letter_ids(&self) -> bool {
         self.all_read_letter_ids
     }
 
-    /// True if all members repeat a call with an identity when its primary asks for one.
+    /// True if all members resend a call with a request identity when its primary requires one.
     pub fn all_repeat_with_identity(&self) -> bool {
         self.without_call_details.is_empty()
     }
@@ -284,13 +285,14 @@ const fn check_len(key: &[u8]) -> Result<(), RouteError> {
     if key.len() > KEY_LEN_MAX { Err(RouteError::KeyTooLong(key.len())) } else { Ok(()) }
 }
 
-/// Returns the reason why a partition must not store its first entity under this snapshot, with the way out.
+/// Returns the reason why a partition must not store its first entity under this snapshot, and what to do about it.
 fn entity_obstacle(snapshot: &Snapshot) -> Option<String> {
     if !snapshot.group(GroupId::Users)?.spec.replicated {
-        // Its leader moves partitions without waiting for their state.
+        // The leader of such a cluster moves partitions without waiting for their state.
         return Some("this cluster was founded without replicated state, so entities need tumen 0.1.2 or later on all nodes; nothing changed; retry after the deploy".into());
     }
-    // It could not take the partition over, and without `Feature::KindNames` its replica would become unreadable.
+    // Such a node could not take the partition over, and without `Feature::KindNames` its replica would become
+    // unreadable.
     let node = snapshot
         .members
         .iter()

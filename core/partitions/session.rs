@@ -7,9 +7,10 @@
 //! ```
 //!
 //! [`Sessions`] is part of the partition's replicated state, and only log entries change it. It is therefore as durable
-//! as the workers' data and always consistent with it. [`open_requests`] contains the state that only the primary has, and
-//! [`client`] the client's side. [`keys`] finds the record of an idempotency key. It is here until the switch of
-//! formats, and in the table afterwards ([`key_rows`]). (See RIFL, Lee et al. 2015, and section 6.3 of Ongaro's thesis.)
+//! as the workers' data and always consistent with it. [`open_requests`] contains the state that only the primary has,
+//! and [`client`] the client's side. [`keys`] finds the record of an idempotency key. That record is in `Sessions`
+//! until the format switch, and in the table afterwards ([`key_rows`]). (See RIFL, Lee et al. 2015, and section 6.3 of
+//! Ongaro's thesis.)
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -49,15 +50,16 @@ pub struct SessionLimits {
     /// value must not exceed the partition's.
     pub window: u64,
     /// Maximum total length of the replies that one session keeps, in bytes. Default 16 MiB. The last reply may exceed
-    /// it. A client leaves a session in which a slow request holds back an eighth of it.
+    /// it. A client switches to a new session once a slow request forces the partition to keep an eighth of this
+    /// amount.
     pub session_bytes_max: usize,
     /// Maximum total length of the replies that all sessions keep, in bytes. Default 64 MiB. It must be at least twice
-    /// `session_bytes_max`. Keys have the same amount for themselves, so they never take the room of sessions.
+    /// `session_bytes_max`. Keys have a separate budget of the same size, so they never take capacity from sessions.
     pub bytes_max: usize,
-    /// Maximum number of idempotency keys that are no rows. Default 65,536.
+    /// Maximum number of idempotency keys that are not stored as rows of the table. Default 65,536.
     pub keys_max: usize,
-    /// Time without a request after which a session ends or [rests](resting). Default 10 min. A client stops using a session
-    /// after half of this time, so both sides must have the same value.
+    /// Time without a request after which a session expires or [rests](resting). Default 10 min. A client stops using a
+    /// session after half of this time, so both sides must have the same value.
     pub idle: Duration,
     /// Minimum time for which a key is kept. Default 1 h.
     pub key_age: Duration,
@@ -94,9 +96,9 @@ pub enum RequestVerdict {
     Running,
     /// The request was started, and its handler never returned. Its changes up to the last logged step are permanent.
     InDoubt,
-    /// The session has ended. It is unknown whether the request was carried out.
+    /// The session has expired. It is unknown whether the request was carried out.
     Expired,
-    /// The client already has the reply or abandoned the request, so no client waits for this repetition.
+    /// The client already has the reply or abandoned the request, so no client waits for this duplicate.
     Forgotten,
     /// The request was carried out and changed nothing, but its reply was too large to be kept.
     ReplyDropped,
@@ -136,7 +138,7 @@ enum RecordedResult {
 }
 
 impl RecordedResult {
-    /// Approximate memory for an answer without its reply, in bytes.
+    /// Approximate memory for a recorded result without its reply, in bytes.
     const OVERHEAD: usize = 96;
 
     fn bytes_len(&self) -> usize {
@@ -147,7 +149,7 @@ impl RecordedResult {
         reply + Self::OVERHEAD
     }
 
-    /// Decision about a repetition of the request, on a primary whose log is committed up to `commit_position`.
+    /// Decision about a retry of the request, on a primary whose log is committed up to `commit_position`.
     fn verdict(&self, commit_position: LogPosition) -> RequestVerdict {
         match self {
             Self::InDoubt => {
@@ -321,7 +323,7 @@ impl Sessions {
 
     #[inline(always)]
     fn record_numbered(&mut self, numbered: &NumberedRequest, result: RecordedResult) {
-        // The session may have ended while its request was running. The changes of the request stay, and its reply is
+        // The session may have expired while its request was running. The changes of the request stay, and its reply is
         // dropped.
         let Some(session) = self.sessions.get_mut(&numbered.session) else { return };
         self.session_bytes -= session.forget_below(numbered.lowest);
@@ -359,8 +361,8 @@ impl Sessions {
         self.by_nonce.get(&nonce).copied()
     }
 
-    /// The version of the configuration that the newest [mark of a restore](restore) demands, or zero. A recovered cluster
-    /// may have gone back to an older version, so only marks of this generation count, if it is known.
+    /// The configuration version that the newest [restore marker](restore) requires, or zero. A recovered cluster may
+    /// have gone back to an older version, so if `generation` is known, only its markers count.
     pub fn restore_mark(&self, generation: Option<Generation>) -> ConfigVersion {
         let marks = generation.map_or(restore::MARKS, |generation| {
             restore::mark(generation, ConfigVersion::ZERO)
@@ -394,7 +396,7 @@ impl Sessions {
         self.keys.len() - self.notes_len
     }
 
-    /// True if there is no room for another key.
+    /// True if there is no capacity for another key.
     pub fn are_keys_full(&self, limits: &SessionLimits) -> bool {
         self.keys_len() >= limits.keys_max || self.key_bytes >= limits.bytes_max
     }

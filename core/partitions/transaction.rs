@@ -6,9 +6,10 @@ use super::request::CallError;
 use crate::table::entities::EntityRecord;
 use crate::table::{CollectionId, Part, Payload, Row, collections};
 
-/// Upper bound of what the moves of one handler add to an entry besides their letters, in bytes.
+/// Upper bound of the bytes that one handler's message moves add to an entry, excluding the messages themselves.
 const MOVES_OVERHEAD: usize = 512;
-/// Number of bytes that count as deleted if an entry deletes an entity or items. It may then send a short message.
+/// Number of bytes that count as deleted if an entry deletes an entity or items. This lets the entry also send a short
+/// message.
 const DELETED_LEN: usize = 512;
 
 /// Collects the writes of one log entry, within the limits of the entry and of the partition. Drop it after an error.
@@ -25,7 +26,7 @@ pub struct Transaction<'a> {
 }
 
 impl<'a> Transaction<'a> {
-    /// Begins the writes of this kind of worker, which take their bytes from `room`.
+    /// Begins the writes of this kind of worker. Their bytes are deducted from `room`.
     #[inline]
     pub fn begin(kind: &'a KindId, room: &'a mut usize) -> Self {
         Self { kind, room, changes: Changes::default(), added: 0, deleted: 0 }
@@ -75,19 +76,21 @@ impl<'a> Transaction<'a> {
         collections::clear(ids).map_or(Ok(()), |change| self.write_items(Payload::Encoded(change.into()), 0))
     }
 
-    /// Counts a letter of this length that the entry deletes. Call it first, so that the writes may take its room.
+    /// Counts a message of this length that the entry deletes. Call this first, so that the writes may use the freed
+    /// space.
     pub const fn take_letter(&mut self, len: usize) {
         self.deleted += len + DELETED_LEN;
         *self.room = self.room.saturating_add(len + DELETED_LEN);
     }
 
-    /// Keeps `growth` bytes for letters, which get their numbers when the entry is logged. No write may follow.
+    /// Reserves `growth` bytes for messages, which get their numbers when the entry is logged. No write may follow.
     pub fn reserve(&mut self, growth: usize) -> Result<(), CallError> {
         self.grow(Part::Entities, growth)?;
         if self.changes.has_room(growth + MOVES_OVERHEAD) { Ok(()) } else { Err(too_long()) }
     }
 
-    /// True if it adds more than it deletes. A full node refuses only such writes, so that its users can make room.
+    /// True if the transaction adds more than it deletes. A full node rejects only such writes, so that users can still
+    /// free space.
     pub const fn needs_room(&self) -> bool {
         self.added > self.deleted
     }

@@ -51,7 +51,7 @@ impl Default for Limits {
     }
 }
 
-/// Number of younger transfers that may start before a waiting one, until its nodes are kept free for it.
+/// Number of later transfers that may overtake a waiting transfer. After that, its nodes are reserved for it.
 const OVERTAKEN_MAX: u32 = 8;
 
 /// One transfer of one partition's state between two nodes.
@@ -272,8 +272,8 @@ pub enum Allowance {
 }
 
 impl TokenBucket {
-    /// Creates a full bucket. `bytes_per_second`: `None` for no limit, and zero counts as one. `burst`: the maximum
-    /// number of bytes that may leave at once, at least 1.
+    /// Creates a full bucket. `bytes_per_second` is `None` for no limit, and zero counts as one. `burst` is the maximum
+    /// number of bytes that may be sent together, at least 1.
     pub fn new(now: Moment, bytes_per_second: Option<u64>, burst: u64) -> Self {
         let burst = burst.max(1);
         let bytes_per_second = bytes_per_second.map(|rate| rate.max(1));

@@ -6,7 +6,7 @@ use super::{Place, SortedMap};
 pub enum Entry<'a, K, V> {
     /// The map has the key.
     Occupied(OccupiedEntry<'a, K, V>),
-    /// The map lacks the key.
+    /// The map doesn't have the key.
     Vacant(VacantEntry<'a, K, V>),
 }
 
@@ -16,7 +16,7 @@ pub struct OccupiedEntry<'a, K, V> {
     pub(super) place: Place,
 }
 
-/// The place of a key that the map lacks.
+/// The place of a key that the map doesn't have.
 pub struct VacantEntry<'a, K, V> {
     pub(super) map: &'a mut SortedMap<K, V>,
     pub(super) place: Place,

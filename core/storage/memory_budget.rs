@@ -4,12 +4,13 @@
 //!  │ rows 5/16 │ blocks 2/16 │ write buffers and logs 5/16 │ active entities 4/16 │
 //! ```
 
-/// The default of a node that has a machine's whole memory as its only limit. Other programs may need the rest.
+/// The default budget of a process without a memory limit of its own. Other programs may need the rest of the machine's
+/// memory.
 const WITHOUT_LIMIT: u64 = 256 << 20;
 const DEFAULT_MIN: u64 = 16 << 20;
 /// A restart reads the logs, so they stay short even with a large budget.
 const WRITES_MAX: u64 = 512 << 20;
-/// Bounds of [`MemoryBudget::small_table_len`]. An open file takes more memory than the lower one.
+/// Bounds of [`MemoryBudget::small_table_len`]. An open file takes more memory than the lower bound.
 const SMALL_TABLE_MIN: u64 = 2 << 10;
 const SMALL_TABLE_MAX: u64 = 256 << 10;
 
@@ -20,12 +21,12 @@ pub struct MemoryBudget(pub u64);
 /// How far the checkpoints are behind the writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
-    /// They keep up.
+    /// The checkpoints keep up.
     #[default]
     Low,
     /// The node's primaries wait after each write.
     High,
-    /// Its other replicas don't accept entries either.
+    /// In addition, the node's other replicas accept no entries.
     Critical,
 }
 
@@ -51,7 +52,7 @@ impl MemoryBudget {
         self.0 / 16 * 4
     }
 
-    /// The share of write buffers and log entries that no checkpoint has.
+    /// The share of the write buffers and log entries that are not in a checkpoint yet.
     pub fn unsaved(self) -> u64 {
         self.writes() - self.kept_logs()
     }
@@ -61,8 +62,8 @@ impl MemoryBudget {
         self.writes() / 5
     }
 
-    /// The size from which a table moves into files, on a node with this many replicas. A smaller one costs less in a state
-    /// snapshot, but all of those together may take only half of [`Self::unsaved`].
+    /// The size from which a table moves into files, on a node with this many replicas. A smaller table is cheaper to
+    /// keep in a state snapshot, but all small tables together may take only half of [`Self::unsaved`].
     pub fn small_table_len(self, replicas: usize) -> u64 {
         (self.unsaved() / 2 / replicas.max(1) as u64).clamp(SMALL_TABLE_MIN, SMALL_TABLE_MAX)
     }

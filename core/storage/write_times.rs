@@ -10,7 +10,7 @@ const WRITES: usize = 5;
 pub struct WriteTimes([Duration; WRITES]);
 
 impl WriteTimes {
-    /// A write has ended after this time.
+    /// Records the duration of a completed write.
     pub fn record(&mut self, took: Duration) {
         self.0.rotate_right(1);
         self.0[0] = took;

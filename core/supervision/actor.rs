@@ -105,7 +105,7 @@ impl ActorName {
 impl fmt::Display for ActorName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { role, kind, name } = self;
-        // Each permanent child has the role of a singleton, so only the word "child" fits all of them.
+        // Each permanent child has the role of a singleton, so only the word "child" is correct for all of them.
         let role = if *role == Role::Singleton { Role::Child } else { *role };
 
         match role {
@@ -113,7 +113,7 @@ impl fmt::Display for ActorName {
             Role::Hosted => write!(f, "hosted actor {name} (kind {kind})"),
             _ if name.is_empty() => write!(f, "{role} {kind}"),
             Role::Worker => write!(f, "worker {kind} of {name}"),
-            // A client chooses the key, and must not be able to begin a line of the log.
+            // A client chooses the key, and must not be able to inject a line into the log.
             Role::Entity => write!(f, "entity {kind}/{}", name.escape_debug()),
             Role::Child | Role::Singleton | Role::Callback => write!(f, "{role} {name} (kind {kind})"),
         }
@@ -138,12 +138,12 @@ pub enum Activity {
 }
 
 impl Activity {
-    /// Returns whether it is part of a stop, and so has the stop's time limit.
+    /// Returns whether the handler is part of a stop, and so has the stop's time limit.
     pub const fn is_stop_hook(self) -> bool {
         matches!(self, Self::HandOver | Self::Stop)
     }
 
-    /// Packs it into one word. Ids of messages are hashes, so the lowest numbers are free in practice.
+    /// Packs the value into one word. Message ids are hashes, so the lowest numbers are unused in practice.
     #[inline]
     pub const fn to_bits(self) -> u64 {
         match self {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// Longer times count as this one, so that no deadline overflows.
+/// Longer durations are capped at this one, so that no deadline overflows.
 const TIME_MAX: Duration = Duration::from_secs(365 * 86_400);
-/// Shorter pauses count as this one, so that an actor that always fails cannot occupy a thread.
+/// Shorter delays are raised to this one, so that an actor that always crashes cannot occupy a thread.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 /// How the runtime restarts, stops and monitors the actors of one kind (actor type).

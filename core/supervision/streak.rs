@@ -1,14 +1,15 @@
-//! Decides when single failures amount to a trouble, and when that has ended.
+//! Decides when single failures add up to a problem that is worth reporting, and when that problem is over.
 
 use std::time::Duration;
 
 use crate::time::Moment;
 
-/// Number of failures from which a streak is a trouble.
+/// Number of failures from which a streak is a problem.
 const FAILURES_MIN: u64 = 3;
 /// A failure after a longer gap begins a new streak.
 const GAP_MAX: Duration = Duration::from_secs(30);
-/// The trouble ends after this time without a failure, or after twice the last gap if that is longer.
+/// The problem is over after this time without a failure, or after twice the last gap between failures if that is
+/// longer.
 const CALM_AFTER: Duration = Duration::from_secs(10);
 
 /// Failures that follow each other closely.
@@ -36,12 +37,12 @@ impl Streak {
         };
     }
 
-    /// Returns the age of the streak while it is a trouble.
+    /// Returns the age of the streak while it is a problem.
     pub fn troubled_for(&self, now: Moment) -> Option<Duration> {
         (self.failures >= FAILURES_MIN && !self.is_calm(now)).then(|| now.since(self.first))
     }
 
-    /// Returns whether the failures seem to have ended.
+    /// Returns whether the failures seem to have stopped.
     pub fn is_calm(&self, now: Moment) -> bool {
         now.since(self.last) >= (2 * self.last_gap).clamp(CALM_AFTER, GAP_MAX)
     }

@@ -1,4 +1,4 @@
-//! The streaks of one sort of work for one kind of actor, which the nodes share.
+//! Shares failure streaks between nodes. A table covers one sort of background work for one kind of actor.
 //!
 //! A child that keeps crashing tries one node after the other. No node sees all its failures, and the nodes that it has
 //! left would never see its recovery. So a node announces each change, and all nodes continue the same streak:
@@ -17,15 +17,15 @@ use crate::time::Moment;
 const METHODS_MAX: usize = 256;
 /// Number of failing actors that are remembered for one method.
 const ACTORS_MAX: usize = 64;
-/// Number of reports that contain one change, so that each node reads it.
+/// Number of reports in which each change is included, so that every node sees it.
 const REPORTS: u8 = 3;
 
 /// Whether other nodes continue a streak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sharing {
-    /// They do: it is the streak of one worker or child.
+    /// Shared between nodes: the streak of one worker or child.
     Cluster,
-    /// They don't: it is the streak of all entities on this node.
+    /// Not shared: the streak of all entities on this node.
     Local,
 }
 
@@ -37,7 +37,7 @@ pub struct StreakTable<H> {
 
 #[derive(Debug)]
 struct TrackedStreak<H> {
-    /// `None`: the streak has ended. The entry stays for a while, so that a late report can't bring the streak back.
+    /// `None` if the streak is over. The entry stays for a while, so that a late report can't bring the streak back.
     streak: Option<WorkStreak>,
     /// Increases with each change, on whichever node.
     version: u64,
@@ -80,7 +80,7 @@ impl<H> StreakTable<H> {
         Some(tracked.streak.get_or_insert(new))
     }
 
-    /// Ends the streak of an actor. Returns whether it had one.
+    /// Clears the streak of an actor. Returns whether it had one.
     pub fn record_success(&mut self, now: Moment, method: &str, actor: &str) -> bool {
         let tracked = self.methods.get_mut(method).and_then(|actors| actors.get_mut(actor));
         let Some(tracked) = tracked.filter(|it| it.streak.is_some()) else { return false };
@@ -91,7 +91,7 @@ impl<H> StreakTable<H> {
     /// Takes another node's streak, unless this node knows a later version.
     pub fn handle_update(&mut self, now: Moment, update: StreakUpdate) {
         let Some(tracked) = self.entry(now, &update.method, &update.actor) else { return };
-        // Of two concurrent changes the success wins, because lasting failures soon begin another streak.
+        // Of two concurrent changes the success wins, because persistent failures soon begin another streak.
         if (update.version, update.streak.is_none()) > (tracked.version, tracked.streak.is_none()) {
             tracked.streak = update.streak.map(|streak| streak.received_at(now));
             tracked.version = update.version;
@@ -100,14 +100,14 @@ impl<H> StreakTable<H> {
         }
     }
 
-    /// Ends the streaks whose actors have left, and forgets those that are over.
+    /// Clears the streaks whose actors have left, and forgets the streaks that are over.
     pub fn expire(&mut self, now: Moment, has_left: impl Fn(&H) -> bool) {
         self.methods.retain(|_, actors| {
             actors.retain(|_, tracked| {
                 if tracked.host.as_ref().is_some_and(&has_left) {
                     tracked.end(now);
                 }
-                // Each node notices this by itself, so it needs no new version.
+                // Each node notices this independently, so it needs no new version.
                 tracked.streak.take_if(|streak| streak.is_over(now));
                 tracked.streak.is_some() || now.since(tracked.changed_at) < SUCCEEDED_AFTER
             });
@@ -154,7 +154,7 @@ impl<H> StreakTable<H> {
         failing
     }
 
-    /// Returns whether a success could end a streak.
+    /// Returns whether a success could clear a streak.
     pub fn awaits_success(&self) -> bool {
         self.methods.values().flat_map(SortedMap::values).any(|tracked| tracked.streak.is_some())
     }

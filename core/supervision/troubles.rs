@@ -1,4 +1,4 @@
-//! The troubles of one node's actors, as it reports them to the cluster.
+//! The problems of one node's actors, as the node reports them to the cluster.
 //!
 //! ```text
 //!  findings ─ by trouble and kind, the oldest first ─▶ TroubleReport ─ one for each trouble ─▶ reasons of health
@@ -16,57 +16,57 @@ use crate::cluster::health::Reason;
 use crate::ids::NodeName;
 use crate::sorting::SharedSort;
 
-/// Number of actors that one report names. Further ones are only counted.
+/// Number of actors that one report lists. Further actors are only counted.
 const NAMED_MAX: usize = 128;
-/// Number of kinds that one reason of health names.
+/// Number of kinds that one health reason lists.
 const KINDS_NAMED_MAX: usize = 8;
 /// Number of characters of a detail that are kept.
 const DETAIL_LEN_MAX: usize = 400;
 
-/// One trouble of one actor, before it is part of a report.
+/// One problem of one actor, before it is added to a report.
 #[derive(Clone, Copy, Debug)]
 pub struct Finding<'a> {
     /// The actor.
     pub actor: &'a ActorName,
-    /// Its trouble.
+    /// The actor's problem.
     pub trouble: Trouble,
     /// The message or the error, for people.
     pub detail: &'a str,
-    /// Time since the trouble began.
+    /// Time since the problem began.
     pub age: Duration,
 }
 
-/// An actor that a report names.
+/// An actor that a report lists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Case {
     /// The actor.
     pub actor: ActorName,
     /// The message or the error, for people.
     pub detail: String,
-    /// Time since the trouble began.
+    /// Time since the problem began.
     pub age: Duration,
 }
 
-/// The actors of one kind that have the same trouble.
+/// The actors of one kind that have the same problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TroubledKind {
-    /// The trouble.
+    /// The problem.
     pub trouble: Trouble,
     /// Number of the actors.
     pub actors: u64,
-    /// The actor that has had it longest.
+    /// The actor that has had the problem longest.
     pub oldest: Case,
     /// Some of the others, the oldest first.
     pub others: Vec<Case>,
 }
 
 impl TroubledKind {
-    /// The actors that are named.
+    /// The actors that are listed.
     pub fn cases(&self) -> impl Iterator<Item = &Case> {
         std::iter::once(&self.oldest).chain(&self.others)
     }
 
-    /// Returns whether both are about the same trouble of the same kind.
+    /// Returns whether both are about the same problem of the same kind.
     pub fn has_subject_of(&self, other: &Self) -> bool {
         self.trouble == other.trouble
             && self.oldest.actor.role == other.oldest.actor.role
@@ -85,15 +85,15 @@ impl fmt::Display for TroubledKind {
     }
 }
 
-/// The troubles that one node has found. Its size is bounded.
+/// The problems that one node has found. The report's size is bounded.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TroubleReport {
-    /// Sorted by trouble, role and kind.
+    /// Sorted by problem, role and kind.
     pub kinds: Vec<TroubledKind>,
 }
 
 impl TroubleReport {
-    /// Summarises findings. Of several about the same trouble of an actor, the oldest counts.
+    /// Summarises findings. Of several findings about the same problem of one actor, the oldest counts.
     pub fn new<'a>(findings: impl Iterator<Item = Finding<'a>>) -> Self {
         let mut by_kind: SortedMap<_, Vec<Finding<'a>>> = SortedMap::new();
         for it in findings {
@@ -120,14 +120,14 @@ impl TroubleReport {
         Self { kinds: by_kind.into_values().take(NAMED_MAX).filter_map(summarise).collect() }
     }
 
-    /// Returns whether both reports have the same troubles, kinds and numbers of actors.
+    /// Returns whether both reports have the same problems, kinds and numbers of actors.
     pub fn resembles(&self, other: &Self) -> bool {
         let mut pairs = self.kinds.iter().zip(&other.kinds);
         self.kinds.len() == other.kinds.len()
             && pairs.all(|(one, other)| one.has_subject_of(other) && one.actors == other.actors)
     }
 
-    /// Returns one reason of health for each trouble. `node` has made the report.
+    /// Returns one health reason for each problem. `node` has made the report.
     pub fn reasons(&self, node: &NodeName) -> Vec<Reason> {
         let reason = |kinds: &[TroubledKind]| Reason::ActorsTroubled {
             node: node.clone(),

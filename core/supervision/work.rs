@@ -21,9 +21,11 @@ use crate::time::Moment;
 
 /// Failures count once they span this time, which outlasts a failover.
 pub(crate) const LASTING: Duration = Duration::from_secs(30);
-/// Work that was cancelled never succeeds. So a streak also ends after three of its longest gaps, but not before this time.
+/// Work that was cancelled never succeeds. So a streak also expires after three times its longest gap, but not before
+/// this time.
 const QUIET_MIN: Duration = Duration::from_secs(60);
-/// The owner of a task may have ended for good, and no node would learn that.
+/// Limits how long the streak of a task is kept, because its owner may have exited permanently without any node
+/// learning that.
 const TASK_QUIET_MAX: Duration = Duration::from_secs(3600);
 /// Failures within this time belong to one outage, which makes an actor crash many times in a row.
 const OUTAGE_LEN: Duration = Duration::from_secs(10);
@@ -34,11 +36,11 @@ const OUTAGES_MIN: u32 = 3;
 const RECENT: Duration = Duration::from_secs(45);
 /// An actor, or a task without a watchdog, has succeeded once it has run for this time.
 pub const SUCCEEDED_AFTER: Duration = Duration::from_secs(600);
-/// Number of rejections in a row from which they are reported.
+/// Number of consecutive rejections from which they are reported.
 const REJECTIONS_MIN: u64 = 10;
-/// Number of failing keys that are told apart. Alerts page from this number on.
+/// Number of distinct failing keys that are tracked. Alerts page an operator from this number on.
 pub const KEYS_MAX: usize = 3;
-/// Number of works that the reason of health names.
+/// Maximum number of failing items that the health reason lists.
 const NAMED_MAX: usize = 8;
 
 /// A sort of background work.
@@ -80,7 +82,7 @@ impl Work {
 pub enum Recovery {
     /// A success. Until then the work is failing, however long ago its last failure was.
     Success,
-    /// The end of its failures, because the work can run for ever without reporting a success.
+    /// The failures have stopped. This applies to work that can run forever without reporting a success.
     Silence,
 }
 
@@ -102,7 +104,7 @@ pub struct WorkStreak {
     outage_span: Duration,
     /// Times between the beginnings of the last three outages.
     outage_gaps: [Duration; 2],
-    /// The one that failed last comes last.
+    /// The failing keys, ordered by their last failure.
     keys: Vec<String>,
     error: String,
     /// The node of all failures, unless they happened on several.
@@ -171,7 +173,7 @@ impl WorkStreak {
         Self { measured_at: now, ..self }
     }
 
-    /// Returns whether the failures seem to have ended.
+    /// Returns whether the failures seem to have stopped.
     pub fn is_quiet(&self, now: Moment) -> bool {
         let quiet_after = match self.recovery {
             Recovery::Success if self.work == Work::Task => {
@@ -199,7 +201,7 @@ impl WorkStreak {
         (self.lasts() && !self.is_quiet(now)).then(|| self.describe(now, kind, method))
     }
 
-    /// The same for a streak of rejections. A few of those in a row are normal.
+    /// Describes a streak of rejections, if it is to be reported. A few consecutive rejections are normal.
     pub fn as_rejections(&self, now: Moment, kind: &str, method: &str) -> Option<FailingWork> {
         self.as_failures(now, kind, method).filter(|_| self.count >= REJECTIONS_MIN)
     }
@@ -247,13 +249,14 @@ pub struct FailingWork {
     /// The node of all failures, unless they happened on several. It isn't sent, because a report names its sender.
     #[serde(skip)]
     pub node: Option<String>,
-    /// True if the work runs between its failures. That deserves a warning, but no page. It isn't sent either.
+    /// True if the work runs between its failures. That deserves a warning, but should not page an operator. It isn't
+    /// sent either.
     #[serde(skip)]
     pub is_intermittent: bool,
 }
 
 impl FailingWork {
-    /// Names a work for people, such as `effect order.charge`.
+    /// A human-readable name for the work, such as `effect order.charge`.
     pub fn name_of(work: &str, kind: &str, method: &str) -> String {
         if method.is_empty() { format!("{work} {kind}") } else { format!("{work} {kind}.{method}") }
     }
@@ -269,7 +272,7 @@ impl FailingWork {
                 continue;
             };
 
-            // Only the keys that fail now count towards a page.
+            // Only the keys that are failing now count towards paging an operator.
             if same.is_intermittent != next.is_intermittent {
                 if same.is_intermittent {
                     *same = next;
@@ -298,12 +301,12 @@ impl FailingWork {
         all.retain(|it| it.work != Work::Restart.as_str() || !kinds.contains(&it.kind));
     }
 
-    /// Number of keys, up to [`KEYS_MAX`], that count towards a page.
+    /// Number of keys, up to [`KEYS_MAX`], that count towards paging an operator.
     pub const fn failing_keys(&self) -> usize {
         if self.is_intermittent { 1 } else { self.keys.len() }
     }
 
-    /// Returns the reason of health for the work of all nodes, unless nothing fails.
+    /// Returns the health reason for the work of all nodes, or `None` if nothing fails.
     pub fn reason(all: &[Self]) -> Option<Reason> {
         let mut details: Vec<String> = all.iter().take(NAMED_MAX).map(ToString::to_string).collect();
         if all.len() > NAMED_MAX {

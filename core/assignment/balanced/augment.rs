@@ -1,11 +1,12 @@
-//! Phase "augment": a replica without a direct place gets one through the shortest chain of replacements.
+//! Phase "augment": places the replicas that fit on no node directly. Each gets its place through the shortest chain of
+//! replacements.
 //!
 //! ```text
 //!   hole in p ──▶ a drops q, takes p ──▶ b takes q          two new replicas instead of one
 //! ```
 //!
 //! The shares guarantee that a chain always exists. A fractional placement with these shares exists (every node takes
-//! an equal part of each partition), and a flow with whole bounds has a whole solution.
+//! an equal part of each partition), and a flow with integer bounds has an integer solution.
 
 use crate::assignment::balanced::draft::LayoutDraft;
 use crate::assignment::live_nodes::UNCAPPED_ZONE;

@@ -1,16 +1,17 @@
 //! Phase "settle": reverts unnecessary moves, until no equally balanced layout moves fewer replicas.
 //!
-//! A layout is a flow, and a flow has the least cost if and only if no cycle of changes reduces it (Klein, 1967). A
-//! replica costs one if it is new, and nothing if it already existed:
+//! A layout can be seen as a flow, and a flow has the least cost if and only if no cycle of changes reduces the cost
+//! (Klein, 1967). So this phase finds such cycles and applies them. A replica costs one if it is new, and nothing if it
+//! already existed:
 //!
 //! ```text
 //!   node ──drops its replica of p (−cost)──▶ p in that zone ──▶ p ──takes another node (+cost)──▶ node
 //!     └─────────────── a node rounded down becomes one rounded up, another the reverse ───────────┘
 //! ```
 //!
-//! The cycles are found with labels that only fall (Bellman and Ford), over the whole graph of partitions, zones and
-//! nodes. The result is therefore exact with zones too. Labels start at zero, so the search visits only vertices that a
-//! new replica reaches.
+//! The Bellman-Ford algorithm finds the cycles, over the whole graph of partitions, zones and nodes. The result is
+//! therefore exact with zones too. A vertex's *label* is its tentative distance. Labels start at zero and only fall, so
+//! the search visits only vertices that a new replica reaches.
 
 use crate::assignment::balanced::draft::LayoutDraft;
 use crate::assignment::live_nodes::UNCAPPED_ZONE;
@@ -48,7 +49,7 @@ fn count_moved(draft: &LayoutDraft<'_>) -> u64 {
         .sum()
 }
 
-/// Lower bound for the number of moves: each node's share, rounded in favour of its former replicas, minus those
+/// Lower bound for the number of moves: each node's share, rounded in favour of its previous replicas, minus those
 /// replicas.
 fn lower_bound(draft: &LayoutDraft<'_>) -> u64 {
     let mut held = vec![0; draft.load.len()];

@@ -8,7 +8,7 @@ use crate::assignment::{Layout, Problem};
 pub(super) struct LiveRows {
     ends: Vec<u32>,
     replicas: Vec<u32>,
-    /// Former primary of each partition, or [`NOT_LIVE`] if it is not live.
+    /// Previous primary of each partition, or [`NOT_LIVE`] if it is not live.
     pub(super) primaries: Vec<u32>,
 }
 
@@ -118,7 +118,7 @@ impl<'a> LayoutDraft<'a> {
             && (zone == UNCAPPED_ZONE || self.replicas_in_zone(partition, zone) < self.live.zone_cap)
     }
 
-    /// Same, if the replica on `from` is removed at the same time.
+    /// Like `can_place`, if the replica on `from` is removed at the same time.
     pub(super) fn can_move(&self, partition: u32, from: u32, to: u32) -> bool {
         let zone = self.live.zones[to as usize];
         !self.row(partition).contains(&to)
@@ -144,8 +144,8 @@ impl<'a> LayoutDraft<'a> {
         }
     }
 
-    /// Same, but leaves the partition in the list of `from`. The caller removes it there, which saves a search through
-    /// the list for each of several thousand replicas.
+    /// Replaces a node in a partition's row, but leaves the partition in the list of `from`. The caller removes it
+    /// there, which saves a search through the list for each of several thousand replicas.
     pub(super) fn replace_in_row(&mut self, partition: u32, from: u32, to: u32) {
         let start = partition as usize * self.row_width;
         let row = &mut self.rows[start..start + self.row_lens[partition as usize] as usize];

@@ -1,4 +1,4 @@
-//! Phase "fill": each replica without a place goes to the legal node with the most room.
+//! Phase "fill": each replica without a place goes to the legal node that is furthest below its target.
 
 use crate::assignment::balanced::draft::LayoutDraft;
 use crate::assignment::balanced::underfilled::UnderfilledNodes;

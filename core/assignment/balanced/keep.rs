@@ -1,4 +1,4 @@
-//! Phase "keep": replicas stay where they are, as far as rows and zones have room.
+//! Phase "keep": replicas stay where they are, as far as the limits of rows and zones allow.
 
 use std::cmp::Reverse;
 

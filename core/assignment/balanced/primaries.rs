@@ -1,9 +1,9 @@
-//! Selection of the primaries: one member of each row, evenly distributed, then with as few cold ones and as few
-//! changes as possible.
+//! Selects the primaries: one member of each row. They are evenly distributed first, and then chosen for as few cold
+//! primaries (which don't have the partition's state) and as few changes as possible.
 //!
 //! No replica moves for this. If replicas are evenly distributed, the primaries can be too, for *any* rows: give each
 //! member of a row of R members an R-th of the role. Every node is then primary of its replicas ÷ R, and a flow with
-//! whole bounds has a whole solution.
+//! integer bounds has an integer solution.
 //!
 //! Exceptions are caused by zones, nodes that only keep replicas, and members that are not in sync. Nodes that
 //! necessarily have too many or too few primaries then become a group of their own, and each group is balanced as far
@@ -138,8 +138,8 @@ impl PrimaryCandidates {
         (low, high)
     }
 
-    /// Selects one of the cheapest primaries for every partition: the former one, or otherwise the node with the
-    /// fewest.
+    /// Selects one of the cheapest primaries for every partition: the previous primary, or otherwise the node with the
+    /// fewest primaries.
     fn choose_cheapest(&self, draft: &LayoutDraft<'_>, high: &[u32]) -> Vec<u8> {
         let mut primary_counts = vec![0_i64; draft.load.len()];
         let mut primary_places = vec![NO_PRIMARY; draft.partitions as usize];
@@ -170,7 +170,7 @@ impl PrimaryCandidates {
     }
 
     /// Makes a group of the nodes that necessarily have too many primaries, or of those that have too few. No exchange
-    /// can move a primary out of the former or into the latter.
+    /// can move a primary out of the first group or into the second.
     fn split_groups(&mut self, draft: &LayoutDraft<'_>, primary_places: &[u8], obstacle: &Obstacle) {
         let before = self.group_count;
         for group in (0..before).filter(|group| obstacle.groups_with_surplus[*group as usize]) {

@@ -21,7 +21,7 @@ use crate::assignment::balanced::primaries::FORBIDDEN;
 pub(super) struct Obstacle {
     /// For each node, true if some surplus can reach it.
     pub(super) reached_nodes: Vec<bool>,
-    /// Same for the pivot of each group.
+    /// For each group, true if some surplus can reach its pivot.
     pub(super) reached_pivots: Vec<bool>,
     /// For each group, true if it has a surplus.
     pub(super) groups_with_surplus: Vec<bool>,

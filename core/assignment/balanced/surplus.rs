@@ -27,8 +27,8 @@ enum Pass {
     Any,
 }
 
-/// Moves replicas from nodes with a surplus to nodes with room. Replicas without a legal pair are left to the next
-/// phase.
+/// Moves replicas from nodes with a surplus to nodes below their target. Replicas without a legal pair are left to the
+/// next phase.
 pub(super) fn move_surplus(draft: &mut LayoutDraft<'_>, warm_only: bool) {
     let mut underfilled = UnderfilledNodes::of(draft);
     if underfilled.is_empty() {

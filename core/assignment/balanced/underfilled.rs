@@ -1,4 +1,4 @@
-//! Nodes that can take further replicas, those with the most room first.
+//! Nodes that can take further replicas, those furthest below their target first.
 //!
 //! ```text
 //!   room 3 │ c
@@ -8,10 +8,10 @@
 
 use crate::assignment::balanced::draft::LayoutDraft;
 
-/// Nodes below their target, in shelves by the number of missing replicas.
+/// Nodes below their target, in buckets by the number of missing replicas.
 pub(super) struct UnderfilledNodes {
     buckets: Vec<Vec<u32>>,
-    /// Index of each node on its shelf.
+    /// Index of each node in its bucket.
     index_in_bucket: Vec<u32>,
     room: Vec<u32>,
     len: usize,
@@ -41,7 +41,7 @@ impl UnderfilledNodes {
         self.room[node as usize]
     }
 
-    /// Selects the node with the most room that `fits`, after at most `checks_left` checks. `salt` breaks ties.
+    /// Selects the node furthest below its target that `fits`, after at most `checks_left` checks. `salt` breaks ties.
     pub(super) fn pick(
         &mut self,
         salt: u64,

@@ -125,7 +125,7 @@ impl<'a> Market<'a> {
     fn lower_prices_by_row(&mut self, old: &[usize], row: &[usize]) {
         let dropped = |node: &usize| self.prices[*node] - cost(old, *node);
         let Some(cheapest) = row.iter().map(dropped).min() else { return };
-        // A pool that is full has room only if one of its own members leaves the row.
+        // A full pool can take a replica only if one of its own members leaves the row.
         let offers: Vec<i64> = (self.pools.iter().enumerate())
             .map(|(at, pool)| {
                 let inside = || row.iter().filter(|node| self.pool_of[**node] == at);

@@ -84,8 +84,8 @@ impl Shares {
     }
 
     /// Minimum number of replicas that must move from the loads `held` to these shares: total − Σ min(held, floor) −
-    /// the number of nodes that may keep one more because they already have it. That last number is limited by the room
-    /// in the zones and by the total.
+    /// the number of nodes that may keep one more because they already have it. That last number is limited by the
+    /// capacity of the zones and by the total.
     pub(super) fn min_moves(&self, held: &[u32]) -> u64 {
         let count = self.zones.iter().max().map_or(0, |last| last + 1);
         let mut room = vec![self.zone_cap; count];

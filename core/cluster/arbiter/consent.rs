@@ -1,7 +1,8 @@
 //! Which changes of a replica set need the arbiter's consent.
 //!
-//! The only voter of two pods keeps its majority when it is isolated, and its permit lasts for up to a window. If it dropped the
-//! other pod's replicas, it would acknowledge writes that its successor never gets. A renewal proves that it has no successor.
+//! With two pods, the only voter keeps its majority when it is isolated, and its permit lasts for up to a window. If it
+//! dropped the other pod's replicas, it would acknowledge writes that its successor never gets. So such a change waits
+//! for the next renewal of the record, which proves that there is no successor.
 
 use super::has_outsiders;
 use crate::cluster::consensus::control::InSyncUpdate;
@@ -29,7 +30,7 @@ pub fn needs_consent(
         return true;
     }
 
-    // A primary may miss a replica before the leader misses its node.
+    // A primary may notice that a replica is gone before the leader notices that its node is gone.
     matches!(update.change, Change::Drop(_))
         && record.changed(&update.change).is_ok_and(|next| next.write_quorum() < record.write_quorum())
 }

@@ -1,15 +1,15 @@
-//! What the arbiter's record says about its [copy](crate::names::arbiter::cluster_copy) of the cluster.
+//! The status of the [copy](crate::names::arbiter::cluster_copy) of the cluster, as stored in the arbiter's record.
 
 use std::time::Duration;
 
 use crate::time::UnixMillis;
 
-/// What the record says about the copy.
+/// The status of the copy, according to the record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct CopyStatus {
     /// True if a takeover may restore the copy: one was stored, and only nodes that keep it current have written the record since.
     pub is_valid: bool,
-    /// The trouble with the last attempt to store one.
+    /// The problem with the last attempt to store a copy.
     pub trouble: Option<CopyTrouble>,
     /// The time of the copy that the last takeover has found.
     pub copy_time: Option<UnixMillis>,
@@ -17,14 +17,14 @@ pub struct CopyStatus {
     pub adopted_at: Option<UnixMillis>,
 }
 
-/// Why an operator has to look after the copy.
+/// Why the copy needs an operator's attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CopyTrouble {
-    /// It has reached three quarters of the store's limit.
+    /// The copy has reached three quarters of the store's size limit.
     Large,
-    /// It would exceed that limit. The store has an earlier one, if any.
+    /// The copy would exceed the store's size limit. The store keeps an earlier copy, if it has one.
     Outgrown,
-    /// It has not been stored for half a window.
+    /// The copy has not been stored for half a window.
     Failing,
 }
 
@@ -66,7 +66,7 @@ impl CopyStatus {
         Some(Duration::from_millis(time.0.saturating_sub(self.adopted_at?.0)))
     }
 
-    /// Returns whether the copy may lack more than the last few seconds.
+    /// Returns whether the copy may be missing more than the last few seconds of changes.
     pub const fn is_behind(self) -> bool {
         matches!(self.trouble, Some(CopyTrouble::Outgrown | CopyTrouble::Failing))
     }

@@ -1,4 +1,5 @@
-//! What a lineage descends from, which decides whether a returning node or the arbiter's copy has the newer data.
+//! Tracks the ancestors of a *lineage*, which is one generation of one cluster. They decide whether a returning node or
+//! the arbiter's copy has the newer data.
 //!
 //! ```text
 //!  record   7/0 at 10 ─ 7/0 at 12 ─ claim ─▶ 9/0, ancestors: 7/0 at 12     a node that saw 7/0 at 12 has found a descendant
@@ -14,7 +15,8 @@ use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ClusterId, Generation};
 use crate::time::UnixMillis;
 
-/// Maximum number of lineages in a descent, because each renewal writes them. An earlier lineage counts as unrelated.
+/// Maximum number of lineages in a descent, because each renewal writes them all. An earlier lineage counts as
+/// unrelated.
 const LINEAGES_MAX: usize = 8;
 
 /// Lineages that each continue the data of the next one, with the time of the last record of each.
@@ -28,16 +30,16 @@ pub enum Kinship {
     Same,
     /// The other data continues the node's data, and wins.
     Descendant,
-    /// No record says so. The other data wins, and the node's data must be preserved.
+    /// No record shows a relation. The other data wins, and the node's data must be preserved.
     UnrelatedLater,
-    /// No record says so. The node's data wins, and the other data must be preserved.
+    /// No record shows a relation. The node's data wins, and the other data must be preserved.
     UnrelatedEarlier,
 }
 
 /// What a node knows about its own descent and about that of the record's holder.
 #[derive(Clone, Debug)]
 pub struct Histories {
-    /// The lineage whose data the node has. `None` for a founder.
+    /// The lineage whose data the node has. `None` for a node that bootstraps a new cluster.
     pub survivor: Option<Lineage>,
     /// The history in the last record that the node has seen of that lineage. Empty if it has seen none since its start.
     pub own: Descent,

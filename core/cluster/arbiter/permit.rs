@@ -1,4 +1,4 @@
-//! The time until which nobody can take over from a generation.
+//! The permit: the time until which no node can take over from a generation, so that the generation may serve.
 
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::time::Moment;
@@ -16,17 +16,19 @@ impl Permit {
         self.renewed = Some((lineage, end));
     }
 
-    /// Another node has reported the rest of its [own permit](Self::own_end). `end` counts it from *before* the request.
+    /// Another node has reported the remaining time of its [own permit](Self::own_end). `end` counts that time from
+    /// *before* the request was sent.
     pub fn handle_borrowed(&mut self, lineage: Lineage, end: Moment) {
         self.borrowed = Some((lineage, end.max(end_for(lineage, self.borrowed))));
     }
 
-    /// The node may serve in this generation strictly before that time.
+    /// The end of the permit. The node may serve in this generation strictly before that time.
     pub fn end(&self, lineage: Lineage) -> Moment {
         self.own_end(lineage).max(end_for(lineage, self.borrowed))
     }
 
-    /// The end by this node's own renewals. It lends no other, so that no permit travels in a circle.
+    /// The end of the permit according to this node's own renewals. A node lends only this permit, so that no permit
+    /// travels in a circle.
     pub fn own_end(&self, lineage: Lineage) -> Moment {
         end_for(lineage, self.renewed)
     }

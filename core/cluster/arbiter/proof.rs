@@ -1,4 +1,5 @@
-//! Whether a node reads the record that its cluster renews, and not a copy or an empty store.
+//! Detects whether a node reads the record that its cluster renews, and not a duplicate of that record or an empty
+//! store.
 //!
 //! ```text
 //!  Unknown ── another node writes it ──▶ Proven ── a peer has a permit that no write here explains ──▶ Disproven
@@ -8,15 +9,15 @@ use std::time::Duration;
 
 use crate::time::Moment;
 
-/// What a node knows about its record being the cluster's.
+/// Whether the record that a node reads is the cluster's record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Sharing {
-    /// It has seen no other node write the record.
+    /// The node has seen no other node write the record.
     #[default]
     Unknown,
-    /// It has, or it has written the record as the leader.
+    /// The node has seen another node write the record, or has written it as the leader.
     Proven,
-    /// Its peers renew another record.
+    /// The node's peers renew another record.
     Disproven,
 }
 
@@ -28,7 +29,7 @@ pub(super) struct Proof {
     changed_at: Option<Moment>,
     /// The latest end of a permit that a peer has reported.
     lent_until: Moment,
-    /// The same when the last read returned. The next read must find the write behind that permit.
+    /// The value of `lent_until` when the last read returned. The next read must find the write behind that permit.
     lent_before_read: Moment,
 }
 
@@ -39,7 +40,7 @@ impl Proof {
 
     /// A read has found another node's write.
     pub(super) fn handle_changed(&mut self, now: Moment, window: Duration) {
-        // A copy also changes when somebody makes it again, but not twice within a window.
+        // A duplicate of the record also changes when somebody copies it again, but not twice within a window.
         let is_repeated = self.changed_at.is_some_and(|at| now.since(at) < window);
         if self.sharing != Sharing::Disproven || is_repeated {
             self.sharing = Sharing::Proven;
@@ -47,9 +48,10 @@ impl Proof {
         self.changed_at = Some(now);
     }
 
-    /// A read has found the record as it has been `since` that time.
+    /// A read has found the record unchanged `since` that time.
     pub(super) fn handle_unchanged(&mut self, since: Moment, window: Duration) {
-        // No permit outlasts its write by more than a window. The other half forgives a store that has lost a write or two.
+        // No permit outlasts its write by more than a window. The extra half window tolerates a store that has lost a
+        // write or two.
         if self.lent_before_read > since + window * 3 / 2 {
             self.sharing = Sharing::Disproven;
         }

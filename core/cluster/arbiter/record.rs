@@ -9,7 +9,7 @@ use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::time::UnixMillis;
 
-/// Maximum number of addresses in a record. One that answers leads to all members.
+/// Maximum number of addresses in a record. Any address that responds leads to all members.
 pub const ADDRESSES_MAX: usize = 24;
 
 /// The content of the record.
@@ -23,11 +23,12 @@ pub struct Record {
     pub ancestors: Descent,
     /// The most recoveries that any holder has had.
     pub recoveries: u64,
-    /// Rises with each write, and is no earlier than the writer's clock and snapshot. It is the floor of fencing tokens.
+    /// Rises with each write, and is no earlier than the writer's clock and snapshot. It is the lower bound for fencing
+    /// tokens.
     pub time: UnixMillis,
-    /// No permit lasts longer than this after the write. Zero: the last node has stopped in good order.
+    /// No permit lasts longer than this after the write. Zero if the last node has shut down gracefully.
     pub window: Duration,
-    /// True if all members obey the arbiter. Only then may a node take over by itself.
+    /// True if all members obey the arbiter. Only then may a node take over automatically.
     pub is_binding: bool,
     /// The newest term in which the holder's leader has written.
     pub term: Term,
@@ -39,7 +40,7 @@ pub struct Record {
     pub copy_status: CopyStatus,
     /// Cluster ports of members.
     pub addresses: Vec<String>,
-    /// Digests of the cookies that the writer accepts. Empty if its release wrote none.
+    /// Digests of the cookies that the writer accepts. Empty if the writer's version records none.
     pub cookies: Vec<u32>,
     /// Makes the text unique.
     pub nonce: u64,
@@ -50,17 +51,17 @@ pub struct Record {
 pub enum Loss {
     /// A survivor began a generation.
     Majority,
-    /// A new node founded an empty cluster.
+    /// A new node bootstrapped an empty cluster.
     Cluster,
     /// The leader accepted the loss of partitions.
     Partitions,
-    /// A new node founded a cluster from the copy, after a crash.
+    /// A new node bootstrapped a cluster from the copy, after a crash.
     LastChanges,
-    /// It did so from a copy that the former cluster had not kept up.
+    /// A new node bootstrapped a cluster from a copy that the previous cluster had not kept up to date.
     CopyBehind,
-    /// It founded an empty cluster, because the record did not vouch for the copy.
+    /// A new node bootstrapped an empty cluster, because the record did not mark the copy as valid.
     CopyUnused,
-    /// All nodes stopped in good order. The copy has all but their entities and replicated state.
+    /// All nodes shut down gracefully. The copy has everything except their entities and replicated state.
     Data,
 }
 
@@ -118,9 +119,10 @@ impl fmt::Display for Loss {
 }
 
 impl Record {
-    /// Returns whether a founder with this `claim` lacks entities or replicated state that this record's holder may have had.
+    /// Returns whether a cluster that is bootstrapped with this `claim` loses entities or replicated state that this
+    /// record's holder may have had.
     pub const fn loses_data_to(&self, claim: &Self) -> bool {
-        // An older node releases the record without naming the loss, so the founder's own program counts too.
+        // An older node releases the record without recording the loss, so the kinds of the claiming node count too.
         let had_data = matches!(self.loss, Some((Loss::Data, _))) || claim.has_data;
         self.has_data || (self.window.is_zero() && had_data)
     }
@@ -130,7 +132,7 @@ impl Record {
         self.ancestors.continued_by(self.holder, self.time)
     }
 
-    /// Reads the text of a record. `None`: it is none, or has a later format.
+    /// Parses the text of a record. Returns `None` if it is not a record, or has a later format.
     pub fn parse(text: &str) -> Option<Self> {
         let field =
             |key: &str| text.split_whitespace().find_map(|it| it.strip_prefix(key)?.strip_prefix('='));

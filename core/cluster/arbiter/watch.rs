@@ -1,4 +1,5 @@
-//! Decides from a node's reads of the record whether it renews, waits, takes over or gives way.
+//! Decides from a node's reads of the arbiter's record whether the node renews the record, waits, takes over or leaves
+//! its cluster.
 
 #[cfg(feature = "self-checks")]
 mod invariants;
@@ -31,20 +32,20 @@ pub struct Config {
 /// A node's place in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
-    /// It belongs to none.
+    /// The node belongs to no cluster.
     Empty {
-        /// True if it would found one without an arbiter.
+        /// True if the node would bootstrap a cluster if there were no arbiter.
         may_found: bool,
-        /// True if a connected node belongs to one.
+        /// True if a connected node belongs to a cluster.
         reaches_member: bool,
     },
-    /// It belongs to one, but has no snapshot with which it could continue.
+    /// The node belongs to a cluster, but has no snapshot with which it could continue.
     Joining(Lineage),
-    /// It reaches no leader with a majority.
+    /// The node reaches no leader with a majority.
     Survivor(Lineage),
-    /// It has a lease from Raft's leader.
+    /// The node has a lease from Raft's leader.
     Follower(Lineage),
-    /// It leads this term with a majority.
+    /// The node leads this term with a majority.
     Leader(Lineage, Term),
 }
 
@@ -69,25 +70,25 @@ impl Role {
 /// What a node knows about itself at one time.
 #[derive(Clone, Debug)]
 pub struct LocalFacts {
-    /// That time.
+    /// The current monotonic time.
     pub now: Moment,
-    /// The later of its wall clock and its snapshot's time.
+    /// The later of the node's wall clock and its snapshot's time.
     pub time: UnixMillis,
-    /// Its snapshot's time, which is a leader's.
+    /// The time of the node's snapshot, which comes from a leader's clock.
     pub snapshot_time: UnixMillis,
     /// A new random number.
     pub random: u64,
-    /// Its place in a cluster.
+    /// The node's place in a cluster.
     pub role: Role,
-    /// The rest of its permit.
+    /// The remaining time of the node's permit.
     pub permit_left: Duration,
     /// True if an [outsider](super::is_outsider) is a member, or may become one through this node.
     pub has_outsiders: bool,
-    /// True if that was not so for a window and a lease.
+    /// True if there have been no outsiders for a window and a lease.
     pub may_bind: bool,
     /// True if its cluster can have entities or replicated state.
     pub has_data: bool,
-    /// True if the user lets it give these up.
+    /// True if the user allows a takeover to lose entities and replicated state.
     pub may_lose_data: bool,
     /// Cluster ports of members.
     pub addresses: Vec<String>,
@@ -111,7 +112,7 @@ pub enum Action {
     Serve,
     /// Swap this record in.
     Renew(Record),
-    /// Swap a [claim](Watch::claim) in, and then recover the cluster or found one.
+    /// Swap a [claim](Watch::claim) in, and then recover the cluster or bootstrap a new one.
     TakeOver,
     /// Leave the own cluster, which cannot continue.
     Leave,
@@ -172,7 +173,8 @@ pub struct Watch {
     config: Config,
     /// The result of the last read.
     stored: Option<Record>,
-    /// The same, unless the record has gone back. Then it is the one from before.
+    /// The result of the last read, unless the record has reverted to an earlier one. Then this is the record from
+    /// before.
     known: Option<Record>,
     /// All requests since then have succeeded, and have found `stored`.
     unchanged_since: Option<Moment>,
@@ -241,7 +243,7 @@ impl Watch {
         self.unchanged_since = Some(now);
     }
 
-    /// This node's swap, which it began at `stamp`, has surely succeeded.
+    /// This node's swap, which it began at `stamp`, has certainly succeeded.
     pub fn handle_written(&mut self, now: Moment, stamp: Moment, record: Record) {
         self.has_written = true;
         self.has_lost_partitions &= record.loss != Some((Loss::Partitions, record.time));
@@ -255,7 +257,8 @@ impl Watch {
         self.proof.handle_written_as_leader();
     }
 
-    /// The store has taken this node's swap, but another node was first. With a slow store the holder nearly always is.
+    /// The store has processed this node's swap, but another node wrote first. With a slow store, the holder nearly
+    /// always does.
     pub const fn handle_outrun(&mut self) {
         self.has_written = true;
     }
@@ -290,12 +293,13 @@ impl Watch {
         self.proof.sharing()
     }
 
-    /// What the stored record says about the copy. If that record has gone back, so has the copy.
+    /// The status of the copy according to the stored record. If that record has reverted to an earlier one, so has the
+    /// copy.
     pub fn copy_status(&self) -> CopyStatus {
         self.stored.as_ref().map(|it| it.copy_status).unwrap_or_default()
     }
 
-    /// Returns whether the store has lost that record.
+    /// Returns whether the store has lost the newest record that this node has seen.
     pub fn has_gone_back(&self) -> bool {
         self.stored != self.known
     }
@@ -305,8 +309,8 @@ impl Watch {
         self.has_written
     }
 
-    /// Returns whether this node can read the record, and finds no write by another node after its own lease has ended. Such a
-    /// write would show that the other nodes are serving without this one.
+    /// Returns whether this node can read the record, and finds no write by another node after its own lease has
+    /// expired. Such a write would show that the other nodes are serving without this one.
     pub fn sees_no_other_server(&self, now: Moment, lease_end: Moment) -> bool {
         let window = self.window().max(self.config.window);
         let can_read =
@@ -351,7 +355,7 @@ impl Watch {
             return Action::Wait(Obstacle::NotExpired);
         }
 
-        // Another holder's record says nothing about the outsiders of this node's cluster.
+        // Another holder's record proves nothing about the outsiders of this node's cluster.
         let has_unknown_outsiders =
             local.has_outsiders && local.role.lineage().is_some_and(|lineage| !self.is_held_by(lineage));
         if has_unknown_outsiders || !(is_binding || matches!(local.role, Role::Empty { may_found: true, .. }))
@@ -389,13 +393,13 @@ impl Watch {
             }
         };
 
-        // The former holder may have made snapshots until its permit ended.
+        // The previous holder may have made snapshots until its permit expired.
         let served_ms = self.config.lease.with_drift(self.window()).as_millis() as u64;
         let time = local.time.max(UnixMillis(known.map_or(0, |it| it.time.0.saturating_add(served_ms + 1))));
         Some(Record {
             time,
             window: whole_millis(self.config.window),
-            // A survivor begins alone, and a founder with all nodes that are present.
+            // A survivor begins alone, while a new cluster begins with all nodes that are present.
             is_binding: local.role.lineage().is_some() || !local.has_outsiders,
             term: Term::ZERO,
             loss: loss.map(|loss| (loss, time)),
@@ -404,10 +408,11 @@ impl Watch {
         })
     }
 
-    /// Returns a restored record with this survivor's address added. A new node knows only that record. With the address it
-    /// finds the survivor, and lets it take over first.
+    /// If the store has reverted to an earlier record, returns that record with this survivor's address added. A new
+    /// node knows only that record. The address lets it find the survivor, and let the survivor take over first.
     ///
-    /// The write gives no permit. The time goes back, so that no node takes it for a renewal by the record's old holder.
+    /// The write gives no permit. The record's time is decreased, so that no node mistakes the write for a renewal by
+    /// the old holder.
     pub fn signpost(&self, local: &LocalFacts) -> Option<Record> {
         if !matches!(local.role, Role::Survivor(_)) || !self.has_gone_back() {
             return None;
@@ -431,12 +436,12 @@ impl Watch {
         matches!(self.decide(local), Action::Serve | Action::Renew(_)).then(|| self.renewal(local, lineage))
     }
 
-    /// Returns the record with which the last node ends its cluster, so that the next one need not wait.
+    /// Returns the record that the last node writes when it shuts down, so that the next cluster need not wait.
     pub fn release(&self, local: &LocalFacts) -> Option<Record> {
         let lineage = local.role.lineage().filter(|lineage| self.is_held_by(*lineage))?;
         Some(Record {
             window: Duration::ZERO,
-            // The data ends with this node, so waiting for an operator would save nothing.
+            // The data is lost when this node exits, so waiting for an operator would save nothing.
             has_data: false,
             loss: local.has_data.then_some((Loss::Data, local.time)),
             addresses: Vec::new(),
@@ -444,7 +449,8 @@ impl Watch {
         })
     }
 
-    /// A cluster keeps its own record whatever its cookie is by now.
+    /// Returns whether the record belongs to a cluster with another cookie. A cluster keeps its own record even if its
+    /// cookie has changed.
     fn has_other_cookie(&self, local: &LocalFacts) -> bool {
         let Some(stored) = &self.stored else { return false };
         let is_own = local.role.lineage().is_some_and(|lineage| lineage.cluster == stored.holder.cluster);
@@ -473,7 +479,7 @@ impl Watch {
             return true;
         }
 
-        // A running cluster gets its arbiter, which an earlier cluster may have left behind.
+        // An arbiter is added to a running cluster, and may contain a record that an earlier cluster has left behind.
         let is_unused = |it: &Record| {
             (!it.is_binding || self.is_expired(local.now, 0)) && !lineage.is_succeeded_by(&it.holder)
         };
@@ -484,14 +490,15 @@ impl Watch {
         let known = self.known.as_ref();
         let held = known.filter(|it| it.holder == holder);
 
-        // Half of the time has passed on any clock. So a record that is ahead advances, and the clocks catch up with it.
+        // At least half of the measured time has passed on any clock. So a record whose time is ahead still advances,
+        // and the clocks catch up with it.
         let passed = self.unchanged_since.map_or(Duration::ZERO, |since| local.now.since(since) / 2);
         let earliest = known.map_or(UnixMillis(0), |it| later(it.time, passed.max(Duration::from_millis(1))));
         let time = self.trusted_time(local).max(earliest);
 
         let mut term = held.map_or(Term::ZERO, |it| it.term);
         let mut is_binding = held.is_some_and(|it| it.is_binding);
-        // A former leader doesn't know which outsiders its successor admits.
+        // A previous leader doesn't know which outsiders its successor admits.
         if let Role::Leader(_, own_term) = local.role
             && own_term >= term
         {
@@ -515,7 +522,7 @@ impl Watch {
             } else {
                 held.and_then(|it| it.loss)
             },
-            // Outsiders may continue the cluster without keeping the copy up.
+            // Outsiders may continue the cluster without keeping the copy up to date.
             copy_status: if local.keeps_copy && !local.has_outsiders {
                 self.copy_status()
             } else {

@@ -5,9 +5,10 @@
 //!                   └────────────────────────────────┴─ abandoned ─────────▶
 //! ```
 //!
-//! The record is a reserved key of the configuration, so it survives restarts. A node may receive it late. Therefore each
-//! partition logs a *mark* before the first restored record: the version of the configuration that a node must have before
-//! it runs anything on that log. The mark is a client session with a special nonce, which every release replicates.
+//! The record is a reserved key of the configuration, so it survives restarts. But a node may receive it late.
+//! Therefore each partition logs a *mark* before the first restored record: the version of the configuration that a
+//! node must have before it runs anything on that log. The mark is a client session with a special nonce, which every
+//! version of tumen replicates.
 
 use std::ops::RangeInclusive;
 
@@ -29,7 +30,8 @@ const TEXT_LEN_MAX: usize = 512;
 /// Type of a [`Confirm`] request. The value is arbitrary, but must never change.
 pub const CONFIRM: MessageId = MessageId(0x7475_6d65_6e2e_7263);
 
-/// Type of an empty request. The reply lists the kinds that the primary's program lacks, and whose data its node keeps.
+/// Type of an empty request. The reply lists the kinds whose data the primary's node keeps, although its program
+/// doesn't have them.
 pub const UNREGISTERED: MessageId = MessageId(0x7475_6d65_6e2e_756b);
 /// The upper half of the type of each [`Clear`] request.
 const CLEAR: u64 = 0x746d_636c;
@@ -39,7 +41,7 @@ const MARK: u128 = 0x7265_7374_6f72 << 80;
 /// The nonces of all marks.
 pub(crate) const MARKS: RangeInclusive<u128> = MARK..=MARK | ((1 << 80) - 1);
 
-/// The ways out of an unfinished restore, for errors and health.
+/// How to finish or abandon an unfinished restore, for errors and health.
 pub const ADVICE: &str = "if `tumen restore` has exited, continue with the same command, or keep the data \
     restored so far with `tumen restore --abandon`";
 
@@ -89,7 +91,7 @@ impl Restore {
         let mut next = || parts.next().unwrap_or_default();
         Some(Self {
             id: entry.version,
-            // A stage of a later release pauses everything.
+            // An unknown stage from a later version pauses everything.
             stage: if next() == "children" { Stage::Children } else { Stage::Data },
             overwrite: next() == "overwrite",
             backup: next().to_owned(),
@@ -97,7 +99,7 @@ impl Restore {
         })
     }
 
-    /// The record with which a cluster is founded that must run nothing before its restore.
+    /// The initial record of a new cluster that must run nothing until it is restored.
     pub fn awaited() -> Self {
         let id = ConfigVersion::ZERO;
         Self { id, stage: Stage::Data, overwrite: false, backup: String::new(), source: AWAITED.to_owned() }
@@ -118,7 +120,7 @@ impl Restore {
         configuration
     }
 
-    /// Returns whether this is such a record, which any restore may replace.
+    /// Returns whether the restore has yet to begin. Any restore may replace such a record.
     pub fn is_awaited(&self) -> bool {
         self.backup.is_empty() && self.source == AWAITED
     }
@@ -147,17 +149,17 @@ impl Restore {
 pub enum Note {
     /// The moment of the last complete backup, in milliseconds since 1970.
     LastBackup,
-    /// What the last restore has not written, as a text for people. It counts once that restore is abandoned.
+    /// What the last restore has not written, as human-readable text. It applies once that restore is abandoned.
     Missing,
     /// No attempt of an effect or a projection begins.
     EffectsHeld,
     /// No schedule, timer or task begins either.
     WorkHeld,
-    /// Projections are exempt from the hold.
+    /// Projections are exempt from the pause of effects.
     ProjectionsReleased,
     /// See [`FLOOR_KEY`].
     NumberFloor,
-    /// It never has a value. Deleting it changes nothing, and brings a node the newest configuration.
+    /// A key that never has a value. Deleting it changes nothing, but brings the node's configuration up to date.
     Nothing,
 }
 
@@ -200,8 +202,8 @@ fn storable(text: &str) -> String {
     letters.map(|letter| if letter.is_control() || "\"\\|".contains(letter) { '?' } else { letter }).collect()
 }
 
-/// Asks a partition's primary to confirm that it has a version of the configuration, and that a write quorum has the mark
-/// and the log up to `sequence`. The reply is its epoch, or `NotReady`.
+/// Requests that a partition's primary confirms that it has a version of the configuration, and that a write quorum has
+/// the mark and the log up to `sequence`. The reply is the primary's epoch, or `NotReady`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Confirm {
     /// Version of the configuration.
@@ -215,7 +217,8 @@ pub struct Confirm {
 /// Deletes the next part of one kind's data in a partition. The reply is `after` for the next request, or empty at the end.
 #[derive(Clone, Debug)]
 pub struct Clear {
-    /// Id of the restore. A primary refuses the request under any other, so that a late one deletes no restored data.
+    /// Id of the restore. A primary rejects the request during any other restore, so that a late request deletes no
+    /// restored data.
     pub restore: ConfigVersion,
     /// The last key that was deleted. Empty in the first request.
     pub after: Bytes,

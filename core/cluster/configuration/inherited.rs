@@ -42,8 +42,8 @@ impl Configuration {
         pieces
     }
 
-    /// Adds a piece of the configuration that the cluster starts with. A repeated piece changes nothing. Returns whether
-    /// there was room for it. If not, nothing was added.
+    /// Adds a piece of the configuration that the cluster starts with. A duplicate piece changes nothing. Returns
+    /// whether the piece fits. If not, nothing was added.
     pub fn inherit(&mut self, piece: &Inherited) -> bool {
         let mut next = self.clone();
         for (key, entry) in &piece.entries {

@@ -7,8 +7,9 @@
 //!        └ hidden from users' reads, lists and watches; users' writes are refused
 //! ```
 //!
-//! Every release stores and forwards all keys, so such a fact reaches nodes of any release. It must not be essential to the
-//! cluster: if the configuration is full, the fact isn't written. [`ConfigKey`](crate::reserved::ConfigKey) declares each key.
+//! Every version of tumen stores and forwards all keys, so such a fact reaches nodes of any version. The fact must not
+//! be essential to the cluster: if the configuration is full, it isn't written.
+//! [`ConfigKey`](crate::reserved::ConfigKey) declares each key.
 
 use super::{Configuration, Entry, Invalid, Key};
 use crate::reserved::PREFIX;

@@ -130,14 +130,15 @@ pub fn mode_of_names(mode: Mode) -> Mode {
     mode.max(Mode::Sync)
 }
 
-/// The strongest guarantees that an operator has lowered since they were current. A node that is still started with one of
-/// them lags behind that decision, and does not expect more than the cluster guarantees.
+/// The strongest guarantees that the cluster once had, and that an operator has since lowered. A node that is still
+/// started with one of them merely has an outdated setting. It doesn't count as expecting more than the cluster
+/// guarantees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lowered {
-    /// A former mode that is stronger than the current one.
+    /// A previous mode that is stronger than the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
-    /// A former number of replicas that is above the current one.
+    /// A previous number of replicas that is above the current one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<u32>,
 }

@@ -11,9 +11,9 @@ const KEY: &str = ConfigKey::Shedding.name();
 /// Where load shedding is off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shedding {
-    /// True if it is off for all kinds.
+    /// True if load shedding is off for all kinds.
     pub is_off: bool,
-    /// The kinds for which it is off in any case.
+    /// The kinds for which load shedding is off in any case.
     pub off_for: BTreeSet<String>,
 }
 
@@ -30,7 +30,7 @@ impl Shedding {
         shedding
     }
 
-    /// Returns the write that turns it on or off, for one kind or for the cluster.
+    /// Returns the write that turns load shedding on or off, for one kind or for the cluster.
     ///
     /// # Errors
     /// No key can contain this kind.
@@ -39,7 +39,7 @@ impl Shedding {
         Ok((Key::new(&key)?, Json::new(&is_on.to_string())?))
     }
 
-    /// Returns whether a call to this kind may be refused because it would be late.
+    /// Returns whether a call to this kind may be shed because it would be late.
     pub fn is_on_for(&self, kind: &str) -> bool {
         !self.is_off && !self.off_for.contains(kind)
     }

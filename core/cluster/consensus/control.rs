@@ -26,7 +26,7 @@ use crate::time::UnixMillis;
 /// The state that the voters commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlState {
-    /// Facts about the founding. `None` if the cluster is not founded yet.
+    /// Facts about the cluster's bootstrap. `None` if the cluster is not bootstrapped yet.
     pub founding: Option<Founding>,
     /// The current snapshot. `None` if none was published yet.
     pub snapshot: Option<Arc<Snapshot>>,
@@ -34,14 +34,14 @@ pub struct ControlState {
     pub configuration: Arc<Configuration>,
 }
 
-/// Facts that are fixed when a cluster is founded.
+/// Facts that are fixed when a cluster is bootstrapped.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founding {
     /// The cluster's random identity.
     pub id: ClusterId,
     /// The name that its nodes are configured with.
     pub name: ClusterName,
-    /// Time of its founding.
+    /// Time of the bootstrap.
     pub founded_at: UnixMillis,
     /// Raised when the cluster continues without a quorum, for example on an operator's request.
     pub generation: Generation,
@@ -52,7 +52,8 @@ pub struct Founding {
 /// A change that the voters are asked to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Found the cluster. Answered by [`Outcome::Founded`], or by [`Outcome::AlreadyFounded`] with the existing one.
+    /// Bootstrap the cluster. The outcome is [`Outcome::Founded`], or [`Outcome::AlreadyFounded`] with the existing
+    /// cluster.
     FoundCluster(Founding),
     /// Publish the next snapshot, if the current version is still `based_on`. Answered by [`Outcome::Published`]. With
     /// [`Outcome::Conflict`] or [`Outcome::Invalid`] nothing changed.
@@ -79,8 +80,8 @@ pub enum Command {
     },
     /// Change the cluster's own configuration. Answered by [`Outcome::Configured`].
     Configure(configuration::Write),
-    /// Start with this piece of another cluster's configuration. A node sends this before it founds a cluster that
-    /// continues the other one. Answered by [`Outcome::ConfigurationInherited`]. With [`Outcome::AlreadyFounded`] or
+    /// Start with this piece of another cluster's configuration. A node sends this before it bootstraps a cluster that
+    /// continues the other one. The outcome is [`Outcome::ConfigurationInherited`]. With [`Outcome::AlreadyFounded`] or
     /// [`Outcome::Invalid`] nothing changed.
     InheritConfiguration(configuration::Inherited),
 }
@@ -103,9 +104,9 @@ pub struct InSyncUpdate {
 pub enum Outcome {
     /// The log entry contains no command.
     NoCommand,
-    /// The cluster is founded.
+    /// The cluster is bootstrapped.
     Founded,
-    /// The cluster was founded before. Nothing changed.
+    /// The cluster was already bootstrapped. Nothing changed.
     AlreadyFounded {
         /// Id of the existing cluster. It equals the command's if the command was sent twice.
         id: ClusterId,
@@ -134,10 +135,10 @@ pub enum Outcome {
 /// Why a command is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Invalid {
-    /// A snapshot and a configuration need a founded cluster.
+    /// A snapshot and a configuration need a bootstrapped cluster.
     #[error("the cluster is not founded yet; nothing changed; found it first")]
     NotFounded,
-    /// The founding's groups are invalid.
+    /// The groups in the bootstrap record are invalid.
     #[error(
         "the founding's groups are not sorted and unique, have no partitions or replicas, or lack the users' group"
     )]
@@ -145,7 +146,7 @@ pub enum Invalid {
     /// The snapshot is inconsistent in itself, or does not continue the current one.
     #[error("the snapshot is invalid: {0}")]
     Snapshot(#[from] snapshot::Invalid),
-    /// The snapshot belongs to another cluster, or differs from the committed founding.
+    /// The snapshot belongs to another cluster, or contradicts the committed bootstrap record.
     #[error("the snapshot does not match the cluster's founding: {0} differs")]
     FoundingMismatch(String),
     /// The inherited configuration exceeds the limits of a configuration.
@@ -316,7 +317,7 @@ fn apply_in_sync_update(snapshot: &mut Snapshot, update: &InSyncUpdate) -> Resul
 }
 
 impl Founding {
-    /// Checks that the founding is consistent in itself.
+    /// Checks that the bootstrap record is consistent in itself.
     pub fn validate(&self) -> Result<(), Invalid> {
         let sorted = self.groups.windows(2).all(|pair| pair[0].0 < pair[1].0);
         let users = self.groups.iter().any(|(id, _)| *id == GroupId::Users);

@@ -1,4 +1,4 @@
-//! Decides when a voter stands for election: only once a majority misses the leader too.
+//! Decides when a voter stands for election: only once a majority has lost contact with the leader too.
 //!
 //! ```text
 //!  leader's message      silence for a lease         a majority misses it too
@@ -9,17 +9,20 @@
 //!  proof that the leader's process is gone ─▶ StandForElection at once; if no voter wins, pre-votes at short intervals
 //! ```
 //!
-//! openraft would stand as soon as its own timer ran out. A voter that was frozen, or cut off for a while, would then depose
-//! a leader that all others still reach. So openraft's timer is off, and this decision logic asks the others first (Raft's
-//! *pre-vote*, Ongaro's thesis 9.6). It decides only *when* to stand. openraft decides the winner, and guarantees one leader
-//! a term.
+//! openraft would stand as soon as its own timer ran out. A voter that was frozen or isolated for a while would then
+//! depose a leader that all others still reach. So openraft's timer is off, and this module polls the other voters
+//! first (Raft's *pre-vote*, Ongaro's thesis 9.6). It decides only *when* to stand. openraft decides the winner, and
+//! guarantees one leader per term.
 //!
-//! openraft limits the speed of an election after a leader's crash. Its voters refuse every candidate for a *lease*
-//! (`election_timeout_max`) after the last message of the leader that they accepted, and only standing themselves ends that.
-//! So without proof, the next leader is elected at most a lease and [`Timing::spread`] after the last heartbeat. With proof,
-//! every surviving voter stands immediately, which ends its lease. Votes are ordered by (term, store id), and the greatest
-//! that is up to date wins, mostly in the first attempt. A voter that did not win asks before it stands again. Otherwise a
-//! voter that lacks entries, and so can never win, would raise the term again and again ahead of the one that could.
+//! openraft limits the speed of an election after a leader's crash. Its voters reject every candidate for a *lease*
+//! (`election_timeout_max`) after the last message that they accepted from the leader, unless they stand themselves. So
+//! without proof of the crash, the next leader is elected at most a lease and [`Timing::spread`] after the last
+//! heartbeat.
+//!
+//! With proof, every surviving voter stands immediately, which cancels its lease. Votes are ordered by (term, store
+//! id), and the greatest that is up to date wins, mostly in the first attempt. A voter that did not win holds a
+//! pre-vote before it stands again. Otherwise a voter that is missing entries, and so can never win, would keep raising
+//! the term ahead of the voter that could win.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,29 +32,32 @@ use crate::cluster::consensus::slow_disks::Allowance;
 use crate::ids::Life;
 use crate::time::Moment;
 
-/// Number of questions that a voter repeats at short intervals. After that, the interval doubles each time, up to a lease.
+/// Number of pre-vote rounds that a voter runs at short intervals. After that, the interval doubles each time, up to a
+/// lease.
 const QUICK_ROUNDS: u32 = 4;
 
 /// Durations of an election's phases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// Time after a leader's message for which the voters refuse others: openraft's `election_timeout_max` and a margin.
+    /// Time after a leader's message for which the voters reject other candidates: openraft's `election_timeout_max`
+    /// and a margin.
     pub lease: Duration,
-    /// Voters ask at different moments within this time, so that usually only one asks.
+    /// Voters begin their pre-votes at different moments within this time, so that usually only one pre-vote runs.
     pub spread: Duration,
     /// Time that a candidate waits for an election's outcome before it tries again. A random time of up to the same length
     /// is added.
     pub retry: Duration,
-    /// The same time if the leader's crash is proven.
+    /// Replaces `retry` if the leader's crash is proven.
     pub retry_proven: Duration,
 }
 
 /// Next action of the voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Ask the other voters whether they would vote for this one. Answers go to [`Election::handle_pre_vote`].
+    /// Ask the other voters whether they would vote for this one. Pass their responses to
+    /// [`Election::handle_pre_vote`].
     RequestPreVotes {
-        /// Number of the question. Answers to older questions do not count.
+        /// Number of the pre-vote round. Responses to earlier rounds do not count.
         round: u64,
     },
     /// Stand for election now.
@@ -94,22 +100,23 @@ pub struct Election {
     /// Voters that agreed in this round.
     pre_votes: Option<BTreeSet<Life>>,
     round: u64,
-    /// Number of questions since the last message from a leader, or since the leader called this voter to succeed it.
+    /// Number of pre-vote rounds since the last message from a leader, or since the leader called this voter to succeed
+    /// it.
     rounds_without_leader: u32,
     crash_proven: bool,
-    /// True if this voter has stood without asking because of the present proof.
+    /// True if the current proof of a crash has made this voter stand without a pre-vote.
     stood_on_proof: bool,
     /// Time at which the leader called this voter to succeed it.
     called_at: Option<Moment>,
-    /// Time in which a majority has answered lately.
+    /// Recent time for a majority to respond.
     round_trip: Duration,
-    /// Additional time for this voter's disk. The disks of the others are often alike.
+    /// Additional time for this voter's disk. The other voters often have similar disks.
     allowance: Allowance,
     random_state: u64,
 }
 
 impl Election {
-    /// Creates a voter that starts now. Two voters with the same `seed` ask at the same moment.
+    /// Creates a voter that starts now. Two voters with the same `seed` begin their pre-votes at the same moment.
     pub fn new(now: Moment, me: Life, timing: Timing, seed: u64) -> Self {
         let mut election = Self {
             timing,
@@ -133,7 +140,7 @@ impl Election {
         election
     }
 
-    /// Sets the time in which a majority has answered lately. Questions wait for their answers at least this long.
+    /// Sets the recent time for a majority to respond. A pre-vote waits for its responses at least this long.
     pub const fn set_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip;
     }
@@ -207,7 +214,7 @@ impl Election {
         self.next_attempt = self.last_leader_message + self.timing.lease;
     }
 
-    /// Another voter has entries that this one lacks, and should stand first.
+    /// Another voter has entries that this one is missing, and should stand first.
     pub fn handle_log_behind(&mut self, now: Moment) {
         self.next_attempt = self.next_attempt.max(now + self.timing.retry_proven * 3);
     }
@@ -227,14 +234,15 @@ impl Election {
         self.round += 1;
         self.pre_votes = Some(alone);
 
-        // Some voters received the leader's last message a little later than this one, so it asks again soon. Questions
-        // disturb no voter.
+        // Some voters received the leader's last message a little later than this one, so the pre-vote is retried soon.
+        // Pre-votes disturb no voter.
         let pause = match (self.crash_proven, self.called_at) {
             (true, _) => self.timing.retry_proven,
             (false, Some(_)) => self.timing.spread / 10,
             (false, None) => self.timing.spread / 2,
         };
-        // If answers take longer than the pause, each would arrive after the next question, without end. So the pause grows.
+        // If responses take longer than the pause, each would arrive after the next round has begun, forever. So the
+        // pause grows.
         let longer = self.rounds_without_leader.saturating_sub(QUICK_ROUNDS).min(8);
         let pause = Backoff::new(pause, self.timing.lease.max(pause)).after(longer + 1);
         let pause = pause.max(self.round_trip.min(self.timing.lease * 4));
@@ -261,8 +269,8 @@ impl Election {
         let retry = if self.crash_proven { self.timing.retry_proven } else { self.timing.retry };
         self.pre_votes = None;
         let decided_at = now + retry + self.allowance.for_election();
-        // A rival that stood now would depose this voter just after its victory, and cost another lease. With a proof all
-        // voters stand at once on purpose.
+        // A rival that stood now would depose this voter just after its victory, and cost another lease. With proof of
+        // a crash, all voters stand concurrently on purpose.
         if !self.crash_proven {
             self.granted_until = decided_at;
         }

@@ -27,7 +27,7 @@ pub enum CoordinatorFrame {
     RequestRelease(Vec<lease::Release>),
     /// A node was elected. Other nodes send their lease requests to it from now on.
     AnnounceLeader {
-        /// The cluster, once it is founded. Terms of two clusters cannot be compared.
+        /// The cluster, once it is bootstrapped. Terms of two clusters cannot be compared.
         cluster: Option<ClusterId>,
         /// The new leader.
         leader: NodeName,

@@ -11,10 +11,11 @@
 //!  until = sent + length      always before      end = arrival + length + drift ──▶ allows_new_epoch
 //! ```
 //!
-//! A holder counts from a moment *before* the grantor's, the grantor adds the possible drift of clocks, and both lengths
-//! depend on a quorum that answered before any newer leader was elected. So no epoch is committed while its former primary
-//! could still answer. The idea is Gray and Cheriton's ("Leases", 1989). Two rules close the remaining gaps: a grant names a
-//! snapshot, and a release stands until a snapshot answers it.
+//! The holder counts its lease from a moment *before* the grantor does, and the grantor adds the possible drift of
+//! clocks. Both count from the confirmation by a quorum, which happened before any newer leader was elected. So no
+//! epoch is committed while the previous primary could still reply. The idea is Gray and Cheriton's ("Leases", 1989).
+//! Two rules close the remaining gaps: a grant is valid only once the holder has applied the snapshot that it names,
+//! and a release stays in force until a snapshot gives the partition a new epoch.
 
 mod contacts;
 mod grantor;
@@ -65,8 +66,8 @@ impl std::fmt::Display for SnapshotId {
     }
 }
 
-/// A former primary's promise that it no longer serves a partition under this epoch. It is final for the boot that gave it,
-/// even if the snapshot that required it is never committed.
+/// A previous primary's promise that it no longer serves a partition under this epoch. It is final for the boot that
+/// gave it, even if the snapshot that required it is never committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Release {
     /// The partition.
@@ -84,13 +85,13 @@ pub struct Request {
     pub number: u64,
     /// The snapshot that the node has applied. It has stopped everything that the snapshot took from it.
     pub applied_snapshot: SnapshotId,
-    /// Every release that no snapshot has answered yet.
+    /// Every release whose partition has no new epoch in a snapshot yet.
     pub releases: Vec<Release>,
     /// True if the node stops for good and returns its lease. This boot never serves again.
     pub returned: bool,
 }
 
-/// The leader's answer to a [`Request`].
+/// The leader's response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Reply {
     /// The boot that sent the request. A later boot numbers its requests from 1 again, and must not accept an earlier one's
@@ -98,7 +99,7 @@ pub struct Reply {
     pub to: NodeBoot,
     /// The request's number.
     pub number: u64,
-    /// The grant or the refusal.
+    /// The grant or the denial.
     pub decision: Decision,
 }
 
@@ -118,7 +119,7 @@ pub enum Decision {
     Refused(Refusal),
 }
 
-/// Why a node grants no lease. Nothing changed; the holder retries by itself.
+/// Why a node grants no lease. Nothing changed; the holder retries automatically.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
 pub enum Refusal {
     /// Another node leads.
@@ -127,7 +128,7 @@ pub enum Refusal {
         /// The leader, if it is known.
         leader: Option<NodeName>,
     },
-    /// No majority of the voters has answered the leader lately.
+    /// No majority of the voters has responded to the leader lately.
     #[error("the leader reaches no majority of the voters")]
     NoQuorum,
     /// The leader was just elected and does not know yet which snapshot is the newest.
@@ -136,14 +137,15 @@ pub enum Refusal {
     /// The newest snapshot does not list this boot of this node as a member.
     #[error("this boot is not a member of the newest snapshot")]
     NotMember,
-    /// The leader has counted this boot's lease as ended.
+    /// The leader has counted this boot's lease as expired.
     #[error(
         "the leader considers the lease expired{}",
         after.map(|p| format!("; snapshot {p} has to be applied first")).unwrap_or_default()
     )]
     Expired {
-        /// The snapshot that was made because of it. Once it is committed, apply it and request a lease again. `None`: this
-        /// boot returned its lease or was proven gone, and gets no lease as long as it counts as gone.
+        /// The snapshot that was made because of the expiry. Once it is committed, apply it and request a lease again.
+        /// `None` if this boot returned its lease or was proven gone, so that it gets no lease as long as it counts as
+        /// gone.
         after: Option<SnapshotId>,
     },
     /// The node leaves the cluster, and has handed everything over.
@@ -235,12 +237,12 @@ impl Config {
         (self.length / 3).max(Duration::from_nanos(1))
     }
 
-    /// Interval at which a holder retries after a refusal or without an answer, while its lease runs short.
+    /// Interval at which a holder retries after a denial or without a response, while its lease runs short.
     pub fn retry_every(&self) -> Duration {
         (self.length / 30).max(Duration::from_nanos(1))
     }
 
-    /// Interval at which a leader asks a majority to confirm it, so that grants are nearly as long as a lease.
+    /// Interval at which a leader requests confirmation by a majority, so that grants are nearly as long as a lease.
     pub fn ack_every(&self) -> Duration {
         (self.length / 10).max(Duration::from_nanos(1))
     }

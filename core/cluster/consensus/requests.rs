@@ -1,4 +1,4 @@
-//! Requests that any node sends to the leader or to a partition's primary, and their answers.
+//! Requests that any node sends to the leader or to a partition's primary, and their responses.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::cluster::recovery::lost_majority::HeldReplica;
 use crate::cluster::replication::replica_set::{LossNotAccepted, Record, ReplicaId, Report, SealProgress};
 use crate::ids::{ClusterId, Epoch, Generation, LogPosition, NodeName, PartitionId, Version};
 
-/// A request to the leader. A node that does not lead answers [`AskError::NotLeader`].
+/// A request to the leader. A node that does not lead responds with [`AskError::NotLeader`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterRequest {
     /// Create the partitions. Answered by [`ClusterReply::Created`], also if they exist already.
@@ -28,7 +28,7 @@ pub enum ClusterRequest {
         /// The nodes that are imagined to leave.
         remove: Vec<NodeName>,
     },
-    /// Record that a node departs in good order. Answered by [`ClusterReply::Done`] once it is primary of nothing.
+    /// Record that a node departs gracefully. The response is [`ClusterReply::Done`], once the node has no primaries.
     Depart {
         /// The departing node.
         node: NodeName,
@@ -43,7 +43,7 @@ pub enum ClusterRequest {
         /// The lost partition.
         partition: PartitionId,
     },
-    /// Report the state of this partition. Its primary answers by [`ClusterReply::Report`].
+    /// Report the state of this partition. Its primary responds with [`ClusterReply::Report`].
     Report {
         /// The partition.
         partition: PartitionId,
@@ -56,13 +56,14 @@ pub enum ClusterRequest {
         /// The epoch to release.
         epoch: Epoch,
     },
-    /// Return the current snapshot if it is newer than `known`. Every node answers, by [`ClusterReply::NewerSnapshot`].
+    /// Return the current snapshot if it is newer than `known`. Every node responds, with
+    /// [`ClusterReply::NewerSnapshot`].
     PullSnapshot {
         /// Version of the snapshot that the sender has.
         known: Version,
     },
-    /// Report what this node holds of each partition. Every node with
-    /// [`Feature::Recovery`](crate::cluster::feature::Feature::Recovery) answers, by [`ClusterReply::Replicas`].
+    /// Report what this node has of each partition. Every node with
+    /// [`Feature::Recovery`](crate::cluster::feature::Feature::Recovery) responds, with [`ClusterReply::Replicas`].
     ListReplicas,
     /// Change a setting of the cluster. Answered by [`ClusterReply::SettingApplied`] once every node applies it. Send it
     /// only if the leader has
@@ -71,7 +72,7 @@ pub enum ClusterRequest {
     /// Switch to the newest format. Answered by [`ClusterReply::SettingApplied`] once every node applies it. Send it only if
     /// the leader has [`Feature::Tables`](crate::cluster::feature::Feature::Tables).
     Upgrade,
-    /// Report what would remain if the loss of this partition were accepted. Its primary answers by
+    /// Report what would remain if the loss of this partition were accepted. Its primary responds with
     /// [`ClusterReply::LostReleased`], and releases nothing. Send it only if that node has
     /// [`Feature::Repairs`](crate::cluster::feature::Feature::Repairs).
     PreviewLoss {
@@ -81,8 +82,9 @@ pub enum ClusterRequest {
     /// Change the lease. `None` lets the cluster choose. Answered by [`ClusterReply::SettingApplied`]. Send it only if the
     /// leader has [`Feature::LeaseSetting`](crate::cluster::feature::Feature::LeaseSetting).
     SetLease(Option<Duration>),
-    /// Report the rest of this node's own [permit](crate::cluster::arbiter::Permit). Every node with
-    /// [`Mark::Arbiter`](crate::cluster::membership::start_marks::Mark::Arbiter) answers, by [`ClusterReply::PermitLeft`].
+    /// Report the remaining time of this node's own [permit](crate::cluster::arbiter::Permit). Every node with
+    /// [`Mark::Arbiter`](crate::cluster::membership::start_marks::Mark::Arbiter) responds, with
+    /// [`ClusterReply::PermitLeft`].
     BorrowPermit {
         /// The sender's cluster.
         cluster: ClusterId,
@@ -103,8 +105,8 @@ pub enum ClusterReply {
     Created {
         /// Version of the current snapshot.
         version: Version,
-        /// True if this request created them. Among concurrent requests at most one receives `true`. None does if the leader
-        /// changed meanwhile, or if the partitions were created automatically.
+        /// True if this request created the partitions. Among concurrent requests at most one receives `true`. None
+        /// does if the leader changed during the request, or if the partitions were created automatically.
         changed: bool,
     },
     /// The partitions are balanced as well as possible.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A disk is reported as slow if a durable write of its votes, with two fsyncs, usually takes this long.
 pub const SLOW_FROM: Duration = Duration::from_millis(150);
-/// The configured timeouts have room for writes of this length.
+/// The configured timeouts already allow for writes of this duration.
 const ORDINARY: Duration = Duration::from_millis(10);
 /// A slower disk counts as stalled, and gets no further time.
 pub const SLOWEST: Duration = Duration::from_secs(3);
@@ -22,7 +22,7 @@ impl Allowance {
         Self { per_write: write_time.min(SLOWEST).saturating_sub(ORDINARY) }
     }
 
-    /// For a heartbeat or a commit: the leader and a follower each end one write, and then store an entry.
+    /// For a heartbeat or a commit: the leader and a follower each finish one write, and then store an entry.
     pub fn for_message(self) -> Duration {
         self.per_write * 4
     }

@@ -130,8 +130,8 @@ fn voter_target(candidates: &[Candidate<'_>], members: usize, present: usize) ->
     let departing = count(VotePriority::departs) - departed;
     let kept = odd(present.saturating_sub(departed)).max(1);
     let fewer = odd(present.saturating_sub(departed + departing)).max(1);
-    // Number of staying voters that may fail among `voters` voters before nothing can be committed. Below zero, nothing can
-    // be now.
+    // Number of staying voters that may fail among `voters` voters before nothing can be committed. If it is negative,
+    // nothing can be committed now.
     let spare = |voters: usize| staying.min(voters) as isize - (voters / 2 + 1) as isize;
     // A restarting node stays a voter. If more nodes stop than the others can spare, they lose their votes before they exit.
     let restarting_nodes_stay = fewer < kept && spare(fewer) <= spare(kept);
@@ -150,13 +150,13 @@ pub fn active_voters(members: &[MemberState], present: &Voters) -> BTreeSet<Node
     present.iter().filter(can_vote).map(|(_, name)| name.clone()).collect()
 }
 
-/// Returns whether a voter that stops in good order should wait for a change of voters. It should if the others cannot
-/// commit without it now, but can once the leader has changed the voters. It also should while a member is ready to take its
-/// vote, because the others can spare one voter less until then.
+/// Returns whether a voter that shuts down gracefully should wait for a change of voters. It should if the others
+/// cannot commit without it now, but can once the leader has changed the voters. It also should while a member is ready
+/// to take its vote, because until then the cluster tolerates one failure less.
 ///
-/// `joint` is true during a joint configuration change, which also needs a majority of the former voters. A node that the
-/// cluster expects to stay is not removed as a voter, so it does not wait. A node that leaves no other node behind does not
-/// wait either.
+/// `joint` is true during a joint configuration change, which also needs a majority of the previous voters. A node that
+/// the cluster expects to stay is not removed as a voter, so it does not wait. A node that leaves no other node behind
+/// does not wait either.
 pub fn waits_for_successors(
     members: &[MemberState],
     present: &Voters,

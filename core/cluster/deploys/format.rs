@@ -5,8 +5,8 @@
 //!  older nodes may join                                                older nodes are refused          tables are written
 //! ```
 //!
-//! The stage in between keeps an older node from becoming the leader that commits the last step: it would not keep the
-//! record. Each snapshot records the stage.
+//! The intermediate stage keeps a node with an older version from becoming the leader that commits the last step,
+//! because that node would drop the record of the switch. Each snapshot records the stage.
 
 use std::fmt;
 
@@ -53,14 +53,15 @@ pub enum SwitchStage {
     /// Older nodes may join.
     #[default]
     Open,
-    /// Older nodes are refused, and the old format is still written. Every leader completes the switch from here.
+    /// Nodes with older versions are rejected, and the old format is still written. Every leader completes the switch
+    /// from here.
     Closed,
     /// The new format is written. This is final.
     Done,
 }
 
 impl SwitchStage {
-    /// Returns whether nodes without [`Feature::Tables`] are refused.
+    /// Returns whether nodes without [`Feature::Tables`] are rejected.
     pub const fn refuses_older_nodes(self) -> bool {
         !matches!(self, Self::Open)
     }

@@ -1,12 +1,12 @@
-//! The lasting identity of replicated kinds: which kind a number in a log stands for, and when a kind may run.
+//! The stable identity of replicated kinds: which kind an id in a log stands for, and when a kind may run.
 //!
 //! ```text
 //!  kinds with which the cluster began, sorted, then the entities ─▶ 0, 1, 2    as older versions number them
 //!  every later kind ──────────────────────────────────────────────▶ its name    in each log entry and state snapshot
 //! ```
 //!
-//! The [`Numbering`] of a cluster never changes, and every snapshot records it. Older versions recorded none, so
-//! [`KnownKinds`] derives it from what their nodes announced.
+//! A cluster's table of kind ids ([`Numbering`]) never changes, and every snapshot records it. Older versions recorded
+//! none, so [`KnownKinds`] derives it from what their nodes announced.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -22,7 +22,7 @@ pub use crate::compat::numbering::UnknownNumbering;
 use crate::ids::{ClusterId, GroupId, Kind, KindId, KindIndex, NodeBoot, PartitionId};
 use crate::table::entities::WORKER_KIND;
 
-/// The kinds that log entries and state snapshots of one cluster name by a number.
+/// The table of kind ids: the kinds that one cluster's log entries and state snapshots refer to by a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Numbering {
     /// The replicated workers, sorted, and then the entities' kind.
@@ -74,17 +74,17 @@ impl fmt::Display for Numbering {
 pub struct KnownKinds {
     pub(crate) own: Program,
     pub(crate) peers: SortedMap<NodeBoot, PeerKinds>,
-    /// The snapshot that this node found on its disk, if it records no numbering.
+    /// The snapshot that this node found on its disk, if it records no table of kind ids.
     pub(crate) stored: Option<Arc<Snapshot>>,
     pub(crate) adopted: Option<Adopted>,
 }
 
-/// The numbering with which a node reads its replicas.
+/// The table of kind ids with which a node reads its replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Adopted {
-    /// The cluster to which they belong.
+    /// The cluster to which the replicas belong.
     pub cluster: ClusterId,
-    /// Its numbering.
+    /// That cluster's table of kind ids.
     pub numbering: Numbering,
 }
 
@@ -106,7 +106,7 @@ impl KnownKinds {
         Self { own: own.into_iter().collect(), ..Self::default() }
     }
 
-    /// This snapshot was stored beside the replicas on this node.
+    /// This snapshot was stored alongside the replicas on this node.
     pub fn handle_stored(&mut self, snapshot: Arc<Snapshot>) {
         match Numbering::recorded_in(&snapshot) {
             Some(numbering) => self.adopted = Some(Adopted { cluster: snapshot.cluster, numbering }),
@@ -124,13 +124,13 @@ impl KnownKinds {
         self.peers.insert(peer.info.id.clone(), kinds);
     }
 
-    /// The session with a node ended.
+    /// The session with a node was closed.
     pub fn handle_peer_down(&mut self, peer: &NodeBoot) {
         self.peers.remove(peer);
     }
 
-    /// Adopts the numbering of a snapshot's cluster. A numbering that isn't recorded is derived only from a snapshot that
-    /// names this boot, because any other may be outdated.
+    /// Adopts the kind ids of a snapshot's cluster. If the snapshot doesn't record them, they are derived only if it
+    /// lists this boot, because any other snapshot may be outdated.
     ///
     /// # Errors
     /// This node can't use the replicas of the users' partitions.
@@ -154,7 +154,7 @@ impl KnownKinds {
         self.adopted = None;
     }
 
-    /// The cluster and the numbering with which this node reads its replicas.
+    /// The cluster and the table of kind ids with which this node reads its replicas.
     pub const fn adopted(&self) -> Option<&Adopted> {
         self.adopted.as_ref()
     }

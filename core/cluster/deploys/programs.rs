@@ -1,4 +1,5 @@
-//! The kinds of workers and entities in each member's program, and what a member lacks that others have.
+//! The kinds of workers and entities in each member's program, and which kinds a member is missing compared with the
+//! others.
 //!
 //! Only members with a weight above 0 are compared, because the others run no partition.
 
@@ -54,10 +55,10 @@ impl<'a> Programs<'a> {
         Self(hosts)
     }
 
-    /// Returns whether one of these members lacks a kind that another has.
+    /// Returns whether one of these members is missing a kind that another has.
     pub fn differ(members: &'a [Member]) -> bool {
         let Some(first) = holders(members).next() else { return false };
-        // Each failover asks, so the usual answer needs no table.
+        // This runs in each failover, so the common case builds no table.
         if holders(members).all(|node| node.partition_kinds().eq(first.partition_kinds())) {
             return false;
         }
@@ -75,13 +76,13 @@ impl<'a> Programs<'a> {
         self.0.get(&kind).copied().unwrap_or_default()
     }
 
-    /// The kinds that a node lacks, sorted.
+    /// The kinds that a node is missing, sorted.
     pub fn lacking_on(&self, node: &NodeInfo) -> Vec<PartitionKind<'a>> {
         self.0.keys().copied().filter(|kind| !node.runs(*kind)).collect()
     }
 
-    /// Measures what a node lacks. Each kind counts once for each member that has it, so that of two unrelated programs
-    /// the more common one lacks less.
+    /// Measures how much a node is missing. Each missing kind counts once for each member that has it, so that of two
+    /// unrelated programs the more common one has the smaller deficit.
     pub fn deficit(&self, node: &NodeInfo) -> usize {
         self.0.iter().filter(|(kind, _)| !node.runs(**kind)).map(|(_, hosts)| hosts).sum()
     }

@@ -1,8 +1,8 @@
-//! Releases, as told by the [`Feature`]s that a node announces.
+//! Derives a node's version of tumen from the [`Feature`]s that the node announces.
 //!
-//! A build between two releases counts as the older one. That is safe where the answer only withholds something new. It is
-//! unsafe where it says how the node stores or numbers data: ask for [`Feature::NamedFields`], [`Feature::KindNames`] and
-//! [`Feature::Tables`] themselves.
+//! A build between two releases counts as the older release. That is safe where the result only withholds something
+//! new. It is unsafe where the result determines how the node stores or numbers data. There, check
+//! [`Feature::NamedFields`], [`Feature::KindNames`] and [`Feature::Tables`] directly.
 
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::NodeInfo;

@@ -1,11 +1,12 @@
-//! The rule for data that an older node would misread.
+//! Keeps nodes with an older version out of a cluster that has data which they would misread.
 //!
 //! ```text
 //!  a member lacks the feature ─ it is upgraded ─▶ the data is written ─▶ snapshots record the requirement ─ the data is deleted ─▶ they don't
 //!  the data is refused                                                   a node without the feature can't join
 //! ```
 //!
-//! Each node stores the snapshot, so the rule also holds after a restart of all nodes. Callers store nothing, and are exempt.
+//! Each node stores the snapshot, so the rule also applies after a restart of all nodes. Caller nodes store nothing,
+//! and are exempt.
 
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::greeting::{Greeting, SettingMismatch};
@@ -71,7 +72,7 @@ pub struct Requirements {
 }
 
 impl Requirements {
-    /// Reads those of a snapshot. None expels a member that an older leader has admitted.
+    /// Reads the requirements of a snapshot. No requirement expels a member that an older leader has admitted.
     pub fn of(snapshot: &Snapshot) -> Self {
         let mut in_force = Requirement::recorded_in(snapshot);
         in_force.retain(|requirement| requirement.obstacle(&snapshot.members).is_none());
@@ -93,7 +94,8 @@ impl Requirements {
 }
 
 impl Greeting {
-    /// Returns why the sender refuses an older peer. It is a mismatch of settings, because every version logs those.
+    /// Returns why the sender rejects an older peer. The reason is phrased as a mismatch of settings, because every
+    /// version logs those.
     pub(crate) fn unmet_requirement(&self, theirs: &Self) -> Option<SettingMismatch> {
         let Requirement { release, data, .. } = self.requirements.as_ref()?.unmet_by_peer(theirs)?;
         self.would_be_joined_by(theirs).then(|| SettingMismatch {

@@ -1,4 +1,4 @@
-//! The troubles of actors, which nodes report and health lists.
+//! The problems of actors, which nodes report and the health check lists.
 
 use std::fmt;
 

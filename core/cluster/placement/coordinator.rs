@@ -1,5 +1,5 @@
-//! Decides when the leader makes a new snapshot, and what must be released before it is committed. Only the Raft leader acts
-//! on it.
+//! Decides when the leader makes a new snapshot, and which partitions must be released before that snapshot is
+//! committed. Only the Raft leader acts on these decisions.
 //!
 //! ```text
 //!  event ─▶ a member is lost ─▶ promote in-sync replicas immediately ───────────────┐
@@ -8,12 +8,13 @@
 //!                ask the present primaries to release the partitions that move ─────┘
 //! ```
 //!
-//! A partition gets a new epoch only after its former primary released it, the primary's lease is surely over, or its
-//! process is proven dead. A snapshot that replaces lost primaries waits for no release. A snapshot for joins, departures
-//! and balance waits for releases, and leaves a partition in place until its release arrives.
+//! A partition must never have two primaries. So it gets a new epoch only after the previous primary has released it,
+//! that primary's lease has certainly expired, or its process is proven dead. A snapshot that replaces lost primaries
+//! waits for no release. A snapshot for joins, departures and balance waits for releases, and leaves a partition in
+//! place until its release arrives.
 //!
-//! [`Coordinator`] passes events (here), `requests` and `reports` to its parts. Then `drafting` asks them in order. No part
-//! knows the coordinator.
+//! [`Coordinator`] passes events (in this file), `requests` and `reports` to its components. Then `drafting` consults
+//! the components in order. No component refers back to the coordinator.
 //!
 //! | Question | Parts |
 //! |---|---|
@@ -110,48 +111,49 @@ use crate::time::{Moment, UnixMillis};
 /// Pause in planning after releases did not arrive, a strategy failed, or a snapshot was too large.
 const PLANNING_PAUSE: Duration = Duration::from_secs(5);
 
-/// The present time, on the steady clock for decisions and on the wall clock for people.
+/// The current time, on the monotonic clock for decisions and on the wall clock for display.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// Steady clock, on which decisions are based.
+    /// Monotonic time, on which decisions are based.
     pub moment: Moment,
     /// Wall clock time, which the snapshot contains for people to read.
     pub unix: UnixMillis,
 }
 
-/// Next action of the leader's actor.
+/// An action for the leader's actor to perform.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Effect {
-    /// Answer a lease request.
+    /// Respond to a lease request.
     SendLeaseReply(lease::Reply),
-    /// Ask a primary to release partitions. It answers with its next lease requests.
+    /// Ask a primary to release partitions. The primary reports the releases in its next lease requests.
     RequestRelease {
         /// The primary.
         to: NodeBoot,
         /// The partitions and epochs to release.
         partitions: Vec<Release>,
-        /// Whether they may stay while they have work.
+        /// Whether the primary may postpone the release while a partition has work.
         urgency: Urgency,
     },
-    /// Ask a primary to release a partition that is lost. Answered by [`Coordinator::handle_lost_release`].
+    /// Ask a primary to release a partition that is lost. Pass the response to [`Coordinator::handle_lost_release`].
     RequestLostRelease {
-        /// The node that should serve it.
+        /// The node that should serve the partition.
         to: NodeBoot,
         /// The partition.
         partition: PartitionId,
         /// The epoch to release.
         epoch: Epoch,
     },
-    /// Dial a node's own address. Answered by [`Coordinator::handle_probed`].
+    /// Try to connect to a node's own address, to find out whether the node has crashed. Pass the result to
+    /// [`Coordinator::handle_probed`].
     Probe {
         /// The node.
         node: NodeBoot,
         /// Its address.
         address: String,
     },
-    /// Propose to Raft. Answered by [`Coordinator::handle_snapshot_outcome`], for in-sync updates by
-    /// [`Coordinator::handle_in_sync_outcome`], and for a write to the configuration by
-    /// [`Coordinator::handle_configure_outcome`].
+    /// Propose a command to Raft. Pass the result to [`Coordinator::handle_snapshot_outcome`] for a snapshot, to
+    /// [`Coordinator::handle_in_sync_outcome`] for in-sync updates, and to [`Coordinator::handle_configure_outcome`]
+    /// for a write to the configuration.
     Propose(Command),
     /// Call [`Coordinator::handle_tick`] at this time, or earlier.
     WakeAt(Moment),
@@ -171,7 +173,7 @@ pub struct Coordinator {
     departures: DepartureTracker,
     /// Weights that operators set for running nodes.
     weights: Weights,
-    /// The nodes that vote, as far as this leader knows them. The name directories follow them.
+    /// The voters, as far as this leader knows them. The replicas of the name directories are placed on the voters.
     voters: BTreeSet<NodeName>,
     strategies: Strategies,
     primaries: Primaries,
@@ -194,7 +196,7 @@ pub struct Coordinator {
     planning_paused_until: Moment,
     /// Last failure of a strategy, until it is logged.
     strategy_failure: Option<AskError>,
-    /// Reason why no snapshot can be made for lack of the numbering, until it is logged.
+    /// Why the cluster's table of kind ids is unknown, which prevents any snapshot. Kept until it is logged.
     kinds_failure: Option<UnknownNumbering>,
 }
 
@@ -240,25 +242,26 @@ impl Coordinator {
         }
     }
 
-    /// Makes the first snapshot as soon as one node is present, whatever the configuration requires. Used for a cluster that
-    /// continues a former one, which had these partitions already.
+    /// Makes the first snapshot as soon as one node is present, whatever the configuration requires. Used for a cluster
+    /// that continues a previous cluster, in which these partitions already existed.
     pub fn create_with_one_node(&mut self) {
         self.config.min_nodes = 1;
         self.config.create = CreatePolicy::Auto;
     }
 
-    /// Sets what this node knows about kinds. Without it, snapshots record no numbering.
+    /// Sets what this node knows about kinds. Without this call, snapshots record no table of kind ids.
     pub fn set_known_kinds(&mut self, kinds: Arc<KnownKinds>) {
         self.kinds = KindRecords::new(kinds);
     }
 
-    /// Sets the stage with which a side that this node founds begins.
+    /// Sets the stage of the format switch in which a new side of a split cluster starts, if this node bootstraps that
+    /// side.
     pub const fn set_former_stage(&mut self, stage: SwitchStage) {
         self.format_switch.set_former_stage(stage);
     }
 
-    /// Sets the lease with which this node greets. It counts where no snapshot records one: after an older leader, and on a
-    /// new side.
+    /// Sets the lease setting that this node announces to its peers. It applies where no snapshot records a setting:
+    /// after a leader with an older version, and on a new side of a split cluster.
     pub fn set_known_lease(&mut self, known: lease::Setting) {
         self.lease_change.set_former(known);
         if let Some(snapshot) = &self.control.snapshot {
@@ -275,7 +278,7 @@ impl Coordinator {
         self.voters = voters;
     }
 
-    /// The cluster's data has these requirements. The node repeats this until a snapshot records them.
+    /// Sets the requirements of the cluster's data. The node calls this again until a snapshot records them.
     pub fn handle_requirements(&mut self, now: Now, requirements: Vec<Requirement>) -> Vec<Effect> {
         let recorded = self.control.snapshot.as_deref().map(Requirement::recorded_in);
         let is_due = self.leadership.ready_term().is_some() && recorded.as_ref() != Some(&requirements);
@@ -286,8 +289,8 @@ impl Coordinator {
     /// A session with a boot of a node opened.
     pub fn handle_peer_up(&mut self, now: Now, info: &NodeInfo) -> Vec<Effect> {
         let older = self.known_nodes.get(info.name()).filter(|seen| seen.info.boot() < info.boot());
-        // A newer boot that listens at the former boot's address proves that the former one no longer listens, if both
-        // listen there themselves. A node closes its listener last.
+        // A newer boot that listens at the previous boot's address proves that the previous boot no longer listens,
+        // provided that both listen there directly. A node closes its listener last.
         let replaced = older
             .filter(|seen| {
                 seen.info.address == info.address
@@ -295,7 +298,8 @@ impl Coordinator {
                     && self.config.refusal_proves_crash(info)
             })
             .map(|seen| seen.info.id.clone());
-        // This boot was taken for dead, but its session proves that it lives. A tunnel or a firewall refused the dial.
+        // This boot was marked as dead, but its session proves that it is alive. It was a tunnel or a firewall that
+        // rejected the probe.
         if self.known_nodes.get(info.name()).is_some_and(|seen| seen.last_dead_boot == Some(info.boot())) {
             mark!("coordinator: a boot that was taken for dead connects");
             self.known_nodes.mark_alive(&info.id);
@@ -309,26 +313,28 @@ impl Coordinator {
         self.decide(now)
     }
 
-    /// The session with a boot of a node was closed. This alone proves nothing, but the node gets no grace.
+    /// The session with a boot of a node was closed. This alone doesn't prove a crash, but the node gets no grace
+    /// period.
     pub fn handle_peer_down(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
         self.known_nodes.handle_disconnected(id, Some(now.moment));
         self.probes.reset(id);
         self.decide(now)
     }
 
-    /// This node ended the session with a boot of a node, because nothing arrived.
+    /// This node closed the session with a boot of a node, because nothing arrived.
     pub fn handle_peer_silent(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
         self.known_nodes.handle_disconnected(id, None);
         self.probes.reset(id);
         self.decide(now)
     }
 
-    /// A boot of a node answers on its data lane, but its control lane delivers nothing. It lives, and can't request a lease.
+    /// A boot of a node responds on its data lane, but its control lane delivers nothing. The node is alive, but can't
+    /// request a lease.
     pub fn handle_peer_stalled(&mut self, now: Now, id: &NodeBoot) {
         self.known_nodes.handle_stalled(now.moment, id);
     }
 
-    /// A node's own address was dialled. `refused` is true if the connection was refused.
+    /// A probe of a node's own address has finished. `refused` is true if the connection attempt was actively rejected.
     pub fn handle_probed(&mut self, now: Now, id: &NodeBoot, refused: bool) -> Vec<Effect> {
         let seen = self.known_nodes.get_boot(id);
         let proven = seen.is_some_and(|s| !s.connected && self.config.refusal_proves_crash(&s.info));
@@ -452,22 +458,21 @@ impl Coordinator {
         self.decide(now)
     }
 
-    /// Raft answered a proposal. `None` means that the outcome is unknown. The same snapshot may then be proposed again,
-    /// because it is accepted only after the version that it was made for.
+    /// Raft responded to a proposed snapshot. `None` means that the outcome is unknown. It is then safe to propose the
+    /// same snapshot again, because a snapshot is accepted only on top of the version that it was made for.
     pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&Outcome>) -> Vec<Effect> {
         self.losses.handle_outcome(outcome);
         self.proposals.handle_snapshot_outcome(now.moment, outcome, &mut self.grantor);
         self.decide(now)
     }
 
-    /// Raft answered proposed in-sync updates, or did not answer in time. The requester then reads the present in-sync
-    /// replicas.
+    /// Raft responded to proposed in-sync updates, or timed out. The requester then reads the current in-sync replicas.
     pub fn handle_in_sync_outcome(&mut self, now: Now) -> Vec<Effect> {
         self.proposals.handle_in_sync_outcome();
         self.decide(now)
     }
 
-    /// Raft answered a write to the configuration. `None` means that the outcome is unknown.
+    /// Raft responded to a write to the configuration. `None` means that the outcome is unknown.
     pub fn handle_configure_outcome(
         &mut self,
         now: Now,
@@ -497,7 +502,7 @@ impl Coordinator {
         (self.decide(now), error)
     }
 
-    /// A node requests its lease. If it is not a member yet, it thereby asks to become one.
+    /// A node requests its lease. For a node that is not a member yet, this is also its request to join.
     pub fn handle_lease_request(&mut self, now: Now, request: &lease::Request) -> Vec<Effect> {
         self.known_nodes.handle_lease_request(now.moment, request);
         let snapshot = self.control.snapshot.clone();
@@ -510,13 +515,14 @@ impl Coordinator {
         effects
     }
 
-    /// A node needs a lease of this length. Its next request follows, so nothing is decided here.
+    /// A node needs a lease of this length. The node's next lease request follows this call, so nothing is decided
+    /// here.
     pub fn handle_lease_need(&mut self, from: &NodeBoot, need: Duration) {
         self.lease_change.handle_need(self.control.snapshot.as_deref(), from, need);
     }
 
-    /// Returns whether this node leads, and `boot` is a leaving member that has handed everything over. Such a member gets
-    /// no further lease, and is removed only once its last one is over.
+    /// Returns whether this node leads, and `boot` is a leaving member that has handed everything over. Such a member
+    /// gets no further lease, and is removed only once its last lease has expired.
     fn has_left(&self, snapshot: &Snapshot, boot: &NodeBoot) -> bool {
         let member = snapshot.member(boot.node.as_str()).filter(|member| member.id() == boot);
         self.leadership.ready_term().is_some()
@@ -528,7 +534,8 @@ impl Coordinator {
         self.decide(now)
     }
 
-    /// Returns whether the current snapshot is the wanted one, so that nothing is being planned, waited for or committed.
+    /// Returns whether the current snapshot is the desired state, so that nothing is being planned, waited for or
+    /// committed.
     pub fn is_settled(&self) -> bool {
         let snapshot = self.control.snapshot.as_deref();
         let is_moving = self.late_releases.awaits_second_attempt()
@@ -573,7 +580,7 @@ impl Coordinator {
         self.strategy_failure.take()
     }
 
-    /// Returns the reason why the cluster's numbering is unknown, once.
+    /// Takes the reason why the cluster's table of kind ids is unknown.
     pub const fn take_kinds_failure(&mut self) -> Option<UnknownNumbering> {
         self.kinds_failure.take()
     }

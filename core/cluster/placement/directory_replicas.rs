@@ -19,7 +19,8 @@ pub(crate) fn wanted(group: GroupId, spec: &GroupSpec, holders: usize) -> u32 {
     }
 }
 
-/// Returns whether a group's replicas belong on the voters only. An older node would report that as uneven.
+/// Returns whether a group's replicas belong on the voters only. A node with an older version would report such a
+/// layout as unbalanced.
 pub(crate) fn follow_voters(group: GroupId, spec: &GroupSpec, members: &[Member]) -> bool {
     group == GroupId::Names
         && spec.replication as usize == VOTERS_MAX

@@ -39,9 +39,9 @@ pub(crate) fn put_first(row: &mut Row, name: NodeName) {
 pub struct Draft {
     /// The members, sorted by name.
     pub members: Vec<Member>,
-    /// One row per partition, for each group of the former snapshot in its order.
+    /// For each group of the previous snapshot, in the same order, one row per partition.
     pub rows: Vec<Vec<Row>>,
-    /// Settings of each group of the former snapshot, in its order.
+    /// Settings of each group of the previous snapshot, in the same order.
     pub specs: Vec<GroupSpec>,
     /// The groups whose partitions all get a new epoch, even if the primary stays.
     pub renewed_groups: BTreeSet<GroupId>,
@@ -70,9 +70,9 @@ impl Draft {
 
     /// Puts a member that may lead first in every row that has one, and finds a member for every row that has none.
     ///
-    /// A row keeps its primary if that node may lead and is warm: according to `kept_running`, it kept running since
-    /// the former snapshot. In other rows, the replica whose node has the fewest primaries is promoted, warm nodes
-    /// first. A row without any replica that may lead gets the member with the fewest primaries.
+    /// A row keeps its primary if that node may lead and is warm, which means that it has kept running since the
+    /// previous snapshot according to `kept_running`. In other rows, the replica whose node has the fewest primaries is
+    /// promoted, warm nodes first. A row without any replica that may lead gets the member with the fewest primaries.
     ///
     /// In a group with replicated workers only an in-sync replica is promoted as long as one exists. If the first replica of
     /// a row is not in sync yet, the present primary stays until it is, in addition to the planned replicas if necessary.
@@ -143,7 +143,7 @@ impl Draft {
                     present_primary(old)
                         .filter(|name| group.spec.replicated && serves(name) && may_promote(old, name))
                 };
-                // No node with a replica is left. A witness (weight 0) holds no data, not even now.
+                // No node with a replica is left. A witness (weight 0) never stores data, not even in this case.
                 let without_replica = || {
                     let others = eligible.iter().filter(|m| m.info.weight > 0 && !row.contains(m.name()));
                     others
@@ -188,7 +188,7 @@ impl Draft {
             && let Some(row) = self.rows[at].get_mut(partition.index as usize)
         {
             if !row.contains(node) && !row.is_empty() {
-                // The node takes the place of the former primary.
+                // The node takes the place of the previous primary.
                 row.remove(0);
             }
             put_first(row, node.clone());
@@ -268,7 +268,7 @@ impl Draft {
         }
     }
 
-    /// Leaves one partition as it was, if its former primary is still a member that may serve.
+    /// Leaves one partition as it was, if its previous primary is still a member that may serve.
     pub fn keep_partition(&mut self, previous: &Snapshot, partition: PartitionId) {
         let at = previous.groups.iter().position(|group| group.id == partition.group);
         let Some((group, old)) = at.zip(previous.assignment(partition)) else { return };

@@ -20,7 +20,7 @@ use crate::cluster::membership::departures::{self, Departures};
 use crate::cluster::membership::member::Member;
 use crate::ids::{NodeName, PartitionId};
 
-/// One write to a reserved key, which carries out a request. It fails if the key was changed meanwhile.
+/// The write to a reserved key that carries out an operator's request. It fails if the key was changed concurrently.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeOrder {
     /// The reserved key.
@@ -45,10 +45,10 @@ pub enum NodeOrderError {
         "{0} has left the cluster: stop its process and start it again, then it joins and receives its share"
     )]
     Left(NodeName),
-    /// The node's process is ending.
+    /// The node's process is shutting down.
     #[error("{0} is stopping: start it again once its process has ended, then it receives its share")]
     Stopping(NodeName),
-    /// The node does not answer, so the weight that it was started with is unknown.
+    /// The node does not respond, so the weight that it was started with is unknown.
     #[error("{0} cannot be reached: change its weight when it is running, or start it with `--weight`")]
     Unreachable(NodeName),
     /// A node of weight 0 would hold nothing. A drain has that effect.
@@ -168,7 +168,7 @@ impl Progress {
         }
     }
 
-    /// Counts what a member holds, and what of it others can take.
+    /// Counts a member's primaries and replicas, and how many of them other nodes can take.
     fn count(snapshot: &Snapshot, departures: &Departures, member: &Member, leave: bool) -> Self {
         let can_receive = |other: &Member| {
             let stays = other.status.may_lead() && departures.get(other.id()).is_none();
@@ -260,7 +260,8 @@ pub fn drain(
     Ok(Some(NodeOrder { value: Some(value), ..removal(configuration, departures::key(node)) }))
 }
 
-/// Returns the write that ends a node's drain, so that it takes its share again. `None` if it is not drained.
+/// Returns the write that cancels a node's drain, so that the node takes its share again. `None` if the node is not
+/// drained.
 ///
 /// # Errors
 /// The node is not a member, has left, or is stopping.
@@ -285,7 +286,7 @@ pub fn undrain(
     }
 }
 
-/// Returns the write that removes a key. It fails if the key is changed before.
+/// Returns the write that removes a key. The write fails if the key is changed first.
 pub(crate) fn removal(configuration: &Configuration, key: Key) -> NodeOrder {
     let found = configuration.get(key.as_str()).map(|entry| entry.version);
     NodeOrder { key, expected: found.map_or(ExpectedVersion::Nothing, ExpectedVersion::Version), value: None }

@@ -1,4 +1,5 @@
-//! A node's memory of the workers that didn't start on it. The leader reads its report to choose primaries.
+//! Remembers the workers that failed to start on this node. The leader reads the node's report, to move their
+//! partitions to nodes where they can run.
 //!
 //! ```text
 //!  New ─▶ Lasting ─ the leader moves the partition ─▶ Moved ─ pause ─▶ trial: the leader returns one partition
@@ -6,8 +7,9 @@
 //!   └──────────── it fails again, and the pause doubles ──────────────────┴─ it starts: the node gets its share again
 //! ```
 //!
-//! Only a primary may start a worker, so a trial is the only way to learn that a node is cured. The node keeps the memory,
-//! so it outlasts a leader and ends with a restart.
+//! Only a primary may start a worker. So the only way to learn that a node has recovered is a *trial*, in which the
+//! node gets one partition back. The node itself keeps this state, so it survives a change of leader and is cleared by
+//! a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,15 +21,17 @@ use crate::ids::{Kind, NodeBoot};
 use crate::sorting::{CollectOrdered, SharedSort};
 use crate::time::Moment;
 
-/// Time in which the other nodes report a failure that is everywhere. No partition moves before.
+/// Time for the other nodes to report a failure that occurs on all of them. No partition moves before this time has
+/// passed.
 const LASTING_AFTER: Duration = Duration::from_millis(750);
 /// Pause before the first trial.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
 /// Longest pause between two trials.
 const LONGEST_PAUSE: Duration = Duration::from_secs(120);
-/// Time after which a node that didn't get the partition for its trial forgets the failures. It may be drained.
+/// Time after which a node forgets its failures if it didn't get the partition for its trial, for example because it is
+/// drained.
 const TRIAL_WITHIN: Duration = Duration::from_secs(600);
-/// Time without a failure after which the pauses begin again with the first.
+/// Time without a failure after which the pause is reset to its first length.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
 /// Maximum number of workers in a report, which must fit into one message.
 const REPORTED_MAX: usize = 4096;
@@ -57,7 +61,7 @@ pub enum Stage {
 pub struct Report {
     /// The workers that didn't start.
     pub workers: BTreeMap<WorkerId, Stage>,
-    /// The partition that the node asks for, to try again.
+    /// The partition that the node requests for a trial.
     pub trial: Option<u32>,
 }
 
@@ -76,9 +80,9 @@ pub type Reports = BTreeMap<NodeBoot, Report>;
 pub enum Whereabouts {
     /// It has started on this node.
     Running,
-    /// This node is its primary, and starts or releases it.
+    /// This node is the worker's primary, and is starting the worker or releasing its partition.
     Undecided,
-    /// This node isn't its primary.
+    /// This node isn't the worker's primary.
     Elsewhere,
 }
 
@@ -122,7 +126,7 @@ impl FailedStarts {
         self.begin_trial(now);
     }
 
-    /// An operator ends the pause before the next trial.
+    /// An operator requests the next trial without the remaining pause.
     pub const fn handle_trial_request(&mut self) {
         self.is_trial_requested = true;
     }

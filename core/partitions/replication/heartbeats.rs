@@ -1,6 +1,7 @@
-//! Sends the heartbeats of all partitions to one node as the difference from the last round.
+//! Compresses heartbeats. A *round* contains the heartbeats of all partitions for one node, and only its difference
+//! from the previous round is sent.
 //!
-//! The receiver restores the whole round, so each replica handles the very request that its primary has made.
+//! The receiver restores the whole round, so each replica handles exactly the request that its primary has made.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +18,7 @@ pub type Heartbeats = BTreeMap<PartitionId, Request<Bytes>>;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct RoundChanges {
     number: u64,
-    /// True if it doesn't depend on the round before it.
+    /// True if this round doesn't depend on the previous round.
     is_whole: bool,
     removed: Vec<PartitionId>,
     changed: Vec<Request<Bytes>>,
@@ -46,12 +47,12 @@ impl LastRound {
         }
     }
 
-    /// The receiver may lack this round, so the next one is sent whole.
+    /// The receiver may have missed this round, so the next round is sent in full.
     pub fn forget(&mut self) {
         self.heartbeats.clear();
     }
 
-    /// Returns all heartbeats of a received round. `None`: the round before it is missing.
+    /// Returns all heartbeats of a received round, or `None` if the previous round is missing.
     pub fn receive(&mut self, changes: RoundChanges) -> Option<Vec<Request<Bytes>>> {
         if changes.is_whole {
             self.heartbeats.clear();

@@ -1,4 +1,4 @@
-//! Log of one replica: consecutive entries after the position where it was cut.
+//! The log of one replica: consecutive entries, starting after the position up to which the log was trimmed.
 //!
 //! ```text
 //!   start       commit index                  last
@@ -57,7 +57,7 @@ impl<E: Payload> Entry<E> {
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Log<E> {
-    /// Position of the last entry that was cut off. [`LogPosition::ZERO`]: none.
+    /// Position of the last entry that was trimmed, or [`LogPosition::ZERO`] if none was.
     start: LogPosition,
     entries: VecDeque<Entry<E>>,
     /// Total size of all entries in bytes.
@@ -69,7 +69,7 @@ impl<E> Log<E> {
         Self { start, entries: VecDeque::new(), wire_len: 0 }
     }
 
-    /// Position where the log was cut.
+    /// Position up to which the log was trimmed.
     pub(super) const fn start(&self) -> LogPosition {
         self.start
     }
@@ -97,7 +97,7 @@ impl<E> Log<E> {
         self.get(sequence).map(|entry| LogPosition::new(entry.epoch, sequence))
     }
 
-    /// True if the log contains the entry at this position, or it was the last one to be cut off.
+    /// True if the log contains the entry at this position, or that entry was the last one to be trimmed.
     pub(super) fn contains(&self, position: LogPosition) -> bool {
         self.position_at(position.sequence) == Some(position)
     }

@@ -13,18 +13,20 @@ use crate::time::Moment;
 /// Method by which a replica catches up with the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Stage {
-    /// The replica has not reported its log yet, or nothing matches it at present.
+    /// The replica has not reported its log yet, or its log has no known entry in common with the primary's.
     Probing,
-    /// The replica receives the entries after its own.
+    /// The replica receives the entries that follow its own log.
     Streaming,
-    /// The primary's log no longer contains the missing entries, so a state snapshot is under way to the replica.
+    /// The primary's log no longer contains the missing entries, so a state snapshot is being sent to the replica.
     StateSnapshot(LogPosition),
 }
 
-/// Committed entries that a replica lacked when it began to receive the log, and those that were committed since.
+/// A replica's backlog: the committed entries that it was missing when it began to receive the log, and those that were
+/// committed since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct MissingEntries {
-    /// Sequence number of its last entry. It follows the commit index until all entries up to it are sent.
+    /// Sequence number of the backlog's last entry. It follows the commit index until all entries up to that index are
+    /// sent.
     pub(super) end: u64,
     pub(super) since: Moment,
     /// Number of bytes that were sent.
@@ -34,9 +36,9 @@ pub(super) struct MissingEntries {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Peer {
     pub(super) node: NodeName,
-    /// Id of the replica that answered last.
+    /// Id of the replica that responded last.
     pub(super) id: Option<ReplicaId>,
-    /// Former store ids whose data that replica continues.
+    /// Previous store ids whose data that replica continues.
     pub(super) former_store_ids: Vec<Life>,
     /// True if the replica has promised to accept nothing older than this epoch.
     pub(super) sealed: bool,
@@ -44,19 +46,19 @@ pub(super) struct Peer {
     pub(super) last: LogPosition,
     pub(super) commit_position: LogPosition,
     pub(super) stage: Stage,
-    /// Sequence number up to which it certainly has this primary's log.
+    /// Sequence number up to which the replica certainly has this primary's log.
     pub(super) acked: u64,
-    /// Sequence number of the first entry that was not sent to it.
+    /// Sequence number of the first entry that was not sent to the replica.
     pub(super) next: u64,
-    /// The latest commit index that was sent to it.
+    /// The latest commit index that was sent to the replica.
     sent_commit_index: u64,
-    /// Time of the latest message whose answer can advance the replication.
+    /// Time of the latest message whose response can advance the replication.
     pub(super) retry_timer: Option<Moment>,
     /// Time of the latest message of any kind.
     pub(super) last_sent: Option<Moment>,
     /// Set until the replica has acknowledged its backlog.
     pub(super) missing: Option<MissingEntries>,
-    /// Maximum number of bytes that the log keeps for the replica beyond the usual ones.
+    /// Maximum number of additional bytes that the log keeps for this replica.
     pub(super) keep_len_max: usize,
 }
 
@@ -103,7 +105,7 @@ impl Peer {
             if self.acked > 0 {
                 mark!("primary: a replica lost the store that had acknowledged entries");
             }
-            // What the former store acknowledged says nothing about this one (R7).
+            // The previous store's acknowledgements prove nothing about the new store (R7).
             let retry_timer = self.retry_timer;
             *self = Self { id: Some(replica), retry_timer, ..Self::new(self.node.clone()) };
         }
@@ -147,8 +149,8 @@ impl Peer {
         true
     }
 
-    /// The replica reported that the entries after `prev` do not fit, and the state of its log. Returns false if the
-    /// report is outdated: only the first one of several messages under way has an effect.
+    /// The replica reported that the entries after `prev` do not fit its log. Returns false if the report is outdated:
+    /// of several messages in flight, only the first mismatch has an effect.
     pub(super) fn record_mismatch(
         &mut self,
         prev: LogPosition,
@@ -184,14 +186,14 @@ impl Peer {
         self.retry_timer.is_none_or(|retry_timer| now.since(retry_timer) >= retry_every)
     }
 
-    /// Sends all unanswered entries again.
+    /// Sends all unacknowledged entries again.
     pub(super) fn resend_unacked(&mut self) {
         self.next = self.acked + 1;
-        // The replica may be gone for long.
+        // The replica may be gone for a long time, so the log stops keeping entries for it.
         self.keep_len_max = 0;
     }
 
-    /// Number of entries under way to the replica.
+    /// Number of entries in flight to the replica.
     pub(super) const fn in_flight(&self) -> u64 {
         self.next - 1 - self.acked
     }
@@ -211,7 +213,7 @@ impl Peer {
         let prev = log.position_at(self.next - 1)?;
         let entries = log.batch(self.next, u64::MAX, limits.entries, limits.bytes);
 
-        // Later batches leave the timer alone. Otherwise steady writes would postpone the retry of a lost one.
+        // Later batches don't reset the timer. Otherwise steady writes would postpone the retry of a lost batch.
         if self.in_flight() == 0 {
             self.retry_timer = Some(now);
         }

@@ -1,4 +1,4 @@
-//! The primary of one epoch, from its nomination until a newer fence or a release ends it.
+//! The primary of one epoch, from its nomination until it sees a newer fence or releases the epoch.
 //!
 //! ```text
 //!  Sealing ─S members sealed─▶ Adopting ─best log is here─▶ Opening ─W hold the opening─▶ Serving ─▶ Releasing ─▶ Released
@@ -6,9 +6,9 @@
 //!     └───────────────────────────┘
 //! ```
 //!
-//! S is the seal quorum of the partition's members, and W their write quorum: see `Record`. Each epoch that names this
-//! boot has exactly one `Primary`. A second one would write other entries at the same positions. If the actor that owns
-//! it is lost, the epoch is released.
+//! S is the seal quorum of the partition's members, and W their write quorum: see `Record`. Each epoch that is assigned
+//! to this boot has exactly one `Primary`, because a second one would write different entries at the same positions. If
+//! the actor that owns the `Primary` is lost, the epoch is released.
 
 mod accepted_loss;
 mod catching_up;
@@ -74,7 +74,7 @@ pub enum Effect<E> {
     /// [`Primary::handle_state_snapshot_saved`].
     SaveStateSnapshot,
     /// Request this change of the replica set from the coordinator. Report the resulting replica set with
-    /// [`Primary::handle_record`], soon or much later. The request is repeated until a newer replica set arrives.
+    /// [`Primary::handle_record`], soon or much later. The request is retried until a newer replica set arrives.
     RequestInSyncUpdate {
         /// Required epoch.
         epoch: Epoch,
@@ -95,8 +95,8 @@ pub enum Effect<E> {
         /// Members whose stores are lost.
         lost: Vec<ReplicaId>,
     },
-    /// This node's own replica contains entries that the members gave up in an accepted loss. Set its data aside,
-    /// create the replica again with a new store id, and release the epoch. This primary has ended without writing
+    /// This node's own replica contains entries that the members abandoned in an accepted loss. Quarantine its data,
+    /// create the replica again with a new store id, and release the epoch. This primary has stopped without writing
     /// anything.
     DiscardReplica,
     /// All appended entries are committed, and no more will follow. The epoch is released.
@@ -132,13 +132,14 @@ struct LogSource {
     last: LogPosition,
     requested_at: Moment,
     retries: u8,
-    /// Sequence number of the last state snapshot that has replaced the own log while this was the source. Zero: none has.
+    /// Sequence number of the last state snapshot from this source that has replaced this node's log, or zero if none
+    /// has.
     installed: u64,
 }
 
 impl LogSource {
-    /// True if an answer at this position belongs to a request from before that snapshot. The own log no longer has the
-    /// position, and that is no sign of different logs.
+    /// True if a response at this position belongs to a request from before the installed state snapshot. This node's
+    /// log no longer has the position, which doesn't mean that the logs differ.
     const fn is_outdated(&self, position: LogPosition) -> bool {
         position.sequence < self.installed
     }
@@ -168,20 +169,20 @@ pub struct Primary<E> {
     holders: Vec<NodeName>,
     peers: Vec<Peer>,
     source: Option<LogSource>,
-    /// True if too many stores were lost, so that the present stores of all members replace the former ones.
+    /// True if too many stores were lost, so that the current stores of all members replace the previous stores.
     renewing: bool,
     /// Sequence number of the opening entry. Zero: not written yet.
     opening_sequence: u64,
     /// Sequence number up to which W members have the log.
     quorum_index: u64,
-    /// Set while a backup holds the partition: no later entry commits.
+    /// Set while a backup pauses the partition. No entry after this sequence number commits.
     held_at: Option<u64>,
 }
 
 impl<E: Payload> Primary<E> {
-    /// Starts the primary after a snapshot named this boot. `record` is the partition's replica set in that snapshot,
-    /// and `fence` belongs to the same epoch. `wanted_nodes` are to have replicas. `gone_nodes` are those that
-    /// the snapshot no longer contains as active members.
+    /// Starts the primary after a snapshot has assigned the partition to this boot. `record` is the partition's replica
+    /// set in that snapshot, and `fence` belongs to the same epoch. `wanted_nodes` should have replicas. `gone_nodes`
+    /// are the nodes that the snapshot no longer contains as active members.
     pub fn new(
         now: Moment,
         config: Config,
@@ -219,7 +220,7 @@ impl<E: Payload> Primary<E> {
             return (primary, effects);
         }
 
-        // This follows the seal, or it could name a write that lacks the new fence (R3).
+        // This must come after the seal. Otherwise it could refer to a write that doesn't contain the new fence (R3).
         primary.own_seal_write = primary.own.write_for_promise();
         primary.update_peers();
         primary.send_seal_requests(now, &mut effects);
@@ -285,7 +286,7 @@ impl<E: Payload> Primary<E> {
         effects
     }
 
-    /// Processes another primary's request to this node's replica. If that primary is newer, this epoch has ended.
+    /// Processes another primary's request to this node's replica. If that primary is newer, this epoch is over.
     pub fn handle_request(&mut self, now: Moment, request: Request<E>) -> (DeferredReply<E>, Vec<Effect<E>>) {
         let mut effects = Vec::new();
         let reply = self.own.handle_request(now, &self.config, request);
@@ -310,7 +311,7 @@ impl<E: Payload> Primary<E> {
             return (false, effects);
         }
         let Ok(installed) = self.own.install_snapshot(&header) else {
-            // The source lacks entries that are committed here, although its last entry is newer.
+            // The source is missing entries that are committed here, although its last entry is newer.
             self.discard(&mut effects);
             return (false, effects);
         };
@@ -331,7 +332,7 @@ impl<E: Payload> Primary<E> {
         effects
     }
 
-    /// Processes a replica set that the voters committed, from a snapshot or from the answer to a requested change.
+    /// Processes a replica set that the voters committed, from a snapshot or from the response to a requested change.
     pub fn handle_record(&mut self, now: Moment, record: Record) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if self.has_ended() {
@@ -340,7 +341,7 @@ impl<E: Payload> Primary<E> {
         if record.epoch > self.fence.epoch {
             self.depose(&mut effects);
         } else if (record.epoch, record.revision) > (self.record.epoch, self.record.revision) {
-            // A request for the former revision has either led to this replica set, or can never take effect.
+            // A request for the previous revision has either led to this replica set, or can never take effect.
             self.pending = None;
             self.renewing = false;
             self.record = record;
@@ -367,7 +368,7 @@ impl<E: Payload> Primary<E> {
             self.gone_nodes = gone_nodes;
             self.update_peers();
             self.send_seal_requests(now, &mut effects);
-            // A node that returned may have another store than before, and reports it in its answer.
+            // A node that returned may have another store than before, and reports the store in its response.
             self.notify_all(now, &mut effects);
             self.advance(now, &mut effects);
         }
@@ -385,8 +386,8 @@ impl<E: Payload> Primary<E> {
         effects
     }
 
-    /// The operator wants this number of replicas, however many nodes there are. The write quorum falls to what that number
-    /// needs. `None`: the voters may not know [`Change::Lower`].
+    /// Sets the number of replicas that the operator wants, however many nodes there are. The write quorum falls to
+    /// what that number needs. Pass `None` if the voters may not support [`Change::Lower`].
     pub fn handle_replication(&mut self, now: Moment, replication: Option<u32>) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if !self.has_ended() && self.replication != replication {
@@ -396,13 +397,13 @@ impl<E: Payload> Primary<E> {
         effects
     }
 
-    /// Repeats unanswered messages. Call it every [`Config::retry_every`].
+    /// Retries messages that got no response. Call it every [`Config::retry_every`].
     pub fn handle_timer(&mut self, now: Moment) -> Vec<Effect<E>> {
         self.handle_timer_with(now, |_, _| false)
     }
 
-    /// As [`Self::handle_timer`], for a caller that knows whether an answer of a node can still arrive. Entries and fetches
-    /// are not repeated while it can, however slow the link is.
+    /// As [`Self::handle_timer`], for a caller that knows whether a node's response can still arrive. While it can,
+    /// entries and fetches are not retried, however slow the link is.
     pub fn handle_timer_with(
         &mut self,
         now: Moment,
@@ -453,7 +454,7 @@ impl<E: Payload> Primary<E> {
             && self.has_wanted_members()
     }
 
-    /// True if a state snapshot for the replica on this node is due or under way. A sender that waited for its turn
+    /// True if a state snapshot for the replica on `node` is due or in progress. A sender that waited for its turn
     /// checks this again.
     pub fn must_send_snapshot_to(&self, node: &NodeName) -> bool {
         let sends = |peer: &Peer| peer.node == *node && matches!(peer.stage, Stage::StateSnapshot(_));
@@ -480,7 +481,7 @@ impl<E: Payload> Primary<E> {
         self.own.set_acks(acks);
     }
 
-    /// Continues with the entries that a replica lacks. If the log no longer contains them, sends the newest state
+    /// Continues with the entries that a replica is missing. If the log no longer contains them, sends the newest state
     /// snapshot, or requests a new one.
     fn catch_up(&mut self, now: Moment, at: usize, effects: &mut Vec<Effect<E>>) {
         let peer = &mut self.peers[at];
@@ -496,7 +497,7 @@ impl<E: Payload> Primary<E> {
         peer.keep_len_max = 0;
         let Some(id) = &peer.id else { return };
         let position = self.own.snapshot_position();
-        // The replica refuses a state snapshot that is not ahead of its committed entries.
+        // The replica rejects a state snapshot that is not ahead of its committed entries.
         if position <= peer.commit_position {
             effects.push(Effect::SaveStateSnapshot);
             return;
@@ -516,7 +517,7 @@ impl<E: Payload> Primary<E> {
         }
     }
 
-    /// Sends the commit index to idle replicas. A replica that lost its store answers with another store id.
+    /// Sends the commit index to idle replicas. A replica that lost its store responds with another store id.
     fn notify_idle(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
         if self.opening_sequence == 0 {
             return;
@@ -548,7 +549,7 @@ impl<E: Payload> Primary<E> {
         self.peers.extend(new);
     }
 
-    /// Sends a seal request to all replicas that have not sealed yet, unless one is under way.
+    /// Sends a seal request to each replica that has not sealed yet, unless a request is in flight.
     fn send_seal_requests(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
         let fence = self.fence;
         let retry_every = self.config.retry_every;

@@ -26,7 +26,7 @@ use crate::time::Moment;
 use writes::PendingWrites;
 pub use writes::{DiskWrite, WriteNumber};
 
-/// Maximum number of former store ids that a replica remembers.
+/// Maximum number of previous store ids that a replica remembers.
 const FORMER_MAX: usize = 16;
 
 /// Maximum size of the entries before the newest state snapshot that a replica keeps for others, in bytes.
@@ -56,9 +56,9 @@ pub struct DeferredReply<E> {
 /// A replica as read from the disk.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SavedReplica<E> {
-    /// Former id of the replica.
+    /// The id that the replica had when it was saved.
     pub id: ReplicaId,
-    /// Former store ids whose data it continues.
+    /// Previous store ids whose data the replica continues.
     pub former_store_ids: Vec<Life>,
     /// The newest fence that it had sealed.
     pub sealed_fence: Fence,
@@ -111,7 +111,7 @@ impl<E: Payload> ReplicaLog<E> {
             sealed_fence,
             matched: 0,
             last_contact: None,
-            // The store id itself must be on disk before any answer contains it.
+            // The store id itself must be on disk before any response contains it.
             writes: PendingWrites { dirty: true, ..PendingWrites::default() },
         }
     }
@@ -184,8 +184,8 @@ impl<E: Payload> ReplicaLog<E> {
         header.store_id == self.id.life && !self.sealed_fence.supersedes(&header.fence)
     }
 
-    /// Processes a state snapshot after all its bytes have arrived. Returns true if it replaces the replica's state,
-    /// and the answer. The caller must store the snapshot no later than the write that the answer waits for.
+    /// Processes a state snapshot after all its bytes have arrived. Returns whether it replaces the replica's state,
+    /// and the response. The caller must store the snapshot no later than the write that the response waits for.
     pub fn handle_state_snapshot(&mut self, header: StateSnapshotHeader) -> (bool, DeferredReply<E>) {
         if let Err(sealed_fence) = self.seal(header.fence) {
             return (false, self.reply_refused(header.fence, sealed_fence));
@@ -200,9 +200,9 @@ impl<E: Payload> ReplicaLog<E> {
         }
     }
 
-    /// The actor has saved the state at `position` as a state snapshot. The log before it can be cut, except for `keep`
-    /// entries of limited size. Returns false, without a change, if the position is not committed yet or not newer than
-    /// the last state snapshot.
+    /// The actor has saved the state at `position` as a state snapshot. The log before it can be trimmed, except for
+    /// `keep` entries of limited size. Returns false, without a change, if the position is not committed yet or not
+    /// newer than the last state snapshot.
     pub fn handle_state_snapshot_saved(&mut self, position: LogPosition, keep: u64) -> bool {
         self.cut_log(position, keep, u64::MAX)
     }
@@ -224,7 +224,8 @@ impl<E: Payload> ReplicaLog<E> {
         true
     }
 
-    /// Drops the entries that the last cut has kept, except the last `kept_len` bytes and those after `needed_after`.
+    /// Drops the entries that were kept when the log was last trimmed, except the last `kept_len` bytes and those after
+    /// `needed_after`.
     pub fn drop_saved_entries(&mut self, kept_len: usize, needed_after: u64) {
         let start = self.log.start_of_last_bytes(self.snapshot_position, kept_len).min(needed_after);
         if start > self.log.start().sequence {
@@ -245,7 +246,7 @@ impl<E: Payload> ReplicaLog<E> {
 
         if fence.supersedes(&self.sealed_fence) {
             self.sealed_fence = fence;
-            // The log has matched that of the former primary, and may differ from that of the new one.
+            // The log has matched the previous primary's log, but may differ from the new primary's.
             self.matched = 0;
             self.writes.dirty = true;
         }
@@ -271,7 +272,8 @@ impl<E: Payload> ReplicaLog<E> {
             sequence += 1;
             match self.log.get(sequence) {
                 Some(here) if here.epoch == entry.epoch => continue,
-                // Committed entries are never cut off. After an accepted loss, a state snapshot replaces the whole log.
+                // Committed entries are never truncated. After an accepted loss, a state snapshot replaces the whole
+                // log.
                 Some(_) if sequence <= self.commit_index => {
                     mark!("replica: it refused to replace a committed entry");
                     return Err(LogMismatch);
@@ -305,7 +307,7 @@ impl<E: Payload> ReplicaLog<E> {
             self.log = Log::new(position);
             self.commit_index = position.sequence;
             self.snapshot_position = position;
-            // The disk has only the former log, which must not count for acknowledgements of the new one (R8).
+            // The disk has only the previous log, which must not count for acknowledgements of the new log (R8).
             self.writes.truncate_after(0);
         }
 
@@ -320,7 +322,7 @@ impl<E: Payload> ReplicaLog<E> {
     }
 
     pub(super) fn advance_commit_index(&mut self, now: Moment, commit_index: u64) {
-        // Entries beyond `matched` may be those of a former primary, which this commit index doesn't cover.
+        // Entries beyond `matched` may come from a previous primary, and this commit index doesn't cover them.
         self.commit_index = self.commit_index.max(commit_index.min(self.matched));
         self.last_contact = Some(now);
     }
@@ -330,7 +332,7 @@ impl<E: Payload> ReplicaLog<E> {
         self.matched = 0;
     }
 
-    /// Cuts the uncommitted entries after `sequence`.
+    /// Truncates the uncommitted entries after `sequence`.
     pub(super) fn cut_uncommitted_after(&mut self, sequence: u64) {
         self.truncate_after(sequence.max(self.commit_index));
     }
@@ -416,17 +418,17 @@ impl<E> ReplicaLog<E> {
         &self.id
     }
 
-    /// Former store ids whose data it continues, the newest last.
+    /// Previous store ids whose data the replica continues, the newest last.
     pub fn former_store_ids(&self) -> &[Life] {
         &self.former_store_ids
     }
 
-    /// Time at which it acknowledges entries.
+    /// When the replica acknowledges entries.
     pub const fn acks(&self) -> AckPolicy {
         self.acks
     }
 
-    /// The newest fence of a primary that contacted it.
+    /// The newest fence of a primary that has contacted the replica.
     pub const fn sealed_fence(&self) -> &Fence {
         &self.sealed_fence
     }
@@ -458,7 +460,7 @@ impl<E> ReplicaLog<E> {
         self.snapshot_position
     }
 
-    /// Start of the log: position of the last entry that was cut off.
+    /// Start of the log: position of the last entry that was trimmed.
     pub const fn start(&self) -> LogPosition {
         self.log.start()
     }
@@ -494,8 +496,8 @@ impl<E> ReplicaLog<E> {
     }
 
     /// True if a state snapshot is due. This is the case after the configured number of newly committed entries. It is
-    /// also the case if the log takes twice the memory that is kept after a cut, and at least a quarter of its entries
-    /// are new. The second condition bounds the cost of cutting if entries wait for other replicas.
+    /// also the case if the log takes twice the memory that is kept after trimming, and at least a quarter of its
+    /// entries are new. The second condition bounds the cost of trimming if entries wait for other replicas.
     pub fn needs_snapshot(&self, config: &Config) -> bool {
         let new = self.commit_index.saturating_sub(self.snapshot_position.sequence);
         let is_large = self.log.wire_len() >= 2 * KEEP_LEN_MAX && new > 0 && 4 * new >= self.log.len() as u64;

@@ -5,7 +5,7 @@ use super::{CopyReport, CopyState, LogPosition, Phase, Primary, ReplicaId, Repor
 use crate::ids::NodeName;
 
 impl<E: Payload> Primary<E> {
-    /// Report about the partition, if only the nodes in `alive` can answer.
+    /// Report about the partition, assuming that only the nodes in `alive` can respond.
     pub fn report(&self, alive: impl Fn(&NodeName) -> bool) -> Report {
         let record = self.record();
         let progress = self.seal_progress();
@@ -27,7 +27,7 @@ impl<E: Payload> Primary<E> {
         let present = copies.iter().filter(|copy| alive(&copy.id.node)).count();
         let state = match self.phase() {
             Phase::Sealing if progress.is_lost(&alive) => State::Lost,
-            // With more, the primary drops the missing members and opens.
+            // With enough members present, the primary drops the missing members and opens.
             Phase::Opening if present < self.lowest_write_quorum() => State::Stalled,
             Phase::Sealing | Phase::Adopting | Phase::Opening => State::Opening,
             Phase::Serving if answered < write_quorum => State::Stalled,

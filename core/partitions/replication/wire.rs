@@ -60,8 +60,8 @@ pub enum Reply<E> {
         fence: Fence,
         /// The replying replica.
         replica: ReplicaId,
-        /// Former store ids whose data this replica continues, the newest last. Entries that they had not written to
-        /// disk are missing.
+        /// Previous store ids whose data this replica continues, the newest last. Entries that those stores had not
+        /// written to disk are missing.
         former_store_ids: Vec<Life>,
         /// Position of the last entry in its log.
         last: LogPosition,

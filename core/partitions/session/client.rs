@@ -9,16 +9,16 @@
 //!                                                     └─ session expired, or abandoned ─▶ Timeout { maybe_applied }
 //! ```
 //!
-//! A request keeps its number after it was sent once. With a second number it could take effect twice. If a session has
-//! expired, requests that were sent in it therefore end with an unknown outcome, and waiting requests use the next
-//! session. To make this rare, clients leave a session early: a client that received no answer for half of the idle
-//! time opens a new one.
+//! A request keeps its number once it was sent, because with a second number it could take effect twice. So if a
+//! session has expired, requests that were sent in it fail with an unknown outcome, and waiting requests use the next
+//! session. To make this rare, a client that has received no response for half of the idle time opens a new session.
 //!
-//! A partition keeps all replies from the lowest unanswered number on. If a slow request holds back many of them, the client
-//! opens the next session for later requests, and ends the former one with its last request.
+//! A partition keeps all replies from the lowest unanswered number on. If a slow request forces it to keep many
+//! replies, the client opens a new session for later requests, and closes the previous session once its last request
+//! completes.
 //!
-//! Only the answer to the latest attempt counts. A compare-and-set may have failed on one primary and succeeded on the
-//! next one when it was repeated. A late answer to the earlier attempt would then be wrong.
+//! Only the response to the latest attempt counts. A compare-and-set may have failed on one primary and succeeded on
+//! the next when it was retried. A late response to the earlier attempt would then be wrong.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -29,7 +29,7 @@ use crate::partitions::identity::{NumberedRequest, SessionId};
 use crate::partitions::request::CallError;
 use crate::time::Moment;
 
-/// Maximum number of requests that wait for a session or for room in the window.
+/// Maximum number of requests that wait for a session or for capacity in the window.
 pub const WAITING_MAX: usize = 1 << 14;
 
 /// Time after which a client acknowledges its replies, if no further request does so before.
@@ -49,7 +49,8 @@ pub enum Effect {
     /// Request a session from the partition's primary. Report the result with [`SessionClient::handle_opened`],
     /// [`SessionClient::handle_open_lost`] or [`SessionClient::handle_open_refused`].
     Open {
-        /// Random number of the opening. A repetition with the same nonce returns the same session.
+        /// Random number that identifies this request to open a session. A retry with the same nonce returns the same
+        /// session.
         nonce: u128,
     },
     /// Send the request for the first time, as [`Attempt`] 1. For further attempts [`SessionClient::retry`] returns the
@@ -84,9 +85,8 @@ pub enum Effect {
 /// Result of an attempt that brought no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttemptFailure {
-    /// The attempt was refused or never sent. It changed nothing, and never will. Only a connection that delivers each
-    /// frame at most once can guarantee this: of two copies of a frame, one may be refused and the other one carried
-    /// out.
+    /// The attempt was rejected or never sent. It changed nothing, and never will. Only a connection that delivers each
+    /// frame at most once can guarantee this: of two copies of a frame, one may be rejected and the other carried out.
     NothingChanged,
     /// The request may have arrived, or may still arrive.
     Unknown,
@@ -97,7 +97,7 @@ struct SentRequest {
     ticket: RequestTicket,
     session: SessionId,
     number: u64,
-    /// Weight of the answered requests between this one and the next unanswered one.
+    /// Weight of the replies that the partition keeps for the requests between this one and the next unanswered one.
     held_back: usize,
     attempt: Attempt,
     /// Time of the latest attempt.
@@ -115,7 +115,7 @@ struct OpenSession {
     next_number: u64,
     /// The latest lower bound that was sent to the primary.
     acknowledged: u64,
-    /// Weight of the answered requests after the lowest unanswered one.
+    /// Weight of the replies that the partition keeps for the requests after the lowest unanswered one.
     held_back: usize,
 }
 
@@ -127,9 +127,9 @@ pub struct SessionClient {
     opening: Option<Moment>,
     open: Option<OpenSession>,
     waiting: VecDeque<RequestTicket>,
-    /// In the order of their tickets, and in each session in that of their numbers.
+    /// The sent requests, in ticket order. Within a session, that is also the order of their numbers.
     sent: VecDeque<SentRequest>,
-    /// Number of requests at the beginning of `sent` that belong to former sessions.
+    /// Number of requests at the beginning of `sent` that belong to previous sessions.
     former_len: usize,
 }
 
@@ -166,8 +166,8 @@ impl SessionClient {
         if self.waiting.is_empty() { self.assign_number(now, ticket) } else { None }
     }
 
-    /// Starts the next attempt, and returns its number and the identity to send, which stays the same. Answers to
-    /// earlier attempts are ignored from now on. `None`: the request has ended.
+    /// Starts the next attempt, and returns its number and the identity to send, which stays the same. Responses to
+    /// earlier attempts are ignored from now on. Returns `None` if the request has completed.
     pub fn retry(&mut self, now: Moment, ticket: RequestTicket) -> Option<(Attempt, NumberedRequest)> {
         let at = self.find(ticket)?;
         let session = self.sent[at].session;
@@ -183,7 +183,7 @@ impl SessionClient {
         Some((sent.attempt, NumberedRequest { session, number: sent.number, lowest }))
     }
 
-    /// An attempt ended without a reply. The request waits for another attempt or for [`Self::handle_timeout`].
+    /// An attempt failed without a reply. The request waits for another attempt or for [`Self::handle_timeout`].
     pub fn handle_attempt_failed(
         &mut self,
         ticket: RequestTicket,
@@ -198,9 +198,9 @@ impl SessionClient {
         }
     }
 
-    /// A reply arrived, with any content. `None`: the attempt was replaced by a later one, or the request has ended,
-    /// and the reply must not reach the caller. For [`super::RequestVerdict::Expired`] call [`Self::handle_expired`]
-    /// instead.
+    /// A reply arrived, with any content. `None` means that the reply must not reach the caller, because a later
+    /// attempt has replaced this one or the request has completed. For [`super::RequestVerdict::Expired`] call
+    /// [`Self::handle_expired`] instead.
     pub fn handle_reply(
         &mut self,
         now: Moment,
@@ -228,7 +228,7 @@ impl SessionClient {
         Some(effects)
     }
 
-    /// True if a reply to this request has no effects, so that its time doesn't matter.
+    /// True if a reply to this request would produce no actions, so that the current time isn't needed to handle it.
     #[inline]
     pub fn ends_quietly(&self, ticket: RequestTicket) -> bool {
         self.waiting.is_empty() && (self.former_len == 0 || self.sent[self.former_len - 1].ticket < ticket)
@@ -250,8 +250,8 @@ impl SessionClient {
         effects
     }
 
-    /// The primary does not have this session any longer. Requests that were sent in it end with an unknown outcome,
-    /// and waiting requests use the next session.
+    /// The primary no longer has this session. Requests that were sent in it fail with an unknown outcome, and waiting
+    /// requests use the next session.
     pub fn handle_expired(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
         let was_open = self.open.take_if(|open| open.id == session).is_some();
         let mut effects = self.fail_sent(|sent| sent.session == session);
@@ -261,8 +261,8 @@ impl SessionClient {
         effects
     }
 
-    /// A failover has lost the entry that opened this session, and with it the entries of all its requests. Sent requests
-    /// end without an effect, so their callers may repeat them in the next session.
+    /// A failover has lost the entry that opened this session, and with it the entries of all its requests. Sent
+    /// requests fail without having had an effect, so their callers may retry them in the next session.
     pub fn handle_lost(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
         mark!("session: a failover lost the entry that opened it");
         for sent in self.sent.iter_mut().filter(|sent| sent.session == session) {
@@ -293,7 +293,7 @@ impl SessionClient {
         }
     }
 
-    /// A request to open a session brought no reply. It is repeated with the same nonce.
+    /// A request to open a session got no reply. It is retried with the same nonce.
     pub fn handle_open_lost(&mut self, nonce: u128) -> Vec<Effect> {
         if self.opening.is_none() || nonce != self.nonce {
             return Vec::new();
@@ -305,7 +305,7 @@ impl SessionClient {
         vec![Effect::Open { nonce }]
     }
 
-    /// The primary refused to open a session. All waiting requests fail, and the next request tries again.
+    /// The primary rejected the request to open a session. All waiting requests fail, and the next request tries again.
     pub fn handle_open_refused(&mut self, nonce: u128, failure: &CallError) -> Vec<Effect> {
         if self.opening.is_none() || nonce != self.nonce {
             return Vec::new();
@@ -330,7 +330,8 @@ impl SessionClient {
         }
     }
 
-    /// The client stops. Sent requests end with an unknown outcome, and waiting ones without an effect.
+    /// The client stops. Sent requests fail with an unknown outcome, and waiting requests fail without having had an
+    /// effect.
     pub fn handle_end(&mut self) -> Vec<Effect> {
         let mut effects = self.fail_sent(|_| true);
         effects.extend(self.fail_waiting(&CallError::NotReady));
@@ -357,7 +358,7 @@ impl SessionClient {
         effects
     }
 
-    /// Records a request as sent, if the session is open and its window has room.
+    /// Records a request as sent, if the session is open and its window has capacity.
     fn assign_number(&mut self, now: Moment, ticket: RequestTicket) -> Option<NumberedRequest> {
         debug_assert!(self.sent.back().is_none_or(|last| last.ticket < ticket), "tickets rise");
         let lowest = self.lowest();
@@ -380,7 +381,8 @@ impl SessionClient {
         Some(NumberedRequest { session: open.id, number, lowest })
     }
 
-    /// Removes a sent request whose reply has `len` bytes. The effect ends a former session that has no other request.
+    /// Removes a sent request whose reply has `len` bytes. If that was the last request of a previous session, the
+    /// returned action closes that session.
     fn take_sent(&mut self, at: usize, len: usize) -> Option<(SentRequest, Option<Effect>)> {
         let sent = if at == 0 { self.sent.pop_front() } else { self.sent.remove(at) }?;
         if at < self.former_len {
@@ -388,7 +390,7 @@ impl SessionClient {
             let is_used = self.sent.iter().take(self.former_len).any(|other| other.session == sent.session);
             return Some((sent, (!is_used).then_some(Effect::End { session: sent.session })));
         }
-        // Half a window of short replies weighs as much as the bytes that may be held back.
+        // The fixed part of the weight makes half a window of short replies reach the limit too.
         let weight = len + 2 * self.held_back_max() / self.limits.window.max(1) as usize;
         match &mut self.open {
             Some(open) if at == self.former_len => open.held_back -= sent.held_back,
@@ -405,7 +407,7 @@ impl SessionClient {
         self.limits.session_bytes_max / 8
     }
 
-    /// True if slow requests hold back so many replies that the session would soon be full.
+    /// True if slow requests force the partition to keep so many replies that the session would soon be full.
     fn is_held_back(&self) -> bool {
         self.open.is_some_and(|open| open.held_back > self.held_back_max())
     }
@@ -424,7 +426,7 @@ impl SessionClient {
         self.sent.get(self.former_len).map_or(next, |lowest| lowest.number)
     }
 
-    /// True if the primary may soon end the session. No new requests are sent in it.
+    /// True if the session may soon expire on the primary. No new requests are sent in it.
     fn is_stale(&self, now: Moment) -> bool {
         self.open.is_some_and(|open| now.since(open.last_contact) > self.limits.idle / 2)
     }

@@ -10,7 +10,8 @@ use crate::partitions::request::MessageId;
 pub enum SessionControl {
     /// Opens a session. The reply is its [`SessionId`], once the opening is committed.
     Open {
-        /// Random number of the opening. A repetition with the same nonce returns the same session.
+        /// Random number that identifies this request to open a session. A retry with the same nonce returns the same
+        /// session.
         nonce: u128,
     },
     /// The client is alive and has received all replies below `lowest`. The reply is empty.

@@ -25,17 +25,17 @@ pub struct Erase {
 /// The partition after an [`Erase`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Erased {
-    /// End of its log.
+    /// End of the partition's log.
     pub end: LogPosition,
     /// Number of the idempotency keys up to [`Erase::through`] that keep their reply.
     pub kept_replies: u64,
-    /// Number of its delayed messages and dead letters.
+    /// Number of the partition's delayed messages and dead letters.
     pub kept_messages: u64,
 }
 
 impl Sessions {
-    /// Returns the entries that remove the sessions' replies up to this position. A repetition of their requests, or of
-    /// earlier ones, is [forgotten](super::RequestVerdict::Forgotten) afterwards.
+    /// Returns the entries that remove the sessions' replies up to this position. Afterwards, a retry of those requests
+    /// or of earlier ones is [forgotten](super::RequestVerdict::Forgotten).
     pub fn erasing(&self, through: LogPosition) -> Vec<Entry> {
         let mut answered = Vec::new();
         for (id, session) in &self.sessions {

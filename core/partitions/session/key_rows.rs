@@ -28,7 +28,8 @@ use crate::table::Row;
 use crate::time::Moment;
 
 const KEY: u8 = b'y';
-/// Identity of the message that the key's request has stored. The tag 1 would be taken for the byte of a deletion.
+/// Tag of the id of the message that the key's request has stored. Tag 1 would be mistaken for the byte that marks a
+/// deletion.
 const MESSAGE: Field = Field::optional(2);
 /// Length of the time in a row.
 const TIME_LEN: usize = 8;
@@ -36,7 +37,8 @@ const TIME_LEN: usize = 8;
 const NOTE_AT: usize = 16;
 /// Key of the row with the newest time of the [`KeyClock`].
 pub const CLOCK: &[u8] = b"mtime";
-/// Longest time between two rows of the clock while there are keys. A failover prolongs their life by at most this time.
+/// Longest time between two rows of the clock while there are keys. A failover extends the retention of keys by at most
+/// this time.
 const CLOCK_EVERY_MAX: Duration = Duration::from_secs(60);
 
 /// The rows at the end of the log.
@@ -120,14 +122,14 @@ impl KeyRow {
 #[derive(Debug)]
 pub struct ErasableReply<'a> {
     row: &'a Row,
-    /// Its offset in the row's value.
+    /// The reply's offset in the row's value.
     start: usize,
     is_rejection: bool,
     /// The [owner](super::keys::owner_of) of the key, if it has a note.
     pub owner: Option<u64>,
-    /// Position of its entry.
+    /// Position of the log entry that wrote the row.
     pub at: LogPosition,
-    /// True if its call has deleted the owner.
+    /// True if the call has deleted the key's owner.
     pub is_of_deletion: bool,
 }
 
@@ -160,7 +162,7 @@ impl<'a> ErasableReply<'a> {
     }
 }
 
-/// An idempotency key as a backup has it: without the clock and the log of its partition.
+/// An idempotency key as it is stored in a backup, independent of its partition's clock and log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedKey {
     /// The digest under which it was stored.
@@ -194,10 +196,11 @@ impl CopiedKey {
         Some(u128::from_le_bytes(id?.try_into().ok()?))
     }
 
-    /// Returns its row for the entry at the position `at`, when the clock shows `now`. `None`: it is damaged.
+    /// Returns the key's row for the entry at the position `at`, when the clock shows `now`. `None` if the key is
+    /// damaged.
     ///
-    /// Two owners may have used one key in two partitions that are now one. The second then gets the row that it would have got
-    /// here, so `owner_of` returns the owner of a present row.
+    /// Two owners may have used the same key in two partitions that the restore has merged. The second owner then gets
+    /// the row that it would have got in this partition. For that, `owner_of` returns the owner of an existing row.
     pub fn to_row(&self, now: u64, at: LogPosition, owner_of: impl Fn(&[u8]) -> Option<u64>) -> Option<Row> {
         let mut rest = self.record.clone();
         rest.try_get_u64_le().ok()?;
@@ -209,7 +212,8 @@ impl CopiedKey {
         value.put_u64_le(now.saturating_sub(self.age_ms));
         value.put_slice(&self.record[..self.record.len() - rest.len()]);
         if !rest.is_empty() {
-            // A repetition waits until this position is committed, which one of another log may never be.
+            // A retry waits until the stored position is committed, which may never happen to a position from another
+            // log.
             read_position(&mut rest).ok()?;
             drop(read_reply(&mut rest.clone()).ok()?);
             put_position(&mut value, at);
@@ -266,11 +270,11 @@ pub fn time_in(row: &Row) -> Option<u64> {
     row.value().try_get_u64_le().ok()
 }
 
-/// The time for which the primaries of a partition have served, in milliseconds. Each continues from the newest time in the
-/// table, so the clock may be slow and is never fast.
+/// The total time for which the primaries of a partition have served, in milliseconds. Each primary continues from the
+/// newest time in the table, so the clock may be slow but is never fast.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyClock {
-    /// A moment of this primary, and the time at that moment.
+    /// A monotonic time on this primary, and the clock's value at that time.
     start: Option<Start>,
     time: u64,
     /// The newest time in the log.
@@ -296,7 +300,8 @@ impl KeyClock {
         self.time = self.time.max(start.time.saturating_add(millis(now.since(start.at))));
     }
 
-    /// Jumps ahead, so that keys can be as old as `retention`. That would age the present ones, so there must be none.
+    /// Advances the clock, so that keys can be inserted with an age of up to `retention`. That would age existing keys,
+    /// so there must be none.
     pub fn make_room_for(&mut self, retention: Duration) {
         if self.time < millis(retention) {
             self.time = millis(retention);
@@ -319,7 +324,7 @@ impl KeyClock {
         (self.time - self.logged >= millis(CLOCK_EVERY_MAX.min(retention / 16))).then(|| self.take_row())
     }
 
-    /// Returns that row in any case.
+    /// Returns the row that tells the next primary the time, even if it isn't due.
     pub fn take_row(&mut self) -> Row {
         self.logged = self.time;
         Row::put(CLOCK, &[&self.time.to_le_bytes()])

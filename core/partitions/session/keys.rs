@@ -1,4 +1,5 @@
-//! Idempotency keys: a key belongs to one owner, and a repetition is recognised by the content of its message.
+//! Idempotency keys. A key belongs to one owner, such as an entity, and a retry is recognised by the content of its
+//! message.
 //!
 //! ```text
 //!  log    .. note{owner, digest} · Completed{key, fingerprint, changes, reply} ..
@@ -7,10 +8,11 @@
 //!  each further owner ────────────────────▶ recorded under hash(key, owner)
 //! ```
 //!
-//! Releases without `Feature::KeyNotes` record a key with the hash of its request's bytes. That record stays as it is, so they
-//! answer a retry after a cluster has gone back to them. Owner and digest are in a note, which they take for another key: they
-//! replicate it, and let it expire together with its key. A note is logged directly before its key and names that position.
-//! So no key lacks its note after a failover, and a note without its key is never found.
+//! Versions without `Feature::KeyNotes` record a key with the hash of its request's bytes. That record stays as it is,
+//! so those versions can respond to a retry after a rollback. The owner and the digest are in a separate *note*, which
+//! those versions treat as another key: they replicate it, and let it expire together with its key. A note is logged
+//! directly before its key and contains that position. So no key loses its note in a failover, and a note without its
+//! key is never found.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use twox_hash::{XxHash3_64, XxHash3_128};
@@ -64,7 +66,7 @@ impl KeyNote {
         Self { owner: owner_of(kind, key), digest, rival: None, message: None }
     }
 
-    /// Makes a call to this entity conflict with a sent message that has its key, and a sent message with such a call.
+    /// Forbids using one idempotency key both for a call to this entity and for a message that is sent to it.
     pub fn exclude_other_way(&mut self, kind: &str, key: &str) {
         let called = owner_of(kind, key.as_bytes());
         self.rival =
@@ -119,7 +121,7 @@ impl KeyNote {
             (None, Some(FirstUse::Noted(fingerprint, note))) if note.owner == self.owner => {
                 (request.key, FirstUse::Noted(fingerprint, note))
             }
-            // A repetition is recognised first, because older releases let both owners use a key.
+            // A retry is recognised first, because older versions let both owners use the same key.
             (None, first) if self.rival.is_some_and(|rival| has_used(rival, &first)) => {
                 return Err(KeyConflict::OtherWay);
             }
@@ -148,9 +150,9 @@ impl KeyNote {
 /// The request that used a key first.
 pub(super) enum FirstUse {
     Noted(Fingerprint, KeyNote),
-    /// Its caller or its primary lacked `Feature::KeyNotes`.
+    /// The request's caller or primary didn't have `Feature::KeyNotes`.
     WithoutNote(Fingerprint),
-    /// Such a primary refused it, and stored the refusal.
+    /// A primary without that feature rejected the request, and stored the rejection.
     Refused,
 }
 

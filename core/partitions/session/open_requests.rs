@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A handler that committed nothing leaves no trace on the replicas. The primary must still not run it twice. Otherwise
-//! a delayed copy of a failed compare-and-set could succeed after the caller received the failure. The primary
+//! a delayed duplicate of a failed compare-and-set could succeed after the caller received the failure. The primary
 //! therefore keeps such replies as long as its epoch lasts. Afterwards the fence invalidates all requests that were
 //! sent to it. A request with an idempotency key may come through another node and in any epoch, so it is always
 //! logged.
@@ -197,15 +197,15 @@ impl OpenRequests {
         Ok((keyed, verdict))
     }
 
-    /// The decision about a request whose key a running request has.
+    /// The decision about a request whose key is in use by a running request.
     fn running_verdict(&self, keyed: &Keyed) -> Option<RequestVerdict> {
         let identity = RequestIdentity::Keyed(*keyed);
         let running = self.running.iter().find(|running| is_same_request(running, &identity))?;
         Some(if *running == identity { RequestVerdict::Running } else { RequestVerdict::KeyReused })
     }
 
-    /// Returns the row that records a running request, whose entry gets this position. `reply` is `None` for a step. `None`: a
-    /// step from before the switch of formats has recorded the key in the `sessions`, so it stays there.
+    /// Returns the row that records a running request, whose entry gets this position. `reply` is `None` for a step.
+    /// Returns `None` if a step from before the format switch has recorded the key in `sessions`, where it then stays.
     pub fn key_row(
         &self,
         sessions: &Sessions,
@@ -241,7 +241,7 @@ impl OpenRequests {
         Some(note.entry(keyed.key, LogPosition::new(position.epoch, position.sequence + 1)))
     }
 
-    /// True if the `sessions` have no room for another key.
+    /// True if `sessions` has no capacity for another key.
     pub fn are_keys_full(&self, sessions: &Sessions) -> bool {
         sessions.are_keys_full(&self.limits)
     }
@@ -340,8 +340,8 @@ impl OpenRequests {
         }
     }
 
-    /// The client ends its session. Returns the expiry to log, if there is one. A session with a running request does
-    /// not end.
+    /// The client closes its session. Returns the expiry to log, if there is one. A session with a running request
+    /// stays open.
     pub fn handle_end(&self, sessions: &Sessions, session: SessionId) -> Option<Expiry> {
         let may_end = sessions.is_open(session) && !self.is_busy(session);
         may_end.then(|| Expiry { sessions: vec![session], ..Expiry::default() })
@@ -362,7 +362,8 @@ impl OpenRequests {
         let (mut resting, mut ended): (Vec<_>, Vec<_>) =
             sessions.open_sessions().filter(idle).partition(|id| sessions.is_for_casts(*id));
 
-        // The sessions of crashed senders would rest for ever, so the longest silence makes room.
+        // The sessions of crashed senders would rest forever, so the sessions that have been silent longest are
+        // evicted.
         resting.sort_by_key(|id| self.clients[id].last_contact);
         let surplus = resting.len().saturating_sub(self.limits.sessions_max / RESTING_SHARE);
         ended.extend(resting.drain(..surplus));

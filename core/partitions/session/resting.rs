@@ -1,8 +1,8 @@
 //! Sessions for casts, which outlast the silence of their client.
 //!
-//! A sender that returns must learn which casts of its batch have run, or it has to drop them all. So an idle session for
-//! casts doesn't end, but *rests*: it loses its replies, and keeps the number after the last request that ran. That
-//! suffices because the casts of one session run in the order of their numbers.
+//! A sender that returns must learn which casts of its batch have run, or it has to drop them all. So an idle session
+//! for casts doesn't expire, but *rests*: it loses its replies, and keeps the number after the last request that ran.
+//! That suffices because the casts of one session run in the order of their numbers.
 
 use super::Sessions;
 use crate::partitions::identity::SessionId;
@@ -16,7 +16,7 @@ pub(super) const RESTING_SHARE: usize = 16;
 
 /// Turns a random number into the seed of a [client](super::client::SessionClient) whose sessions are for casts.
 pub const fn seed_for_casts(random: u128) -> u128 {
-    // A client counts up from its seed, and must not reach the mark.
+    // A client counts up from its seed, and must not overflow into the bits that mark a session for casts.
     let low = random % (1 << (RANDOM_BITS - 1));
     (FOR_CASTS << RANDOM_BITS) | low
 }

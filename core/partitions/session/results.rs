@@ -41,7 +41,7 @@ impl RecordedResults {
         let (count, bytes) =
             self.below(number).fold((0, 0), |(count, bytes), result| (count + 1, bytes + result.bytes_len()));
         self.0.drain(..count);
-        // The memory is released after a client had many requests under way.
+        // Frees the memory that a burst of concurrent requests has left behind.
         if self.0.capacity() > ROOM_LEN && self.0.len() < self.0.capacity() / 4 {
             self.0.shrink_to(self.0.len() * 2);
         }

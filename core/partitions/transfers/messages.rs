@@ -35,11 +35,12 @@ pub enum ReplicaRequest {
     FullSync,
     /// Same as [`ReplicaRequest::FullSync`], for one partition, if the receiver leads it.
     SyncPartition(PartitionId),
-    /// Requests the progress of the copies that the receiver sends. It needs
+    /// Requests the progress of the transfers that the receiver sends. It needs
     /// [`Feature::CatchUp`](crate::cluster::feature::Feature::CatchUp). The reply is [`ReplicaRequestReply::Outgoing`].
     ListOutgoing,
-    /// Asks which rows of this partition's table the receiver has. It needs
-    /// [`Feature::TableFiles`](crate::cluster::feature::Feature::TableFiles). The reply is [`ReplicaRequestReply::Held`].
+    /// Requests which rows of this partition's table the receiver has. It needs
+    /// [`Feature::TableFiles`](crate::cluster::feature::Feature::TableFiles). The reply is
+    /// [`ReplicaRequestReply::Held`].
     HeldRows(PartitionId),
     /// Sent by a node without `Feature::Repairs` before it accepts a loss. The receiver deletes nothing. The
     /// reply is [`ReplicaRequestReply::Deleted`].
@@ -49,24 +50,26 @@ pub enum ReplicaRequest {
     ReadRows {
         /// The partition.
         partition: PartitionId,
-        /// The sender's generation. Positions of another one mean other entries.
+        /// The sender's generation. In another generation, the same positions mean other entries.
         generation: Generation,
         /// The keys.
         range: KeyRange,
     },
-    /// Asks for the damaged rows that the receiver can get from no replica. It needs
+    /// Requests the damaged rows that the receiver can get from no replica. It needs
     /// [`Feature::Repairs`](crate::cluster::feature::Feature::Repairs). The reply is [`ReplicaRequestReply::LostRows`].
     LostRows {
         /// The partition.
         partition: PartitionId,
-        /// True if an operator gives them up.
+        /// True if an operator accepts the loss of these rows.
         gives_up: bool,
     },
-    /// Requests that the receiver sets a copy of its replica aside, because rows are about to be given up. It needs
-    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is [`ReplicaRequestReply::SetAside`].
+    /// Requests that the receiver quarantines a copy of its replica, because rows are about to be abandoned. It needs
+    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is
+    /// [`ReplicaRequestReply::SetAside`].
     SetAside(PartitionId),
-    /// Asks for the replicas whose table files have a fault. It needs
-    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is [`ReplicaRequestReply::Damaged`].
+    /// Requests the replicas whose table files are damaged. It needs
+    /// [`Feature::Supervision`](crate::cluster::feature::Feature::Supervision). The reply is
+    /// [`ReplicaRequestReply::Damaged`].
     ListDamaged,
 }
 
@@ -85,7 +88,7 @@ pub enum ReplicaRequestReply {
     Report(Report),
     /// Too many requests of this kind are running. Nothing was done.
     Busy,
-    /// Progress of the copies that the replying node sends, by receiver.
+    /// Progress of the transfers that the replying node sends, by receiver.
     Outgoing(Vec<(NodeName, Outgoing)>),
     /// The rows that the replying node has.
     Held(HeldRows),
@@ -104,16 +107,16 @@ pub enum ReplicaRequestReply {
 /// The rows of a table that a node need not receive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldRows {
-    /// Position of its own table. `None`: changes can't be added to that one.
+    /// Position of the node's own table. `None` if changes can't be added to that table.
     pub applied: Option<LogPosition>,
-    /// A copy that was interrupted.
+    /// A transfer that was interrupted.
     pub interrupted: Option<InterruptedCopy>,
 }
 
-/// A copy of a table that can be continued.
+/// An interrupted transfer of a table, which can be resumed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InterruptedCopy {
-    /// Its id.
+    /// Id of the transfer.
     pub id: u64,
     /// The last key that has arrived.
     pub last_key: Vec<u8>,
@@ -124,7 +127,7 @@ pub struct InterruptedCopy {
 pub struct RowsHeader {
     /// Destination and position.
     pub snapshot: StateSnapshotHeader,
-    /// Random id of the copy. It stays when the copy resumes.
+    /// Random id of the transfer. A resumed transfer keeps its id.
     pub copy: u64,
     /// The rows are the changes since this position. `None`: they are the whole table.
     pub since: Option<LogPosition>,

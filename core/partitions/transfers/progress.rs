@@ -1,6 +1,6 @@
 //! Progress of the nodes that catch up: bytes left, rate, and time left.
 //!
-//! Each sender measures its own part. The node that an operator asks adds the parts up.
+//! Each sender measures its own share. The node that serves an operator's request adds the shares up.
 
 use std::time::Duration;
 
@@ -13,17 +13,17 @@ use crate::time::Moment;
 
 /// A rate is the mean over one to two of these periods.
 const PERIOD: Duration = Duration::from_secs(5);
-/// A pause of this length ends a measurement.
+/// After a pause of this length, the measurement starts over.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// One sender's part of the copies to one node.
+/// One sender's share of the transfers to one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outgoing {
     /// Number of partitions that are being sent or wait.
     partitions: u64,
     /// Number of them whose size is unknown, because their state is not serialised yet.
     waiting: u64,
-    /// Number of bytes that the others lack.
+    /// Number of bytes that remain to be sent for the partitions whose size is known.
     bytes_left: u64,
     /// Number of the state snapshots that began lately, and their total size in bytes.
     states: u64,
@@ -38,7 +38,8 @@ pub struct CatchUp {
     pub node: NodeName,
     /// Number of partitions that it receives or waits for.
     pub partitions: u64,
-    /// Estimated number of bytes that it lacks. A state that waits counts with the mean size of those before it.
+    /// Estimated number of bytes that the node is missing. A waiting state counts with the mean size of the states
+    /// before it.
     pub bytes_left: u64,
     /// Rate of the last 5 to 10 s.
     pub bytes_per_second: u64,
@@ -71,7 +72,7 @@ impl CatchUp {
     }
 }
 
-/// Measures the copies that this node sends to each other node.
+/// Measures the transfers that this node sends to each other node.
 #[derive(Debug, Default)]
 pub struct Meters(SortedMap<NodeName, Meter>);
 

@@ -1,4 +1,5 @@
-//! Size of the bursts in which a copy is sent, so that it fills a link and still leaves room for requests and heartbeats.
+//! Sizes the bursts in which a replica is transferred, so that the transfer fills a link without delaying requests and
+//! heartbeats.
 //!
 //! ```text
 //!  burst ─▶ round trip behind it ─┬─ short ─▶ larger burst
@@ -6,20 +7,21 @@
 //!                                                                 └─ long: something else did ──────────▶ same burst
 //! ```
 //!
-//! Like LEDBAT (RFC 6817) it keeps the queueing delay near a target and needs no configured rate. The second round trip keeps
-//! a busy processor or other traffic from starving the copy.
+//! Like LEDBAT (RFC 6817) it keeps the queueing delay near a target and needs no configured rate. The second round trip
+//! keeps a busy processor or other traffic from starving the transfer.
 
 use std::time::Duration;
 
-/// Delay that one burst may cause. On a link with a longer round trip it may cause that, or the link would mostly be idle.
+/// Delay that one burst may cause. If a link's round trip is longer, a burst may cause one round trip of delay, because
+/// the link would otherwise be mostly idle.
 const TARGET: Duration = Duration::from_millis(25);
-/// Above this delay the bursts shrink whatever causes it, because many senders may add up.
+/// Above this delay the bursts shrink, whatever causes the delay, because the bursts of many senders may add up.
 const DELAY_MAX: Duration = Duration::from_millis(200);
 const LEN_MIN: usize = 16 << 10;
 const LEN_START: usize = 32 << 10;
 const LEN_MAX: usize = 16 << 20;
 
-/// Size of the next burst of one copy.
+/// Size of the next burst of one transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BurstWindow {
     len: usize,

@@ -35,7 +35,7 @@ const HEADER_LEN: usize = 11;
 pub fn split_id(id: &str) -> Option<(&str, &str)> {
     let (kind, key) = id.split_at(id.bytes().position(|byte| byte == b'/' || byte == b' ')?);
     let key = key.strip_prefix('/')?;
-    // Stored records and letters pass this check too, so a version with a lower limit can't read them.
+    // Stored records and messages must pass this check too, so a version with a lower limit couldn't read them.
     (!kind.is_empty() && (1..=KEY_LEN_MAX).contains(&key.len())).then_some((kind, key))
 }
 

@@ -1,7 +1,7 @@
 //! Second half of a phase: uses chains along the labels, until no surplus has one.
 //!
-//! Labels include the number of steps beside the cost, and no cycle has a negative cost. Chains therefore contain no
-//! cycles, and a vertex without a path has none for the rest of the phase.
+//! Labels include the number of steps as well as the cost, and no cycle has a negative cost. Chains therefore contain
+//! no cycles, and a vertex without a path has none for the rest of the phase.
 
 use crate::assignment::balanced::replica_flow::{Label, NEW_REPLICA, ReplicaFlow, STEP, UNREACHED, Vertex};
 

@@ -1,4 +1,4 @@
-//! How the fields of a [`Watch`] relate after each read and each swap.
+//! The invariants between the fields of a [`Watch`], which must be true after each read and each swap.
 
 use super::Watch;
 use crate::cluster::arbiter::Sharing;

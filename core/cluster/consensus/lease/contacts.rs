@@ -1,7 +1,9 @@
-//! When the voters last had contact with a leader. A new leader counts its wait for earlier leases from then.
+//! Tracks when the voters last had contact with a leader. A new leader must wait until its predecessors' leases have
+//! expired, and can count that wait from this contact instead of from its election.
 //!
-//! Every grant ends at most a lease after a majority confirmed its leader. One voter of that majority also votes for the
-//! successor, and confirms no earlier leader after that. So the latest contact among the votes follows every such confirmation.
+//! Every grant expires at most a lease after a majority confirmed its leader. One voter of that majority also votes for
+//! the successor, and confirms no earlier leader after that. So the latest contact among the votes follows every such
+//! confirmation.
 
 use std::time::Duration;
 
@@ -17,7 +19,8 @@ pub struct Contacts {
     unknown_until: Moment,
     /// The newest term in which this voter stood.
     candidacy: Term,
-    /// The latest contact among the votes in that term. `None`: one is unknown, or the result was taken.
+    /// The latest contact among the votes in that term. `None` if a contact is unknown, or the result was already
+    /// taken.
     of_electors: Option<Moment>,
 }
 
@@ -32,14 +35,15 @@ impl Contacts {
         self.last = self.last.max(now);
     }
 
-    /// The same for a leader that may lack `Feature::LeaseSetting`. It grants its own default in place of a shorter automatic
-    /// lease.
+    /// Like `handle_contact`, for a leader that may not have `Feature::LeaseSetting`. Such a leader grants its own
+    /// default instead of a shorter automatic lease.
     pub fn handle_unknown_leader(&mut self, now: Moment) {
         self.handle_contact(now);
         self.unknown_until = self.last + Config::default().with_drift(FORMER_DEFAULT);
     }
 
-    /// Time since the last contact, to be read after a vote and sent with it. `None`: the winner must wait in full.
+    /// Time since the last contact, to be read after a vote and sent with it. `None` means that the winner must wait
+    /// for a full lease.
     pub fn silence(&self, now: Moment) -> Option<Duration> {
         (now >= self.unknown_until).then(|| now.since(self.last))
     }

@@ -1,4 +1,5 @@
-//! The leader's side of leases: it grants them, and knows when each has surely ended and which partitions were released.
+//! The leader's side of leases: it grants them, and knows when each has certainly expired and which partitions were
+//! released.
 //!
 //! ```text
 //!   elected ──▶ settling ──first entry of the own term applied──▶ granting
@@ -28,17 +29,17 @@ pub struct RequestOutcome {
     pub releases_changed: bool,
 }
 
-/// Why a snapshot may not be proposed now: a node may still serve what it takes away. Nothing changed. Leave that part as it
-/// is, or try again after a release or at the lease's end.
+/// Why a snapshot may not be proposed now: a node may still serve what the snapshot takes away. Nothing changed. Leave
+/// that part as it is, or try again after a release or once the lease has expired.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposalError {
     /// This node does not lead, or has not applied its own term's first entry.
     #[error("this node is not the leader, or has not applied the newest snapshot yet")]
     NotReady,
-    /// The former primary may still answer.
+    /// The previous primary may still reply.
     #[error("{holder} may still serve {partition} under epoch {epoch}")]
     Partition {
-        /// The former primary.
+        /// The previous primary.
         holder: NodeBoot,
         /// The partition.
         partition: PartitionId,
@@ -86,15 +87,15 @@ struct LeaderState {
     first_snapshot: Option<SnapshotId>,
     /// The latest stamp that a majority has acknowledged in this term.
     quorum_ack: Option<Moment>,
-    /// Time at which each boot's lease has surely ended.
+    /// Time at which each boot's lease has certainly expired.
     lease_ends: SortedMap<NodeBoot, Moment>,
     /// Boots that returned their lease. They never serve again.
     returned: BTreeSet<NodeBoot>,
-    /// Boots whose process is proven gone. A proof can be wrong, if something else refused a dial in the node's place.
+    /// Boots whose process is proven gone. A proof can be wrong, if something other than the node rejected the probe.
     crashed: BTreeSet<NodeBoot>,
-    /// Boots whose lease was counted as ended, with each proposal that was made because of it, and its snapshot. The key
-    /// holds the proposal, because two proposals can have one version, and the rejection of the second proves nothing about
-    /// the first.
+    /// Boots whose lease was counted as expired, with each proposal that relied on that, and its snapshot. The key
+    /// contains the proposal, because two proposals can have the same version, and the rejection of the second proves
+    /// nothing about the first.
     expired: SortedMap<(NodeBoot, u64), SnapshotId>,
     /// Number of snapshots that were proposed in this term.
     proposal_count: u64,
@@ -121,8 +122,8 @@ impl Grantor {
         self.leader = None;
         self.leader_state = Some(LeaderState {
             term,
-            // Each earlier leader's last quorum answered before this election, and its grants end at most a lease after
-            // that.
+            // Each earlier leader's last quorum responded before this election, and its grants expire at most a lease
+            // after that.
             inherited_until: now + self.config.with_drift(self.setting.of_older_nodes()),
             elected_at: now,
             last_contact: None,
@@ -168,8 +169,8 @@ impl Grantor {
 
     /// A majority has confirmed that this node leads `term`, some time after `stamp`.
     ///
-    /// Read the stamp from the boot-time clock *before* the request leaves. A time after the answer would include a freeze
-    /// in between, during which another leader may have been elected.
+    /// Read the stamp from the boot-time clock *before* the request leaves. A time after the response would include any
+    /// freeze in between, during which another leader may have been elected.
     pub fn handle_quorum_ack(&mut self, term: Term, stamp: Moment) {
         if let Some(state) = self.leader_state_in(term) {
             state.quorum_ack = state.quorum_ack.max(Some(stamp));
@@ -213,9 +214,9 @@ impl Grantor {
         }
     }
 
-    /// This boot lives, although its process was proven gone. It counts as leased for as long as it was granted. Like every
-    /// node whose lease was counted as ended, it gets another lease once it has applied the snapshot that was made because
-    /// of it.
+    /// This boot is alive, although its process was proven gone. It counts as having its lease for as long as that was
+    /// granted. Like every node whose lease was counted as expired, it gets another lease once it has applied the
+    /// snapshot that was made because of the expiry.
     pub fn handle_alive(&mut self, boot: &NodeBoot) {
         if let Some(state) = &mut self.leader_state {
             state.crashed.remove(boot);
@@ -275,16 +276,18 @@ impl Grantor {
         Ok(ProposalId { term: state.term, number })
     }
 
-    /// The proposal will surely never be committed. Boots whose lease was counted as ended for it may get leases again.
+    /// The proposal will certainly never be committed. Boots whose lease was counted as expired for it may get leases
+    /// again.
     ///
-    /// A passed deadline does not prove this. An entry that was applied and rejected does, or one that never left this node.
+    /// A timeout does not prove that. Call this only if the entry was applied and rejected, or never left this node.
     pub fn handle_proposal_failed(&mut self, proposal: ProposalId) {
         if let Some(state) = self.leader_state_in(proposal.term) {
             state.expired.retain(|(_, number), _| *number != proposal.number);
         }
     }
 
-    /// `newest` was applied. Releases that it answers, and boots that are not among its members, are forgotten.
+    /// `newest` was applied. Forgets the releases whose partitions have a new epoch in it, and the boots that are not
+    /// among its members.
     pub fn handle_applied(&mut self, newest: &Snapshot) {
         self.adopt(self.setting.under(newest));
         let Some(state) = &mut self.leader_state else { return };
@@ -336,8 +339,8 @@ impl Grantor {
             .then(|| self.setting.completed())
     }
 
-    /// Returns whether `former`, the primary of `partition` under `epoch`, allows a new epoch: it released the partition, or
-    /// its lease is surely over. This must be checked before every change of a primary.
+    /// Returns whether `former`, the primary of `partition` under `epoch`, allows a new epoch: it released the
+    /// partition, or its lease has certainly expired. This must be checked before every change of a primary.
     pub fn allows_new_epoch(
         &self,
         now: Moment,
@@ -348,20 +351,21 @@ impl Grantor {
         self.is_released(former, partition, epoch) || self.is_lease_over(now, former)
     }
 
-    /// Returns whether this boot surely holds no lease: it ran out, was returned, or the process is proven gone. Only then
-    /// may the member be removed, or its names and children be placed elsewhere. Always false while this node does not lead.
+    /// Returns whether this boot certainly holds no lease: the lease has expired or was returned, or the process is
+    /// proven gone. Only then may the member be removed, or its names and children be placed elsewhere. Always false
+    /// while this node does not lead.
     pub fn is_lease_over(&self, now: Moment, boot: &NodeBoot) -> bool {
         self.ready_leader_state().is_some_and(|state| state.is_gone(boot) || now >= state.lease_end(boot))
     }
 
-    /// Time at which this boot's lease has surely ended, by this node's clock, unless it is renewed. `None` while this node
-    /// does not lead.
+    /// Time at which this boot's lease has certainly expired, by this node's clock, unless it is renewed. `None` while
+    /// this node does not lead.
     pub fn lease_end(&self, boot: &NodeBoot) -> Option<Moment> {
         self.leader_state.as_ref().map(|state| state.lease_end(boot))
     }
 
-    /// Releases of the newest snapshot's primaries. Each must be answered with a newer epoch, for the same node if it should
-    /// stay primary. Otherwise no node would ever serve the partition again.
+    /// Releases by the newest snapshot's primaries. Each released partition must get a newer epoch, on the same node if
+    /// that should stay primary. Otherwise no node would ever serve the partition again.
     pub fn unanswered_releases(&self) -> impl Iterator<Item = (&NodeBoot, Release)> {
         self.ready_leader_state().into_iter().flat_map(|state| {
             let release = |partition, epoch| Release { partition, epoch };
@@ -430,8 +434,8 @@ impl LeaderState {
         self.lease_ends.get(boot).map_or(self.inherited_until, |end| self.inherited_until.max(*end))
     }
 
-    /// Records the releases of a request, and the return of its lease. A release of another epoch than the snapshot's is
-    /// outdated, or the node repeats it until this node has applied its snapshot.
+    /// Records the releases of a request, and the return of its lease. A release of another epoch than the snapshot's
+    /// is either outdated, or the node resends it until this node has applied that epoch's snapshot.
     fn record_releases(&mut self, request: &Request, snapshot: &Snapshot) -> bool {
         let from = &request.from;
         let mut changed = request.returned && self.returned.insert(from.clone());
@@ -447,8 +451,8 @@ impl LeaderState {
         changed
     }
 
-    /// A boot whose lease was counted as ended gets none until it has applied the snapshot that was made because of it, or a
-    /// later one. Until then, its partitions may already belong to another node.
+    /// A boot whose lease was counted as expired gets no lease until it has applied the snapshot that was made because
+    /// of the expiry, or a later one. Until then, it may not know that its partitions belong to another node.
     fn check_expiry(&mut self, request: &Request) -> Result<(), Refusal> {
         if self.is_gone(&request.from) {
             mark!("grantor: a request arrives from a boot that counts as gone");

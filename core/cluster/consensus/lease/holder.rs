@@ -63,7 +63,7 @@ pub struct Holder {
     /// Grants that count once the node has applied their snapshot, each with its end.
     pending_grants: BTreeMap<SnapshotId, Moment>,
     lease_end: Moment,
-    /// Releases that no snapshot has answered: the newest released epoch of each partition.
+    /// The newest released epoch of each partition that has no new epoch in a snapshot yet.
     releases: SortedMap<PartitionId, Epoch>,
     /// True if some of them were recorded after the last request was sent.
     has_unsent_releases: bool,
@@ -104,9 +104,9 @@ impl Holder {
         effects
     }
 
-    /// Another node leads, or the node has a new session with the same leader. It sends a request immediately, unless it
-    /// sent one a moment ago. After a pause that this node's clock did not count, the answer is the first sign that its
-    /// lease is over.
+    /// Another node leads, or the node has a new session with the same leader. The node sends a request immediately,
+    /// unless it has just sent one. After a freeze that this node's clock did not count, the response is the first sign
+    /// that its lease has expired.
     pub fn handle_leader(&mut self, now: Moment, leader: NodeName) -> Vec<Effect> {
         let mut effects = self.publish_changes(now, self.lease_end);
         let requested_recently = self
@@ -160,7 +160,8 @@ impl Holder {
             self.setting = former.under(snapshot);
             self.config.length = self.setting.length;
             if !self.holds(now) || self.setting != former {
-                // The leader will not refuse again because this snapshot is not applied. A change of the lease may wait for it.
+                // The snapshot is applied now, so the leader won't deny the lease again for that reason. A change of
+                // the lease may also wait for this request.
                 self.next_request_at = self.next_request_at.min(now);
             }
         }
@@ -172,8 +173,8 @@ impl Holder {
     ///
     /// Stop first, then call this, and then [`Self::handle_wake`], which sends the release. Another node may serve a moment later.
     ///
-    /// No worker may start to serve the partition again between the stop and this call. A message to the sender would leave
-    /// a gap in which a restarted worker finds no release and continues to serve.
+    /// No worker may start to serve the partition again between the stop and this call. So don't pass the release
+    /// through a message: that would leave a gap in which a restarted worker finds no release and continues to serve.
     pub fn record_releases(&mut self, now: Moment, released: impl IntoIterator<Item = Release>) {
         for Release { partition, epoch } in released {
             let known = self.releases.entry(partition).or_insert(epoch);
@@ -183,8 +184,9 @@ impl Holder {
         self.has_unsent_releases = true;
     }
 
-    /// The node leaves its cluster to join another, with everything stopped. It holds nothing there, and knows none of its
-    /// snapshots. The request numbers continue, so that a late grant of the former leader has no effect.
+    /// The node leaves its cluster to join another, with everything stopped. It has no lease there, and knows none of
+    /// that cluster's snapshots. The request numbers continue, so that a late grant by the previous leader has no
+    /// effect.
     pub fn handle_cluster_left(&mut self, now: Moment) -> Vec<Effect> {
         let former_end = self.lease_end;
         let Self { last_number, paused, setting, .. } = *self;
@@ -194,7 +196,7 @@ impl Holder {
         effects
     }
 
-    /// The process is about to end. Everything is stopped, and the lease is returned for good.
+    /// The process is about to exit. Everything is stopped, and the lease is returned permanently.
     pub fn handle_stopping(&mut self, now: Moment) -> Vec<Effect> {
         let former_end = self.lease_end;
         self.returned = true;
@@ -205,12 +207,12 @@ impl Holder {
         effects
     }
 
-    /// Returns whether the node may answer at `now`. Read the value for the answer first, and check this afterwards.
+    /// Returns whether the node may reply at `now`. Read the value for the reply first, and check this afterwards.
     pub fn holds(&self, now: Moment) -> bool {
         now < self.lease_end
     }
 
-    /// End of the lease. The node may answer strictly before it. The hot path compares this one number.
+    /// End of the lease. The node may reply strictly before it. The hot path compares only this number.
     pub const fn lease_end(&self) -> Moment {
         self.lease_end
     }
@@ -230,12 +232,12 @@ impl Holder {
         self.applied_snapshot
     }
 
-    /// Reason why the last request was refused, if it was. A node that is not ready shows it.
+    /// Reason why the last request was denied, if it was. A node that is not ready shows this reason.
     pub const fn refusal(&self) -> Option<&Refusal> {
         self.refusal.as_ref()
     }
 
-    /// The releases that no snapshot has answered yet.
+    /// The releases whose partitions have no new epoch in a snapshot yet.
     pub fn releases(&self) -> impl Iterator<Item = Release> {
         self.releases.iter().map(|(partition, epoch)| Release { partition: *partition, epoch: *epoch })
     }
@@ -270,8 +272,8 @@ impl Holder {
         }
         match &why {
             Refusal::NotLeader { leader } => self.leader.clone_from(leader),
-            // The leader counts a lease as ended only after its holder does. If this node still holds it, its clock stood
-            // still, as it does while a hypervisor pauses the machine, or its process was taken for dead by mistake.
+            // The leader counts a lease as expired only after its holder does. If this node still holds it, its clock
+            // stood still, as it does while a hypervisor pauses the machine, or its process was mistaken for dead.
             Refusal::Expired { .. } => {
                 if self.holds(now) {
                     mark!("holder: the leader has ended a lease that the node still holds");

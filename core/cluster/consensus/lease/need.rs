@@ -1,4 +1,5 @@
-//! Finds the length of lease that a node needs. The leader chooses the cluster's from the needs of all.
+//! Computes the lease duration that a node needs. The leader chooses the cluster's duration from the needs of all
+//! nodes.
 //!
 //! # Problem
 //! A short lease makes failovers quick, because the successor waits for its end. But a node that can't renew it in time pauses all
@@ -9,8 +10,9 @@
 //! The lease is 600 ms long, and a node's last four requests were answered after 900, 40, 30 and 35 ms. The fastest counts, so it
 //! needs 4 × 30 = 120 ms, and nothing changes. Then its link gets slow: 250, 260, 240 and 270 ms. Now it needs 960 ms.
 //!
-//! Another node has quick round trips, but its threads are so full that it has three short lapses within a minute. No measurement
-//! says how much would be enough. So it asks for the next of two fixed lengths, for ten minutes.
+//! Another node has quick round trips, but its threads are so saturated that it has three short lapses within a minute.
+//! No measurement shows how much would be enough. So the node requests the next of two fixed durations, for ten
+//! minutes.
 //!
 //! # Rule
 //! The need is four times the fastest of the last round trips, or the fixed length after repeated lapses if that is longer. A
@@ -28,12 +30,12 @@ use crate::time::Moment;
 const ROUND_TRIPS_PER_LEASE: u32 = 4;
 /// Number of round trips in a row that must be slow. A freeze or a lost packet delays only one.
 const SLOW_IN_A_ROW: usize = 4;
-/// The same for a node that has no lease.
+/// Replaces `SLOW_IN_A_ROW` for a node that has no lease.
 const SLOW_IN_A_ROW_PAUSED: usize = 2;
 /// Number of lapses within [`LAPSES_WITHIN`] that show an overloaded machine.
 const LAPSES_MAX: usize = 3;
 const LAPSES_WITHIN: Duration = Duration::from_secs(60);
-/// Lapses that end closer to each other count as one.
+/// Lapses whose ends are closer together than this count as one.
 const LAPSES_APART: Duration = Duration::from_secs(1);
 /// A longer lapse is a failure, which a longer lease should not hide.
 const LAPSE_MAX: Duration = Duration::from_millis(1500);
@@ -51,9 +53,9 @@ pub struct Need {
     term: Term,
     /// Set while the node has no lease.
     lapse: Option<Lapse>,
-    /// Ends of the recent lapses.
+    /// When each recent lapse was over.
     lapses: Vec<Moment>,
-    /// The length that repeated lapses have asked for. It holds until `overloaded_until`.
+    /// The duration that repeated lapses require. It applies until `overloaded_until`.
     for_overload: Duration,
     overloaded_until: Moment,
 }
@@ -89,7 +91,7 @@ impl Need {
         }
     }
 
-    /// The lease ended at `since`. `was_stalled` is true if this node itself did not run in time to renew it.
+    /// The lease expired at `since`. `was_stalled` is true if this node itself did not run in time to renew it.
     pub const fn handle_pause(&mut self, since: Moment, was_stalled: bool) {
         self.lapse = Some(Lapse { since, term: self.term, was_stalled });
     }

@@ -5,7 +5,8 @@
 //!  shorter:  lower `length` ─▶ all longer leases have run out ──▶ lower `bound`
 //! ```
 //!
-//! Leaders grant `length`, and their successors wait for `bound`. Each step is a snapshot, so a late one can't commit.
+//! Leaders grant `length`, and their successors wait for `bound`. Each step is committed as a snapshot, so an outdated
+//! step can't commit.
 
 use std::time::Duration;
 
@@ -40,7 +41,8 @@ pub struct Setting {
     pub bound: Duration,
     /// The length after the present change.
     pub target: Duration,
-    /// The members' own lease when a user last chose. A restart of all members with another one is a new choice.
+    /// The lease that the members were started with when a user last chose the duration. A restart of all members with
+    /// another lease counts as a new choice.
     pub started_with: Option<Duration>,
 }
 

@@ -1,4 +1,5 @@
-//! Chooses the length of an automatic lease from the needs of the nodes. It rises at once, and falls slowly.
+//! Chooses the duration of an automatic lease from the needs of the nodes. The duration rises immediately, and falls
+//! slowly.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::time::Moment;
 const STEP_MS: u64 = 300;
 /// Time for which all needs must have been lower before the lease falls.
 const PERIOD: Duration = Duration::from_secs(60);
-/// Limits the requests that the leader of a large cluster answers.
+/// Minimum lease per member, which limits the rate of lease requests to the leader of a large cluster.
 const PER_MEMBER: Duration = Duration::from_millis(20);
 
 /// The needs that one leader has received.
@@ -17,7 +18,7 @@ const PER_MEMBER: Duration = Duration::from_millis(20);
 pub struct Tuner {
     /// Start of the present period.
     since: Moment,
-    /// The greatest need in it.
+    /// The greatest need in the current period.
     peak: Duration,
     /// The length to which the last period lets the lease fall.
     enough: Option<Duration>,
@@ -51,7 +52,7 @@ impl Tuner {
             *self =
                 Self { enough: Some(rounded(with_reserve(self.peak).max(present / 2))), ..Self::new(now) };
         }
-        // One fall for each period: a lease that rises again stays.
+        // The lease falls at most once in each period, so a lease that rises again stays long.
         self.enough.take_if(|enough| present <= shortest.max(*enough) || self.peak > *enough);
         self.enough.unwrap_or(present).max(rounded(self.peak)).max(shortest)
     }

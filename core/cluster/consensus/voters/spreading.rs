@@ -6,7 +6,8 @@
 //!  zone c                 G              G
 //! ```
 //!
-//! A deploy gives the vote of each stopping node to another one, so votes gather in the zones that it has passed.
+//! A rolling deploy gives the vote of each stopping node to another node, so votes gather in the zones that the deploy
+//! has already passed.
 
 use std::time::Duration;
 
@@ -17,7 +18,8 @@ use crate::cluster::membership::member::{Status, Zone};
 use crate::ids::{Life, NodeBoot, NodeName, Term};
 use crate::time::Moment;
 
-/// Time for which a node must have run without trouble before a vote moves to it, or while it votes.
+/// Time for which a node must have been healthy before a vote moves to it. All voters must have been healthy for this
+/// long too.
 const STABLE_FOR: Duration = Duration::from_secs(10);
 /// Pause after a move has failed. Each attempt holds up the replacement of lost voters for a few seconds.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -26,15 +28,15 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub struct Spreading {
     term: Term,
-    /// The members that are in order, each with the time since which this leader has seen that.
+    /// The healthy members, each with the time since which this leader has seen it healthy.
     steady_since: SortedMap<NodeBoot, Moment>,
     paused_until: Moment,
 }
 
 impl Spreading {
-    /// These boots are members that are up, connected and without trouble. All others begin their time again.
+    /// These boots are members that are up, connected and healthy. The time of all other members starts over.
     pub fn handle_steady(&mut self, now: Moment, term: Term, steady: Vec<NodeBoot>) {
-        // This node has not watched them while another one led.
+        // This node has not watched the members while another node led.
         if std::mem::replace(&mut self.term, term) != term {
             self.steady_since.clear();
         }
@@ -77,7 +79,7 @@ impl Spreading {
         let mut next = Voters::new();
         next.extend(voters.iter().map(|node| (node.store_id, node.name.clone())));
 
-        // Each move makes the zones more even, so this ends.
+        // Each move makes the zones more even, so the loop terminates.
         while spare_zones(&voters) <= before {
             move_one(&mut voters, &mut others, leader)?;
         }

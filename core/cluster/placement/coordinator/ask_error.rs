@@ -1,4 +1,4 @@
-//! The reasons why the leader refuses a request.
+//! The reasons why the leader rejects a request.
 
 use serde::{Deserialize, Serialize};
 

@@ -81,25 +81,26 @@ impl CrashDetection {
 pub struct Config {
     /// Number of nodes that must be present before partitions are created. Default 1.
     pub min_nodes: usize,
-    /// Newest format that a cluster may begin with if this node is among its first members. The node announces an older
-    /// one by a [`Mark`](crate::cluster::membership::start_marks::Mark).
+    /// Newest format in which a new cluster may start if this node is among its first members. If that is not the
+    /// latest format, the node announces it with a [`Mark`](crate::cluster::membership::start_marks::Mark).
     pub initial_format: Format,
     /// When partitions are created.
     pub create: CreatePolicy,
     /// When partitions move for the sake of balance.
     pub rebalance: RebalancePolicy,
-    /// Addresses for which a refused dial proves a crash.
+    /// Addresses for which a rejected connection attempt proves a crash.
     pub crash_proof: CrashDetection,
-    /// The loopback interface that this node's dials use. `None` if it is unknown.
+    /// The loopback interface that this node's probes use. `None` if it is unknown.
     pub loopback: Option<Loopback>,
     /// Window that combines a burst of joins into one change.
     pub window: WindowConfig,
-    /// Silence for which a member keeps its names, its children, and partitions without replicated state. Default 3 s.
+    /// The grace period: how long a silent member keeps its names, its children, and its partitions without replicated
+    /// state. Default 3 s.
     pub silence_grace: Duration,
     /// Time before a lost node's replicas are rebuilt elsewhere. Default 30 s.
     pub rebuild_after: Duration,
-    /// Time for which a node gets no primaries after its second failure in a row. It doubles with each further one. Default
-    /// 10 s.
+    /// How long a node gets no primaries after its second failure in a row. Each further failure doubles the time.
+    /// Default 10 s.
     pub failback_pause: Duration,
     /// Time limit for a primary to release partitions on request. Default 2 s; after that, the snapshot is made without them.
     pub release_within: Duration,
@@ -108,7 +109,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// Returns whether a refused dial of this node's address would prove that its process is gone.
+    /// Returns whether a rejected connection attempt to this node's address would prove that its process has exited.
     pub(super) fn refusal_proves_crash(&self, node: &NodeInfo) -> bool {
         self.crash_proof.proves(self.loopback, node)
     }

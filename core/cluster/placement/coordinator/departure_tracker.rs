@@ -16,7 +16,8 @@ use crate::ids::{Boot, ConfigVersion, NodeBoot, NodeName, Term};
 use crate::time::Moment;
 use crate::wire::stable_hash;
 
-/// Minimum time for which the departure of a node that has gone is kept. The node loses its vote because of this entry.
+/// Minimum time for which a departure is kept after its node has gone, because this entry is what takes the node's vote
+/// away.
 const KEPT_AT_LEAST: Duration = Duration::from_secs(10);
 
 /// Departures, as the leader knows them.
@@ -39,12 +40,13 @@ pub(super) struct DepartureTracker {
 struct RequestedDeparture {
     boot: Boot,
     departure: Departure,
-    /// True if the configuration has no room for it. This leader acts on it all the same, but the next one does not know it.
+    /// True if the configuration is too full to store the departure. This leader still acts on it, but the next leader
+    /// won't know it.
     not_stored: bool,
 }
 
 impl DepartureTracker {
-    /// Returns the departure of this boot, if it is committed or cannot be.
+    /// Returns the departure of this boot, if it is committed or if the configuration is too full to store it.
     pub(super) fn get(&self, id: &NodeBoot) -> Option<Departure> {
         let asked = self.requested.get(&id.node).filter(|asked| asked.boot == id.boot && asked.not_stored);
         asked.map(|asked| asked.departure).or_else(|| self.committed.get(id))
@@ -55,7 +57,8 @@ impl DepartureTracker {
         self.requested.values().all(|asked| asked.not_stored)
     }
 
-    /// A node departs, on its own request or an operator's. If it was not expected back before, a stop does not change that.
+    /// Records a departure that the node or an operator has requested. If the node was already departing for good, a
+    /// later stop doesn't change that.
     pub(super) fn request(&mut self, id: &NodeBoot, departure: Departure) {
         let known = self.get(id);
         let for_good = Departure::Stop { grace: Duration::ZERO };
@@ -87,7 +90,7 @@ impl DepartureTracker {
         true
     }
 
-    /// The voters answered a write. If the outcome is unknown, it is written again.
+    /// The voters responded to a write. If the outcome is unknown, the write is retried.
     pub(super) fn handle_configure_outcome(&mut self, key: &Key, outcome: Option<&Outcome>) {
         self.proposed.remove(key);
         if !matches!(outcome, Some(Outcome::Configured(Err(_)))) {
@@ -120,7 +123,7 @@ impl DepartureTracker {
         let requested = self.requested.iter().filter(|(_, asked)| !asked.not_stored);
         let known = configuration.version();
         let write = |key: Key, expected: ExpectedVersion, value: Option<_>| {
-            // A repeated write has the same id, and no other write has it.
+            // A retried write has the same id, and no other write has that id.
             let id = stable_hash(format!("{term}/{known}/{key}={value:?}").as_bytes());
             Write { id, known, key, expected, value }
         };
@@ -143,8 +146,9 @@ impl DepartureTracker {
         writes.into_iter().map(|write| Effect::Propose(Command::Configure(write))).collect()
     }
 
-    /// Records which departures are over: a newer boot is a member, or the node has been gone for a while. The departure of
-    /// a node that left and still runs is kept, because the node would become a member again without it.
+    /// Records which departures are complete: a newer boot is a member, or the node has been gone for a while. The
+    /// departure of a node that has left but still runs is kept, because the node would otherwise become a member
+    /// again.
     pub(super) fn schedule_removals(
         &mut self,
         now: Moment,
@@ -171,7 +175,7 @@ impl DepartureTracker {
         self.remove_at = remove_at;
     }
 
-    /// Times at which departures are over.
+    /// Times at which completed departures may be removed.
     pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
         self.remove_at.values().copied()
     }

@@ -1,11 +1,11 @@
-//! The users' partitions that the last failover has moved. A rebalance moves these before others, because a move empties
-//! workers without replicated state.
+//! Remembers the users' partitions that the last failover has displaced. A move empties the workers that have no
+//! replicated state, so a rebalance moves these partitions again instead of disturbing others.
 //!
 //! ```text
 //!  A has its own p, and q from the failed node       the strategy: p to B, q stays       instead: p stays, q to B
 //! ```
 //!
-//! An exchange keeps the layout as balanced as it was, and moves no stored data.
+//! Exchanging one move for another keeps the layout equally balanced, and moves no stored data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,12 +17,12 @@ use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 use crate::time::Moment;
 
-/// Time for which a failed node or its replacement is expected.
+/// How long the displaced partitions are remembered, while the failed node or its replacement may still arrive.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
 /// Maximum number of rows that one search looks at.
 const SEARCH_MAX: usize = 256;
 
-/// Every voter derives this from the snapshots that it applies.
+/// The displaced partitions. Every voter derives them from the snapshots that it applies.
 #[derive(Debug, Default)]
 pub(super) struct Displaced {
     partitions: BTreeSet<usize>,
@@ -57,7 +57,7 @@ impl Displaced {
         }
     }
 
-    /// Leaves each other partition with its primary, as far as displaced ones can move in its place.
+    /// Changes `rows` so that displaced partitions move, where possible, and all other partitions keep their primaries.
     pub(super) fn move_first(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
         if self.partitions.is_empty() || rows.iter().any(Vec::is_empty) {
             return;
@@ -77,16 +77,16 @@ impl Displaced {
 struct Exchange<'a> {
     rows: &'a mut [Row],
     snapshot: &'a Snapshot,
-    /// The present primary of each partition that is not displaced.
+    /// The current primary of each partition that is not displaced.
     homes: Vec<Option<&'a NodeName>>,
     shares: SortedMap<NodeName, Share>,
 }
 
-/// The partitions that one node leads in the draft.
+/// The partitions of which one node is the primary in the draft.
 #[derive(Default)]
 struct Share {
     all: BTreeSet<usize>,
-    /// Those that are displaced, or that move anyway.
+    /// The partitions that are displaced, or that move anyway.
     movable: BTreeSet<usize>,
 }
 
@@ -109,7 +109,8 @@ impl Exchange<'_> {
         }
     }
 
-    /// Leaves a partition at its home, and moves one of `giver` in its place. Returns whether that was possible.
+    /// Leaves partition `at` with its current primary `home`, and moves a partition of `giver` instead. Returns whether
+    /// that was possible.
     fn exchange(&mut self, at: usize, home: &NodeName, giver: &NodeName) -> bool {
         let taker = self.rows[at][0].clone();
         let Share { all, movable } = &self.shares[giver];

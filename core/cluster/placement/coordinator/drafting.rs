@@ -1,4 +1,5 @@
-//! Decides what the leader does after an event: the order in which the parts are asked, from a draft to its proposal.
+//! Decides what the leader does after an event. It consults the coordinator's components in order, builds a draft of
+//! the next snapshot, waits for the releases that the draft needs, and proposes it.
 
 use std::time::Duration;
 
@@ -25,7 +26,8 @@ use crate::ids::{NodeBoot, Term, Version};
 use crate::mark;
 use crate::time::{Moment, UnixMillis};
 
-/// Pause in proposals while the kinds in the data are unknown. A node that knows them may connect meanwhile.
+/// Delay before the next proposal while the kinds in the data are unknown. A node that knows them may connect during
+/// the delay.
 const UNKNOWN_KINDS_PAUSE: Duration = Duration::from_millis(500);
 
 impl Coordinator {
@@ -51,8 +53,8 @@ impl Coordinator {
         if !self.proposals.awaits_snapshot() && now.moment >= self.proposals.paused_until() {
             match self.control.snapshot.clone() {
                 None => effects.extend(self.create_partitions(now, term)),
-                // A leader without its majority cannot commit. It must not mark members as lost, because it may be the one
-                // that is cut off.
+                // A leader without a majority cannot commit. It must not mark members as lost, because the leader
+                // itself may be the isolated node.
                 Some(_) if !self.leadership.has_quorum(now.moment, self.patience()) => {}
                 Some(snapshot) => {
                     effects.extend(self.losses.propose(
@@ -75,16 +77,16 @@ impl Coordinator {
         effects
     }
 
-    /// Time for which a confirmation or a request counts as recent. It exceeds a short automatic lease, so that a leader whose
-    /// round trips don't fit that lease can commit a longer one.
+    /// How long a confirmation or a request counts as recent. This exceeds a short automatic lease, so that a leader
+    /// whose round trips take longer than that lease can still commit a longer lease.
     fn patience(&self) -> Duration {
         self.grantor.setting().of_older_nodes()
     }
 
-    /// Plans again if an attempt is due.
+    /// Plans the moves with late releases again, if an attempt is due.
     fn retry_late_releases(&mut self, now: Moment) {
         if self.control.snapshot.as_ref().is_some_and(|it| self.late_releases.end_pause_if_arrived(now, it)) {
-            // All have arrived, so the next join or departure need not wait.
+            // All releases have arrived, so the next join or departure need not wait.
             self.planning_paused_until = now;
         }
         self.late_releases.repeat_if_due(now, &mut self.follow_up);
@@ -154,14 +156,15 @@ impl Coordinator {
                 mark!("coordinator: a change of presence interrupts a draft that waits for releases");
             }
             if was_moving && have_same_servers(&snapshot.members, &members) {
-                // No later change would repeat the moves that a caller or a silent member has interrupted.
+                // If only a caller node or a silent member has interrupted the moves, no later change would plan them
+                // again.
                 self.follow_up.repeat(now.moment, false);
             }
             return self.repair_primaries(now, term, snapshot, members);
         }
 
         if self.pending_draft.is_some() {
-            // The voters would refuse the snapshot, and its released partitions would start and stop once more.
+            // The voters would reject the snapshot, and its released partitions would start and stop once more.
             if self.proposals.awaits_in_sync_updates() {
                 mark!("coordinator: a draft waits for the outcome of in-sync updates");
                 return Vec::new();
@@ -201,7 +204,8 @@ impl Coordinator {
         self.repair_primaries(now, term, snapshot, snapshot.members.clone())
     }
 
-    /// A member is gone if it is proven dead, or if its lease and its grace are surely over and it requests no other lease.
+    /// A member is gone if it is proven dead, or if its lease and its grace period have certainly expired and it
+    /// requests no new lease.
     fn presence_of(&self, now: Moment, snapshot: &Snapshot, member: &Member) -> Presence {
         if *member.id() == self.me.id {
             return Presence::Present;
@@ -226,7 +230,8 @@ impl Coordinator {
             }
         }
 
-        // A silent member must see its mark, which tells it that its replicas have missed writes.
+        // A silent member must apply the snapshot that marks it as silent, because that tells it that its replicas have
+        // missed writes.
         let is_current = seen.is_some_and(|seen| seen.applied_snapshot >= SnapshotId::from(snapshot));
         if !is_current && member.presence() == Presence::Silent {
             Presence::Silent
@@ -236,18 +241,18 @@ impl Coordinator {
     }
 
     fn has_grace(&self, now: Moment, snapshot: &Snapshot, member: &Member, silence: Silence) -> bool {
-        // A boot that a newer one has followed does not return.
+        // A boot never returns once the node has a newer boot.
         let Some(seen) = self.known_nodes.get_boot(member.id()) else { return false };
         let stays = member.status == Status::Up && self.departures.get(member.id()).is_none();
         let lease = self.grantor.setting().bound;
         let silence = silence.after_stall(seen.stalled_at, lease);
         let end = silence.grace_end(seen.closed_at, self.config.silence_grace, lease);
 
-        // The writes of an older primary would wait for a silent replica.
+        // On a primary with an older version, writes would wait for the silent replica.
         stays && now < end && !member.info.is_caller() && snapshot.all_have(Feature::Grace)
     }
 
-    /// Plans for joins, returns, departures, expiries and balance, if there is cause to.
+    /// Plans a snapshot for joins, returns, departures, expired members and balance, if any of them needs one.
     fn draft_change(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
         if self.config.rebalance == RebalancePolicy::Manual
             && !self.rebalance_requested
@@ -288,11 +293,12 @@ impl Coordinator {
             &self.config,
         );
         if members.iter().all(|member| member.info.is_caller()) {
-            // The members record the format. After a restart of all nodes they can expire before the new boots are admitted.
+            // The cluster's format is recorded in its serving members, so some must remain. After a restart of all
+            // nodes, they can expire before the new boots are admitted.
             return Vec::new();
         }
 
-        // Callers come and go without a move.
+        // Caller nodes join and leave without moving any partition.
         let changed = !have_same_servers(&snapshot.members, &members);
         let follow_up_due = self.follow_up.is_due(now.moment, snapshot);
         let places_replicas =
@@ -333,7 +339,8 @@ impl Coordinator {
             let optional = self.primaries.optional_moves(&draft, snapshot);
             self.first_move.hold_back(now.moment, &mut draft, optional, snapshot, &self.late_releases);
             if self.first_move.holds_others() {
-                // The end of the wait checks the primaries again, and must not add a move whose release wasn't requested.
+                // The primaries are checked again after the wait for releases. Check them now too, so that the later
+                // check adds no move whose release wasn't requested.
                 self.primaries.promote(&mut draft, snapshot, |_| true);
             }
         }
@@ -351,7 +358,7 @@ impl Coordinator {
         self.await_releases(now, term, snapshot, draft)
     }
 
-    /// Requests the releases that a draft needs. If it needs none, it is proposed at once.
+    /// Requests the releases that a draft needs. A draft that needs none is proposed immediately.
     fn await_releases(&mut self, now: Now, term: Term, snapshot: &Snapshot, draft: Draft) -> Vec<Effect> {
         let within = self.config.release_within;
         let pending = PendingDraft::new(now.moment, draft, snapshot, &self.grantor, &self.primaries, within);
@@ -390,22 +397,23 @@ impl Coordinator {
         let late = pending.end_wait(snapshot, &self.primaries, &mut self.setting_change);
         self.late_releases.record(now.moment, &late, self.follow_up.balances(), are_optional);
         if !late.is_empty() {
-            // Without the pause, the next draft could request other partitions in place of those that are slow to stop.
-            // But a node that stops has no time for it.
+            // Without the pause, the next draft could request other partitions instead of those that are slow to stop.
+            // But a node that is shutting down has no time for the pause.
             let is_in_hurry = is_any_stopping || !self.departures.is_settled();
             if !(are_optional && is_in_hurry) {
                 self.planning_paused_until = now.moment + PLANNING_PAUSE;
             }
             if pending.wait_again(now.moment, snapshot, &self.grantor, self.config.release_within) {
                 mark!("coordinator: a draft waits again for a node that departs");
-                // A departing node must release its partitions, and one that cannot loses its lease in time.
+                // A departing node must release its partitions. If it can't, its lease eventually expires.
                 return self.pending_draft.insert(pending).request_releases();
             }
         }
 
         let all_released = late.is_empty();
         self.window.close(now.moment);
-        // A busy partition may stay for good. An open request would repeat the attempt, and its pause, without a break.
+        // A busy partition may never be released. If the rebalance request stayed open, the attempt and its pause would
+        // recur without a break.
         if are_optional || self.late_releases.is_lasting() {
             self.rebalance_requested = false;
         }
@@ -445,7 +453,8 @@ impl Coordinator {
     }
 
     fn propose_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot, mut draft: Draft) -> Vec<Effect> {
-        // A lost member, or a partition that was left as it was, must not delay a stopping node's copies.
+        // A lost member, or a partition that was left in place, must not delay the extra replicas that a stopping node
+        // waits for.
         add_further_replicas(
             &mut draft,
             snapshot,

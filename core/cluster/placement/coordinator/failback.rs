@@ -1,4 +1,5 @@
-//! Failback: a node that has returned gets its share of the primaries again. After repeated failures it has to wait.
+//! Failback: a node that has returned gets its share of the primaries again. A node that keeps failing has to wait for
+//! a pause first.
 //!
 //! ```text
 //!  lost ─▶ returns ─ first failure ──────────────────────────────▶ stable ─ stays up ─▶ its failures are forgotten
@@ -22,7 +23,8 @@ use crate::time::Moment;
 
 /// Number of times that the pause doubles.
 const DOUBLINGS_MAX: u32 = 5;
-/// Time without a failure after which a node's failures are forgotten. After a longer pause it is that pause.
+/// Time without a failure after which a node's failures are forgotten. If the node's pause is longer, the pause is used
+/// instead.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// Time after which the failures of a node that has not returned are forgotten.
 const ABSENT_MAX: Duration = Duration::from_secs(600);
@@ -36,7 +38,7 @@ pub(super) struct Failbacks {
 #[derive(Clone, Copy, Debug)]
 struct Failures {
     count: u32,
-    /// The pause after the last one.
+    /// The pause after the most recent failure.
     pause: Duration,
     phase: Phase,
     phase_ends_at: Moment,
@@ -78,7 +80,7 @@ impl Failbacks {
         // A voter that catches up applies old snapshots.
         let is_recent =
             Duration::from_millis(now.unix.0.saturating_sub(next.computed_at.0)) < FORGOTTEN_AFTER;
-        // Without replicated state a silent member keeps its partitions, and a pause would take them.
+        // Without replicated state a silent member keeps its partitions, and a pause would take them away.
         let has_failed = |it: &Member| {
             it.status == Status::Lost || (next.users().spec.replicated && it.presence() == Presence::Silent)
         };
@@ -104,7 +106,7 @@ impl Failbacks {
         }
     }
 
-    /// Ends the phases that are over. Returns true if one of them was a pause.
+    /// Advances the nodes whose current phase has expired. Returns true if a pause has expired.
     pub(super) fn advance(&mut self, now: Moment) -> bool {
         let mut has_pause_ended = false;
         self.nodes.retain(|_, failures| {
@@ -117,7 +119,7 @@ impl Failbacks {
         has_pause_ended
     }
 
-    /// Ends all pauses, on an operator's request.
+    /// Cancels all pauses, on an operator's request.
     pub(super) fn end_pauses(&mut self, now: Moment) {
         for failures in self.nodes.values_mut().filter(|failures| failures.phase == Phase::Paused) {
             failures.enter(now, Phase::Stable);

@@ -1,4 +1,5 @@
-//! One partition goes first. The other optional moves follow once its workers have started on their new node.
+//! Tries a single optional move first. The other optional moves follow once that partition's workers have started on
+//! their new node.
 //!
 //! ```text
 //!  a draft has optional moves ─▶ only the first stays in it ─┬─ its workers start ─▶ the next draft has all moves
@@ -6,7 +7,8 @@
 //!                                                            └─ they fail ─────────▶ `fitness` keeps the others in place
 //! ```
 //!
-//! A start may need a database that the running workers don't. Only a primary may start a worker, so only a move can show that.
+//! A worker's start may depend on a database that running workers don't need, so a rebalance could take down workers
+//! that run well. Only a primary may start a worker, so only a move can show whether starts succeed.
 
 use std::time::Duration;
 
@@ -20,7 +22,8 @@ use crate::ids::Version;
 use crate::mark;
 use crate::time::Moment;
 
-/// Time after which another partition goes first, because the former one may be lost. It exceeds the pause after a late release.
+/// Time after which another partition is tried, because the first one may be lost. It exceeds the pause after a late
+/// release.
 const STARTS_WITHIN: Duration = Duration::from_secs(120);
 
 /// State of the optional moves.
@@ -36,12 +39,12 @@ pub(super) enum FirstMove {
         since: Moment,
         holds_others: bool,
     },
-    /// The others may follow.
+    /// The first partition's workers have started, so the other moves may follow.
     HasStarted,
 }
 
 impl FirstMove {
-    /// Takes those of a draft's optional moves out of it that may not begin yet.
+    /// Removes from a draft the optional moves that may not begin yet.
     pub(super) fn hold_back(
         &mut self,
         now: Moment,
@@ -98,7 +101,7 @@ impl FirstMove {
         };
     }
 
-    /// All workers of a partition run, which have begun under the snapshot with this version.
+    /// All workers of a partition are running. They were started under the snapshot with this version.
     pub(super) fn handle_started(
         &mut self,
         now: Moment,
@@ -110,7 +113,7 @@ impl FirstMove {
         }
     }
 
-    /// Lets another partition go first if this one has had no result.
+    /// Lets another partition go first if the first move has had no result in time.
     pub(super) fn advance(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
         if self.due_at().is_some_and(|at| at <= now) {
             self.end(now, Self::None, follow_up);
@@ -122,17 +125,17 @@ impl FirstMove {
             *self = next;
             follow_up.repeat(now, false);
         } else {
-            // The start says nothing about a later rebalance.
+            // This successful start proves nothing for a later rebalance.
             *self = Self::None;
         }
     }
 
-    /// Returns whether moves were held back, and are still to be made.
+    /// Returns whether moves were postponed, and are still to be made.
     pub(super) const fn holds_others(&self) -> bool {
         matches!(self, Self::Goes { holds_others: true, .. } | Self::HasStarted)
     }
 
-    /// Returns whether the others are about to follow, because the first partition is not known to be busy.
+    /// Returns whether the postponed moves are about to follow, because the first partition is not known to be busy.
     pub(super) fn is_progressing(&self, snapshot: &Snapshot, late_releases: &LateReleases) -> bool {
         let is_busy =
             |it: &Handover| late_releases.contains(it) && snapshot.epoch_of(it.partition) == Some(it.epoch);

@@ -1,4 +1,4 @@
-//! Ranks the members as primaries of a users' partition, by the kinds that they lack or can't start.
+//! Ranks the members as primaries of a users' partition, by the kinds that they don't have or can't start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub(super) struct Contender<'a> {
     pub(super) runs_nothing: bool,
     /// See [`Programs::deficit`].
     pub(super) deficit: usize,
-    /// True if the members that lack less have at least half of the weight.
+    /// True if the members with a smaller deficit have at least half of the total weight.
     pub(super) is_outweighed: bool,
     failing: SortedMap<&'a Kind, FailingKind>,
     trial: Option<u32>,
@@ -42,9 +42,9 @@ pub(super) struct Contender<'a> {
 #[derive(Debug, Default)]
 struct FailingKind {
     hosts: usize,
-    /// The partitions in which it failed there.
+    /// The partitions in which the kind failed on that member.
     failed: BTreeSet<u32>,
-    /// Those of them that should move away.
+    /// The failed partitions that should move away.
     leaving: BTreeSet<u32>,
     /// True if the node may be the cause, so that the kind would fail in other partitions too.
     is_suspect: bool,

@@ -5,7 +5,8 @@
 //!                                                             └─ some, for a while ─▶ follow-up
 //! ```
 //!
-//! The follow-up balances if the first snapshot did. Otherwise it only completes the replacements of the first one.
+//! The follow-up balances the primaries if the first snapshot balanced. Otherwise it only completes the replacements
+//! that the first snapshot began.
 
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ impl RebalanceFollowUp {
         self.handle_replicas_in_sync(now);
     }
 
-    /// A node that was full or had a stalled disk receives its share again.
+    /// A node that was full or had a stalled disk has recovered, and should receive its share of the primaries again.
     pub(super) fn handle_recovery(&mut self, now: Moment) {
         self.schedule(true);
         self.handle_replicas_in_sync(now);
@@ -50,13 +51,13 @@ impl RebalanceFollowUp {
         self.in_sync_since = self.in_sync_since.or(Some(now));
     }
 
-    /// A new leader continues the follow-up of the former one.
+    /// A new leader continues the previous leader's follow-up.
     pub(super) fn handle_elected(&mut self, now: Moment, balances: bool) {
         *self = Self { is_needed: true, balances, in_sync_since: Some(now) };
     }
 
-    /// A rebalance was requested once. When all replicas of its snapshot are in sync, replicas that become so later cause no
-    /// follow-up.
+    /// Completes a one-time rebalance once all replicas of its snapshot are in sync. Replicas that come into sync later
+    /// cause no follow-up.
     pub(super) fn end_once_settled(&mut self, snapshot: &Snapshot) {
         self.is_needed = !self.is_settled(snapshot);
         self.balances &= self.is_needed;

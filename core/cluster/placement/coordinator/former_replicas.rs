@@ -1,7 +1,8 @@
 //! Remembers which partitions the disks of removed members have, so that a node that returns gets the same ones again. It then
 //! receives only what has changed.
 //!
-//! Each voter keeps this in its memory. A leader without it places the replicas as for a new node, which costs only copies.
+//! Each voter keeps this record only in memory. A leader without it places the replicas as for a new node, which only
+//! costs additional transfers.
 
 use std::collections::VecDeque;
 
@@ -45,7 +46,7 @@ impl FormerReplicas {
         self.0.drain(..self.0.len().saturating_sub(NODES_MAX));
     }
 
-    /// Returns the former replicas of those of `members` that return. `None`: none returns.
+    /// Returns the previous replicas of the returning nodes among `members`, or `None` if no node returns.
     pub(super) fn of_returning(&self, snapshot: &Snapshot, members: &[Member]) -> Option<Layout> {
         let mut rows: Vec<Row> = Vec::new();
         for (node, partitions) in self.0.iter().filter(|(node, _)| members.iter().any(|it| it.name() == node))

@@ -1,4 +1,5 @@
-//! Gives further replicas to the partitions that stopping nodes endanger. All other replicas wait for their nodes.
+//! Adds extra replicas to the partitions that would lose their write quorum when stopping nodes exit. All other
+//! partitions wait for the stopped nodes to return.
 //!
 //! ```text
 //!  A and B stop      A B C  ─▶  A B C D      C and D can serve alone, so A and B may exit
@@ -6,8 +7,9 @@
 //!  A returns         A B C D  ─▶  A B C
 //! ```
 //!
-//! The replicas of A and B stay wanted, so they keep their data and later receive only what they have missed. A strategy
-//! cuts each row to its usual length, so each draft gets its further replicas again, on the nodes that have them already.
+//! The replicas on A and B stay assigned, so they keep their data and later receive only what they have missed. A
+//! strategy truncates each row to its usual length, so the extra replicas are added to each draft again, on the nodes
+//! that already have them.
 
 use super::departure_tracker::DepartureTracker;
 use super::primaries::Primaries;
@@ -20,8 +22,8 @@ use crate::cluster::replication::quorum_floor::Floor;
 use crate::ids::NodeName;
 use crate::sorting::CollectOrdered;
 
-/// Returns the members that can take a further replica. There are none while only one member is absent, because a single
-/// restart copies nothing.
+/// Returns the members that can take an extra replica. There are none while only one member is absent, so that a single
+/// restart transfers no data.
 pub(crate) fn takers(members: &[Member], is_present: impl Fn(&Member) -> bool) -> Vec<&Member> {
     let servers = members.iter().filter(|member| !member.info.is_caller());
     let (mut present, absent): (Vec<&Member>, Vec<&Member>) = servers.partition(|member| is_present(member));
@@ -62,7 +64,8 @@ pub(super) fn add_further_replicas(
                 old.is_in_sync(name)
                     || old.copies.iter().any(|at| snapshot.members[*at as usize].name() == name)
             };
-            // Only a node that still runs can wait for a new copy. Until that ends, the primary retires no replica (M6).
+            // Only a node that still runs can wait for a new replica. Until that transfer completes, the primary
+            // retires no replica (M6).
             let is_awaited = stopping.iter().any(|it| it.status.may_serve() && had(it.name()));
             let rank = |member: &Member| {
                 let name = member.name();

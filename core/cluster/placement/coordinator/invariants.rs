@@ -1,4 +1,4 @@
-//! How the parts of a [`Coordinator`] relate after each event.
+//! The invariants between the components of a [`Coordinator`], which must be true after each event.
 
 use super::Coordinator;
 use crate::cluster::membership::member::Status;

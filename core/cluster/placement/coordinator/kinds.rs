@@ -1,4 +1,4 @@
-//! Records in each snapshot how the cluster numbers its kinds, and that it has got its first replicated kind.
+//! Records in each snapshot the cluster's table of kind ids, and whether the cluster has ever had a replicated kind.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::ids::GroupId;
 /// Writes the facts about kinds into snapshots.
 #[derive(Debug, Default)]
 pub(super) struct KindRecords {
-    /// `None`: snapshots record no numbering.
+    /// `None` if snapshots record no table of kind ids.
     kinds: Option<Arc<KnownKinds>>,
 }
 
@@ -19,25 +19,25 @@ impl KindRecords {
         Self { kinds: Some(kinds) }
     }
 
-    /// Returns whether a node reads the cluster's data as the right kinds.
+    /// Returns whether a node maps the kind ids in the cluster's data to the right kinds.
     pub(super) fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
         self.kinds.as_ref().is_none_or(|kinds| kinds.admits(snapshot, node))
     }
 
-    /// Returns whether a snapshot lacks a fact that [`Self::record`] adds.
+    /// Returns whether a snapshot is missing a fact that [`Self::record`] adds.
     pub(super) fn are_missing_in(&self, snapshot: &Snapshot) -> bool {
         self.kinds.is_some()
             && (Numbering::recorded_in(snapshot).is_none() || snapshot.gets_replicated_state())
     }
 
-    /// Completes the members of a cluster's first snapshot.
+    /// Adds the facts about kinds to the members of a cluster's first snapshot.
     pub(super) fn record_first(&self, members: &mut [Member]) {
         if let Some(kinds) = &self.kinds {
             kinds.first_numbering(members).record_in(members.iter_mut().map(|member| &mut member.info));
         }
     }
 
-    /// Completes the snapshot that follows `previous`.
+    /// Adds the facts about kinds to the snapshot that follows `previous`.
     ///
     /// # Errors
     /// No snapshot may follow, because it would replace the members that tell how the data was written.

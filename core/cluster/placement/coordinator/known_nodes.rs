@@ -28,7 +28,7 @@ pub enum Departure {
         /// Time for which it stays a member.
         grace: Duration,
     },
-    /// It is primary of nothing from now on, and keeps running.
+    /// The node hands over all its primaries, and keeps running.
     Drain {
         /// True if its replicas move away too. After that it is no longer a member.
         leave: bool,
@@ -46,11 +46,11 @@ pub(crate) struct KnownNode {
     pub(super) closed_at: Option<Moment>,
     /// Time of that boot's last lease request in this term. `None` if there was none.
     pub(super) last_lease_request: Option<Moment>,
-    /// Last time at which that boot answered on its data lane while its control lane was stalled.
+    /// Last time at which that boot responded on its data lane while its control lane was stalled.
     pub(super) stalled_at: Option<Moment>,
     /// The newest snapshot that that boot has applied.
     pub(super) applied_snapshot: SnapshotId,
-    /// This boot and all older ones are surely dead.
+    /// This boot and all earlier boots are certainly dead.
     pub(super) last_dead_boot: Option<Boot>,
     /// Time since which its status is not `Up`, if it is not.
     pub(super) gone_since: Option<Moment>,
@@ -70,7 +70,7 @@ impl KnownNode {
         }
     }
 
-    /// Returns whether this boot of the node is surely dead.
+    /// Returns whether this boot of the node is certainly dead.
     pub(super) fn is_dead(&self, boot: Boot) -> bool {
         self.last_dead_boot.is_some_and(|dead| boot <= dead)
     }
@@ -131,7 +131,7 @@ impl KnownNodes {
         }
     }
 
-    /// Marks a boot as surely dead.
+    /// Marks a boot as certainly dead.
     pub(super) fn mark_dead(&mut self, id: &NodeBoot) {
         if let Some(seen) = self.nodes.get_mut(&id.node) {
             seen.last_dead_boot = seen.last_dead_boot.max(Some(id.boot));
@@ -141,7 +141,7 @@ impl KnownNodes {
         }
     }
 
-    /// Marks a boot as alive that was marked as dead. Older boots stay dead.
+    /// Reverts the mark that a boot is dead. Earlier boots stay dead.
     pub(super) fn mark_alive(&mut self, id: &NodeBoot) {
         if let Some(seen) = self.nodes.get_mut(&id.node).filter(|seen| seen.last_dead_boot == Some(id.boot)) {
             seen.last_dead_boot = id.boot.0.checked_sub(1).map(Boot);
@@ -201,20 +201,21 @@ impl KnownNodes {
         self.get(&id.node).filter(|seen| seen.info.id == *id)
     }
 
-    /// Returns whether this boot is surely dead.
+    /// Returns whether this boot is certainly dead.
     pub(super) fn is_dead(&self, id: &NodeBoot) -> bool {
         self.get(&id.node).is_some_and(|seen| seen.is_dead(id.boot))
     }
 
-    /// The present nodes, as members of a first snapshot. Callers join later, so that they don't count for `min_nodes`.
+    /// The present nodes, as members of a first snapshot. Caller nodes join later, so that they don't count for
+    /// `min_nodes`.
     pub(super) fn present_members(&self) -> Vec<Member> {
         let member = |seen: &KnownNode| Member { info: seen.info.clone(), status: Status::Up };
         self.present().filter(|seen| !seen.info.is_caller()).map(member).collect()
     }
 }
 
-/// Combines a burst of joins into one change. The window closes a quiet time after the last join, and at most a longest time
-/// after the first.
+/// Combines a burst of joins into one change. The window closes once no node has joined for a quiet time, or at the
+/// latest a fixed time after the first join.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Window {
     waiting: Vec<NodeBoot>,
@@ -229,7 +230,7 @@ pub(super) struct Window {
 pub struct WindowConfig {
     /// Quiet time after the last join before the snapshot changes. Default 100 ms. At most `quiet_again`.
     pub quiet: Duration,
-    /// Quiet time if the last such change is less than `recent` ago. Default 600 ms. At most `longest`.
+    /// The quiet time if the last such change was less than `recent` ago. Default 600 ms. At most `longest`.
     pub quiet_again: Duration,
     /// Time for which a change counts as recent. Default 5 s.
     pub recent: Duration,

@@ -1,4 +1,5 @@
-//! Replicas that count and still lack data: those of a node that has returned, with its disk or with a new one.
+//! Tracks counted replicas that are still missing data, so that they aren't chosen as primaries. Such replicas are on a
+//! node that has returned, with its old disk or with a new one.
 //!
 //! ```text
 //!  node: "partition 3 lags here" ─▶ is a replica that doesn't lag left? ─ yes ─▶ only such a one becomes primary
@@ -6,8 +7,8 @@
 //!  node: "it has caught up" ──────▶ rebalance follow-up
 //! ```
 //!
-//! A boot that has not reported yet lags everywhere. Reports only select among the counted replicas, so a wrong one costs time
-//! and no data.
+//! Until a boot has reported, all its replicas count as lagging. Reports only select among the counted replicas, so a
+//! wrong report costs time but loses no data.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};

@@ -26,20 +26,20 @@ pub(super) struct LateReleases {
     moves: SortedMap<PartitionId, Handover>,
     pause: Duration,
     retry_at: Option<Moment>,
-    /// True if they were made for the sake of balance.
+    /// True if the moves were planned for balance.
     balances: bool,
-    /// True if their primaries may postpone them.
+    /// True if the primaries may postpone the moves.
     are_optional: bool,
 }
 
 impl LateReleases {
-    /// The wait for a draft's releases has ended without those of `late`.
+    /// Records that the wait for a draft's releases is over, and that the releases in `late` are missing.
     pub(super) fn record(&mut self, now: Moment, late: &[Handover], balances: bool, are_optional: bool) {
         if late.is_empty() {
             return;
         }
         let is_repeated = late.iter().any(|handover| self.contains(handover));
-        // Other drafts repeat optional moves between two attempts.
+        // Unrelated drafts also retry the optional moves between two attempts. That doesn't lengthen the pause.
         let is_between_attempts = is_repeated && are_optional && self.retry_at.is_some();
         if !is_between_attempts {
             self.pause = if is_repeated { RETRY_PAUSE.next(self.pause) } else { RETRY_PAUSE.first };
@@ -87,8 +87,8 @@ impl LateReleases {
         }
     }
 
-    /// Adds the moves whose releases have arrived since. Without this, a primary that always needs too long would get its
-    /// partition back each time.
+    /// Adds the moves whose releases have arrived late. Without this, a primary that always takes too long would get
+    /// its partition back each time.
     pub(super) fn add_moves(&self, draft: &mut Draft, snapshot: &Snapshot, released: BTreeSet<PartitionId>) {
         for partition in released {
             let late = self.moves.get(&partition);

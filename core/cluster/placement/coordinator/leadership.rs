@@ -16,7 +16,7 @@ struct LeaderTerm {
     is_ready: bool,
     /// The latest time at which a majority is known to have confirmed this leader.
     last_quorum_ack: Option<Moment>,
-    /// Time since which a majority confirms this leader again, if it was cut off from it.
+    /// Time since which a majority confirms this leader again, if the leader was isolated before.
     reconnected_at: Option<Moment>,
 }
 
@@ -97,12 +97,14 @@ impl Leadership {
         lease: Duration,
     ) -> Option<Silence> {
         let leading = self.leading?;
-        // The predecessor's silence has caused the election. Other members first have to learn who leads.
+        // The previous leader's silence has caused the election. All other members first have to learn who the new
+        // leader is.
         let before_election =
             if self.predecessor.as_ref() == Some(node) { lease * 2 / 3 } else { Duration::ZERO };
         let last_request = last_request.unwrap_or(leading.since - before_election);
         let silent_since = leading.reconnected_at.map_or(last_request, |at| at.max(last_request));
-        // A leader that is cut off receives no requests either. So a majority must have confirmed it during the silence.
+        // An isolated leader receives no requests either. So a majority must have confirmed this leader during the
+        // member's silence.
         let confirmed =
             leading.last_quorum_ack.is_some_and(|ack| ack.since(silent_since) > cut_off_after(lease));
         let silence = Silence { since: silent_since, leader_returned_at: leading.reconnected_at };
@@ -110,7 +112,7 @@ impl Leadership {
     }
 }
 
-/// A leader that no majority confirms for this long may be cut off. Members renew their leases more often.
+/// A leader that no majority confirms for this long may be isolated. Members renew their leases more often than this.
 fn cut_off_after(lease: Duration) -> Duration {
     lease / 2
 }

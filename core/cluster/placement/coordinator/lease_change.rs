@@ -1,7 +1,8 @@
 //! Decides which [lease setting](Setting) each snapshot records.
 //!
-//! The length comes from an operator's request, else from a restart of all members with another lease, else from the
-//! [`Tuner`]. Nothing changes while a node without [`Feature::LeaseSetting`] takes part, because it can't follow.
+//! The lease duration comes from an operator's request, else from a restart of all members with another lease, else
+//! from the [`Tuner`]. Nothing changes while a node without [`Feature::LeaseSetting`] takes part, because such a node
+//! can't adopt a new duration.
 
 use std::time::Duration;
 
@@ -19,12 +20,12 @@ use crate::time::Moment;
 
 /// The longest lease that an operator can request.
 const REQUESTED_MAX: Duration = Duration::from_secs(60);
-/// A request doesn't wait for the end of former leases that are longer than this.
+/// If the previous leases are longer than this, a request completes without waiting for them to expire.
 const AWAITED_MAX: Duration = Duration::from_secs(5);
-/// Time in which the sessions end that older nodes opened with a former lease.
+/// Time within which nodes with an older version close the sessions that they opened with a previous lease setting.
 const SESSIONS_END_WITHIN: Duration = Duration::from_secs(1);
 
-/// The leader's part of a change of the lease.
+/// The leader's state for changing the lease duration.
 #[derive(Debug, Default)]
 pub(super) struct LeaseChange {
     config: Config,
@@ -32,14 +33,14 @@ pub(super) struct LeaseChange {
     tuner: Tuner,
     /// The setting in force, once there is a snapshot.
     present: Option<Setting>,
-    /// The first snapshot in which this node saw it.
+    /// The first snapshot in which this node saw the current setting.
     since: SnapshotId,
     admits_older_at: Moment,
-    /// The setting with which a side that this node founds begins.
+    /// The initial setting of a new side of a split cluster, if this node bootstraps that side.
     former: Option<Setting>,
 }
 
-/// An operator's request that is not answered yet.
+/// An operator's request that has no response yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Requested {
     Automatic,
@@ -86,7 +87,8 @@ impl LeaseChange {
         }
     }
 
-    /// A node needs a lease of this length. One that serves nothing can't slow failovers beyond the former default.
+    /// A node needs a lease of this length. For a node that serves no partitions, the need is capped at the default of
+    /// earlier versions, so that it can't slow failovers further.
     pub(super) fn handle_need(&mut self, snapshot: Option<&Snapshot>, from: &NodeBoot, need: Duration) {
         let serves = snapshot.is_some_and(|it| it.servers().any(|member| *member.name() == from.node));
         self.tuner.handle_need(if serves { need } else { need.min(FORMER_DEFAULT) });
@@ -139,7 +141,7 @@ impl LeaseChange {
         now >= self.admits_older_at || node.has(Feature::LeaseSetting)
     }
 
-    /// Completes the members of a cluster's first snapshot.
+    /// Records the lease setting in the members of a cluster's first snapshot.
     pub(super) fn record_first(&self, founding: &Founding, members: &mut [Member]) {
         let started_with = longest_own_lease(members);
         let inherited = Setting::new(Origin::Inherited, self.config.length);
@@ -178,7 +180,8 @@ impl LeaseChange {
         if !all_follow(members) || check_versions(previous, nodes).is_err() {
             return present;
         }
-        // A voter that is rolled back must be refused before leases are longer than its wait.
+        // A voter that is rolled back to an older version must be rejected before leases become longer than that
+        // version would wait for them.
         let outlasts_older = present.target > Setting::new(present.origin, present.length).of_older_nodes();
         let may_complete = !outlasts_older || nodes.all_applied(previous, self.since);
         match begun {
@@ -216,7 +219,7 @@ fn all_follow(members: &[Member]) -> bool {
     members.iter().all(|member| member.info.has(Feature::LeaseSetting))
 }
 
-/// Checks that no member is older, and no node that is about to become one.
+/// Checks that every member, and every node that is about to join, runs a version that supports lease changes.
 fn check_versions(snapshot: &Snapshot, nodes: &KnownNodes) -> Result<(), AskError> {
     let all =
         snapshot.members.iter().map(|member| &member.info).chain(nodes.present().map(|seen| &seen.info));

@@ -79,8 +79,8 @@ impl PendingLosses {
         *self = Self::default();
     }
 
-    /// Returns whether the release of this partition belongs to a loss that is being accepted. Only the snapshot that
-    /// accepts the loss may answer it.
+    /// Returns whether the release of this partition belongs to a loss that is being accepted. If so, only the snapshot
+    /// that accepts the loss may give the partition its next epoch.
     pub(super) fn contains(&self, partition: PartitionId, epoch: Epoch) -> bool {
         self.pending.get(&partition).is_some_and(|loss| loss.epoch == epoch)
     }
@@ -133,7 +133,7 @@ impl PendingLosses {
         Ok(vec![Effect::RequestLostRelease { to: from, partition, epoch }])
     }
 
-    /// The primary has answered. `changing` is true while a snapshot is being made.
+    /// The primary has responded. `changing` is true while a snapshot is being made.
     pub(super) fn handle_release(
         &mut self,
         partition: PartitionId,
@@ -203,8 +203,8 @@ impl PendingLosses {
 
     /// Returns the next loss to propose, with the replicas that are left.
     fn next_released(&self, now: Moment, grantor: &Grantor) -> Option<(PartitionId, &SealProgress)> {
-        // A snapshot may be applied before the answer to its proposal arrives. Losses are proposed one by one, so that each
-        // answer can be matched to its proposal.
+        // A snapshot may be applied before the response to its proposal arrives. Losses are proposed one by one, so
+        // that each response can be matched to its proposal.
         if self.proposed.is_some() {
             return None;
         }
@@ -216,9 +216,9 @@ impl PendingLosses {
         })
     }
 
-    /// Raft answered the proposal that accepts a loss.
+    /// Raft responded to the proposal that accepts a loss.
     pub(super) fn handle_outcome(&mut self, outcome: Option<&Outcome>) {
-        // This answer belongs to an earlier snapshot, which was current when this one was proposed.
+        // This response belongs to an earlier snapshot, which was current when this one was proposed.
         let earlier =
             |version: Version| matches!(outcome, Some(Outcome::Published { version: v }) if *v < version);
         let Some(ProposedLoss { partition, version }) = self.proposed.take_if(|it| !earlier(it.version))
@@ -286,7 +286,8 @@ fn draft_loss(
         ..after_loss
     };
 
-    // Without disks no replica can be set aside. But the children of a name directory have to end.
+    // Without disks there is no replica to quarantine. But the children of a name directory have to be stopped, so that
+    // loss is always recorded.
     if partition.group == GroupId::Names
         || !snapshot.servers().all(|member| member.info.shows(Mark::InMemory))
     {

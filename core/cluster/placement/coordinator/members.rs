@@ -19,9 +19,10 @@ use crate::ids::{NodeBoot, NodeName};
 use crate::sorting::SharedSort;
 use crate::time::Moment;
 
-/// Returns the members with their presence, if one has changed. That must be committed immediately.
+/// Returns the members with updated statuses, if any member's presence has changed. Such a change must be committed
+/// immediately.
 ///
-/// A caller that is gone is left out, because nothing waits for it.
+/// A caller node that is gone is left out, because nothing waits for its return.
 pub(super) fn with_changed_presence(
     snapshot: &Snapshot,
     departures: &DepartureTracker,
@@ -53,7 +54,7 @@ pub(super) fn with_changed_presence(
     Some(members)
 }
 
-/// Returns the nodes that should become members, or return to their former status.
+/// Returns the nodes that should become members, or return to their previous status.
 pub(super) fn joining_nodes(
     now: Moment,
     snapshot: &Snapshot,
@@ -67,13 +68,13 @@ pub(super) fn joining_nodes(
         let member = snapshot.member(seen.info.name().as_str());
         let recently = seen.last_lease_request.is_some_and(|at| now.since(at) <= lease);
         let is_me = seen.info.id == *me;
-        // A thawed node returns once it has applied the snapshot that deposed it.
+        // A node that was frozen returns once it has applied the snapshot that took its partitions away.
         let is_back = |m: &Member| seen.applied_snapshot >= snapshot.into() && *m.id() == seen.info.id;
         (recently || is_me)
             && match (member, departures.get(&seen.info.id)) {
                 (None, None) => true,
-                // An older boot is replaced only once it surely serves nothing. Until then, the new boot may be a second
-                // node of the same name.
+                // An earlier boot is replaced only once it certainly serves nothing. Until then, the new boot may be a
+                // second node with the same name.
                 (Some(m), None) if m.info.boot() < seen.info.boot() => m.status != Status::Up,
                 (Some(m), None) => m.status != Status::Up && is_back(m),
                 // A drained node that was lost returns, and continues to hand its replicas over.
@@ -122,12 +123,14 @@ pub(super) fn next_members(
     members
 }
 
-/// Weight that counts for a member: the one that an operator set, or else the one that it was started with.
+/// A member's effective weight: the weight that an operator has set, or else the weight that the member was started
+/// with.
 fn weight_of(member: &Member, nodes: &KnownNodes, weights: &Weights) -> u32 {
     nodes.get_boot(member.id()).map_or(member.info.weight, |seen| weights.effective_weight(&seen.info))
 }
 
-/// Returns the keys of weights that are void, because their node was started with another weight since.
+/// Returns the keys of operator-set weights that no longer apply, because their node has since been started with
+/// another weight.
 pub(super) fn obsolete_weights(nodes: &KnownNodes, weights: &Weights) -> Vec<Key> {
     let is_over = |node: &&NodeName| {
         let seen = nodes.get(node).filter(|seen| seen.connected);
@@ -136,7 +139,7 @@ pub(super) fn obsolete_weights(nodes: &KnownNodes, weights: &Weights) -> Vec<Key
     weights.nodes().filter(is_over).map(weights::key).collect()
 }
 
-/// Returns whether two lists of members differ at most in their callers.
+/// Returns whether two lists of members differ only in their caller nodes, if at all.
 pub(super) fn have_same_servers(before: &[Member], after: &[Member]) -> bool {
     let mut before = before.iter().filter(|member| !member.info.is_caller());
     let mut after = after.iter().filter(|member| !member.info.is_caller());

@@ -18,10 +18,10 @@ use crate::mark;
 use crate::sorting::CollectOrdered;
 use crate::time::Moment;
 
-/// If no further release arrives for this long, the remaining partitions are busy.
+/// If no further release arrives for this long, the remaining partitions count as busy.
 const RELEASES_GAP: Duration = Duration::from_millis(50);
 
-/// Longest wait for optional releases while a node stops. Its time to hand over is short.
+/// Longest wait for optional releases while a node is shutting down, because that node has little time to hand over.
 const OPTIONAL_IN_STOP_WITHIN: Duration = Duration::from_millis(250);
 
 /// Why the leader requests a release.
@@ -37,9 +37,9 @@ pub enum Urgency {
 #[derive(Debug)]
 pub(super) struct PendingDraft {
     draft: Draft,
-    /// Handovers whose former primary has not released the partition yet.
+    /// Handovers whose previous primary has not released the partition yet.
     unreleased: Vec<Handover>,
-    /// The partitions that move only for the balance, as far as their primaries can take that into account.
+    /// The partitions that move only for balance, and whose primaries support optional releases.
     optional: BTreeSet<PartitionId>,
     /// Time at which the partitions that are released by then move without the others.
     interim_at: Option<Moment>,
@@ -94,7 +94,7 @@ impl PendingDraft {
         !self.unreleased.is_empty() && now < self.deadline
     }
 
-    /// A node stops, so the draft no longer waits long for optional releases.
+    /// A node is shutting down, so the draft shortens its wait for optional releases.
     pub(super) fn hurry(&mut self) {
         if self.lacks_only_optional_releases() {
             self.deadline = self.deadline.min(self.requested_at + OPTIONAL_IN_STOP_WITHIN);
@@ -106,8 +106,8 @@ impl PendingDraft {
         self.unreleased.iter().all(|it| self.optional.contains(&it.partition))
     }
 
-    /// Returns the part of a waiting draft that is possible now, once its releases have stopped arriving. No node serves a
-    /// released partition, and the handler of a busy one may be calling it.
+    /// Returns a draft with only the moves that are released so far, once no further releases arrive. These moves can't
+    /// wait for the rest: no node serves a released partition, and a handler in a busy partition may be calling it.
     pub(super) fn interim_draft(
         &mut self,
         now: Moment,
@@ -129,21 +129,21 @@ impl PendingDraft {
         still_serving(now, grantor, draft.handovers(snapshot)).is_empty().then_some(draft)
     }
 
-    /// Ends the wait, and leaves the unreleased partitions in place. Returns their handovers.
+    /// Stops waiting, and leaves the unreleased partitions in place. Returns their handovers.
     pub(super) fn end_wait(
         &mut self,
         snapshot: &Snapshot,
         primaries: &Primaries,
         setting_change: &mut SettingChange,
     ) -> Vec<Handover> {
-        // During the wait, in-sync replicas may have changed, so the chosen primary may no longer be in sync. The
-        // former primary of a partition that was released meanwhile then continues, under another epoch.
+        // The in-sync replicas may have changed during the wait, so the chosen primary may no longer be in sync. If the
+        // partition is already released, its previous primary then continues under a new epoch.
         primaries.promote(&mut self.draft, snapshot, |_| true);
         let late = std::mem::take(&mut self.unreleased);
         setting_change.abandon_unreleased(&mut self.draft, snapshot, &late);
         for Handover { partition, .. } in &late {
             if self.optional.contains(partition) && self.lacks_replicas(snapshot, *partition) {
-                // It may stay for good, so the repair of its replicas doesn't wait.
+                // The partition may never be released, so the repair of its replicas doesn't wait for the move.
                 self.draft.keep_primary(snapshot, *partition);
             } else {
                 self.draft.keep_partition(snapshot, *partition);
@@ -199,7 +199,7 @@ impl PendingDraft {
     }
 }
 
-/// Keeps only the handovers whose former primary may still be serving.
+/// Keeps only the handovers whose previous primary may still be serving.
 pub(super) fn still_serving(now: Moment, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
     let free = |h: &Handover| grantor.allows_new_epoch(now, &h.from, h.partition, h.epoch);
     handovers.into_iter().filter(|handover| !free(handover)).collect()

@@ -4,7 +4,8 @@
 //!  present rows ─ hide the pins ─▶ strategy ─ apply the pins ─▶ promote: the former primary stays until the new one is in sync
 //! ```
 //!
-//! The strategy sees each such primary where it had put it. Otherwise it would move other partitions in exchange.
+//! The strategy is shown each pinned primary on the node where the strategy had placed it. Otherwise the strategy would
+//! move other partitions to compensate.
 
 use crate::assignment::Layout;
 use crate::cluster::membership::member::Member;
@@ -13,7 +14,7 @@ use crate::cluster::placement::pins::Pins;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 
-/// The pins that count for one draft.
+/// The pins that apply to one draft.
 pub(super) struct PinnedPrimaries(Vec<Pinned>);
 
 struct Pinned {
@@ -47,7 +48,7 @@ impl PinnedPrimaries {
     pub(super) fn hide_in_rows(&self, layout: Layout, replication: u32) -> Layout {
         self.edit(layout, &|row, node, origin| {
             if row.len() > replication as usize && row[0] != node {
-                // Its replica is still being built.
+                // The pinned node's replica is still being built.
                 row.retain(|it| *it != node);
             }
             match row.iter().position(|it| *it == origin) {
@@ -58,7 +59,7 @@ impl PinnedPrimaries {
         })
     }
 
-    /// The same for the replicas that are in sync.
+    /// Returns the layout of the in-sync replicas as it would be without the pins.
     pub(super) fn hide_in_sync(&self, layout: Layout) -> Layout {
         self.edit(layout, &|row, _, origin| {
             if !row.contains(&origin) {
@@ -73,7 +74,8 @@ impl PinnedPrimaries {
         for Pinned { index, node, origin } in &self.0 {
             let row = &mut rows[*index];
             if !row.contains(node) {
-                // It replaces the replica in its zone, so that zones stay spread, or else one that doesn't exist yet.
+                // The pinned node replaces the replica in its own zone, so that zones stay spread, or else a replica
+                // that isn't built yet.
                 let copies = &snapshot.users().assignments[*index].copies;
                 let replaced = row.iter().enumerate().min_by_key(|(_, name)| {
                     let exists = copies.iter().any(|at| snapshot.members[*at as usize].name() == *name);

@@ -1,4 +1,5 @@
-//! Chooses the primaries among the replicas, by everything that speaks against a node.
+//! Chooses the primaries among the replicas. It avoids replicas that are unreadable or lagging, and nodes that are
+//! full, have a stalled disk, keep failing or can't run the workers.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -39,7 +40,7 @@ pub(super) struct Primaries {
     /// Nodes whose disk is stalled.
     stalled_disks: BTreeSet<NodeName>,
     full_nodes: BTreeSet<NodeName>,
-    /// The snapshot in which no unreadable, stalled or full replica is primary without need.
+    /// The last snapshot that was checked for primaries on unreadable, stalled or full replicas that could be replaced.
     checked: Option<CheckedSnapshot>,
     failed_starts: Reports,
     pins: Pins,
@@ -71,7 +72,7 @@ impl Primaries {
             let is_back =
                 |was: &Member| next.member(was.name().as_str()).is_some_and(|it| !next.has_failed(it));
             if previous.members.iter().any(|was| was.presence() == Presence::Silent && is_back(was)) {
-                // Like a node that joins, it first has time to report its replicas that lag.
+                // Like a joining node, the returning member first gets time to report its lagging replicas.
                 self.returns_at = Some(now.moment + config.window.quiet);
             }
         }
@@ -149,7 +150,8 @@ impl Primaries {
         self.failbacks.end_pauses(now);
     }
 
-    /// Plans again once a pause has ended, a silent member is back, or the members' programs count as different for good.
+    /// Plans again once a failback pause has expired, a silent member is back, or differences between the members'
+    /// programs no longer count as a deploy in progress.
     pub(super) fn advance(&mut self, now: Moment, config: &Config, follow_up: &mut RebalanceFollowUp) {
         self.follow_failbacks(now, config, follow_up);
         self.displaced.advance(now);
@@ -161,7 +163,7 @@ impl Primaries {
         }
     }
 
-    /// Balances the primaries again once a pause has ended.
+    /// Balances the primaries again once a failback pause has expired.
     fn follow_failbacks(&mut self, now: Moment, config: &Config, follow_up: &mut RebalanceFollowUp) {
         if self.failbacks.advance(now) && config.rebalance == RebalancePolicy::Auto {
             follow_up.repeat(now, true);
@@ -199,7 +201,7 @@ impl Primaries {
         }
         draft.promote(&promotable, kept_running);
         if let Some((users, steering)) = users.zip(self.steering(snapshot, &draft.members)) {
-            // A row that had no node left has just got any.
+            // `promote` gives a row that had no node left an arbitrary node, which may not be able to run the workers.
             steering.place_replicas(&mut draft.rows[users], |old, first| !old.is_in_sync(first));
             steering.choose_primaries(&mut draft.rows[users], |partition, node| {
                 let assignment = &promotable.users().assignments[partition as usize];
@@ -230,7 +232,7 @@ impl Primaries {
         moves
     }
 
-    /// Returns whether a partition moves to a node that has asked for it, to try its workers again.
+    /// Returns whether a partition moves to a node that has requested it, in order to try starting its workers again.
     fn is_trial(&self, handover: &Handover, draft: &Draft) -> bool {
         let report = |name: &NodeName| self.failed_starts.get(draft.member(name.as_str())?.id());
         let from_serves = draft.member(handover.from.node.as_str()).is_some_and(|it| it.status == Status::Up);
@@ -255,7 +257,8 @@ impl Primaries {
         }
     }
 
-    /// Corrects the balanced rows of the users' partitions, so that those move which a failover has displaced.
+    /// Corrects the balanced rows of the users' partitions, so that the partitions that a failover has displaced are
+    /// the ones that move.
     pub(super) fn move_displaced_first(&self, rows: &mut [Row], promotable: &Snapshot, members: &[Member]) {
         // Otherwise it matters which node gets which partition.
         if promotable.users().spec.strategy == "balanced"
@@ -266,7 +269,7 @@ impl Primaries {
         }
     }
 
-    /// Returns the pins on members against which nothing speaks.
+    /// Returns the pins whose nodes are suitable as primaries.
     pub(super) fn pinned(&self, snapshot: &Snapshot, members: &[Member]) -> PinnedPrimaries {
         let waits = self.failbacks.waiting_filter(members);
         PinnedPrimaries::new(&self.pins, snapshot, members, &|member| {
@@ -304,7 +307,8 @@ impl Primaries {
         snapshot: &'a Snapshot,
         members: &[Member],
     ) -> Cow<'a, Snapshot> {
-        // Each step keeps its replicas if too few others are left, so an earlier reason weighs more.
+        // Each filter is skipped for a partition if it would leave too few replicas, so the earlier filters take
+        // precedence.
         let promotable = without_unreadable(&self.unreadable, snapshot);
         let promotable = without_stalled_disks(&self.stalled_disks, promotable);
         let promotable = without_full_nodes(&self.full_nodes, promotable);
@@ -319,7 +323,7 @@ impl Primaries {
         &self.lagging
     }
 
-    /// Times at which a pause or a deploy ends, or a member receives its share again.
+    /// Times at which a pause or a deploy is over, or a member receives its share again.
     pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
         self.failbacks.due_at().chain(self.deploy_ends_at).chain(self.returns_at)
     }

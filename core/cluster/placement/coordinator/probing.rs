@@ -1,4 +1,5 @@
-//! Crash detection: which members are silent, when they are dialled, and what a refused dial proves.
+//! Crash detection. The leader probes a silent member by connecting to its address. If the connection is rejected, that
+//! can prove that the process has exited, so the failover need not wait for the lease.
 //!
 //! ```text
 //!  session ends ─▶ dial ─ not refused ─▶ dial again, at growing intervals
@@ -17,18 +18,18 @@ use crate::cluster::membership::member::{Member, Status};
 use crate::ids::{NodeBoot, NodeName};
 use crate::time::Moment;
 
-/// Delay before a member is dialled again whose session ended and which did not refuse the first dial. A dying process
-/// closes its listener last, a little after its sessions, so the first dial often comes too early. The delay doubles up to a
-/// third of the lease.
+/// Delay before the next probe of a member whose session has closed, if the first probe was not rejected. A dying
+/// process closes its listener shortly after its sessions, so the first probe often comes too early. The delay doubles
+/// up to a third of the lease.
 const PROBE_RETRY_DELAY: Duration = Duration::from_micros(500);
 
-/// The schedule of dials to silent members.
+/// The schedule of probes for silent members.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
     last: SortedMap<NodeBoot, LastProbe>,
 }
 
-/// Time of the last dial of a silent member, and the delay before the next one.
+/// Time of the last probe of a silent member, and the delay before the next probe.
 #[derive(Clone, Copy, Debug)]
 struct LastProbe {
     at: Moment,
@@ -36,7 +37,7 @@ struct LastProbe {
 }
 
 impl Probes {
-    /// Dials the silent members for which that is due.
+    /// Probes the silent members whose probe is due.
     pub(super) fn dial_silent(
         &mut self,
         now: Moment,
@@ -50,7 +51,7 @@ impl Probes {
         silent.filter_map(|member| self.dial(now, member, config.lease.length)).collect()
     }
 
-    /// Times at which silent members are dialled again.
+    /// Times at which silent members are probed again.
     pub(super) fn next_dials(
         &self,
         members: &[Member],
@@ -62,7 +63,7 @@ impl Probes {
         silent.filter_map(move |member| self.due_at(member.id()))
     }
 
-    /// Dials a silent member, if that is due.
+    /// Probes a silent member, if its probe is due.
     fn dial(&mut self, now: Moment, member: &Member, lease: Duration) -> Option<Effect> {
         if self.due_at(member.id()).is_some_and(|due| now < due) {
             return None;
@@ -73,18 +74,18 @@ impl Probes {
         Some(Effect::Probe { node: member.id().clone(), address: member.info.address.clone() })
     }
 
-    /// Time of the next dial of a node that was dialled before.
+    /// Time of the next probe of a node that was probed before.
     fn due_at(&self, node: &NodeBoot) -> Option<Moment> {
         self.last.get(node).map(|last| last.at + last.wait)
     }
 
-    /// Makes the next dial of this node due at once.
+    /// Makes the next probe of this node due immediately.
     pub(super) fn reset(&mut self, node: &NodeBoot) {
         self.last.remove(node);
     }
 }
 
-/// Returns whether a member may be gone, and a refused dial would prove its death.
+/// Returns whether a member may be gone, and a rejected probe would prove that it has crashed.
 fn needs_probe(member: &Member, me: &NodeName, nodes: &KnownNodes, config: &Config) -> bool {
     let is_silent = |seen: &KnownNode| {
         let is_connected = seen.connected && seen.info.id == *member.id();

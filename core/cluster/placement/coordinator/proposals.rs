@@ -25,7 +25,7 @@ struct Proposal {
     approval: Option<ProposalId>,
 }
 
-/// The proposals that wait or are under way.
+/// The proposals that are waiting or in flight.
 #[derive(Debug)]
 pub(super) struct Proposals {
     /// The proposed snapshot whose outcome is not known yet.
@@ -59,7 +59,8 @@ impl Proposals {
         self.in_sync_updates_proposed = false;
     }
 
-    /// Begins the proposal of a cluster's first snapshot. It ends no epoch, so it needs no approval.
+    /// Begins the proposal of a cluster's first snapshot. That snapshot terminates no epoch, so it needs no approval by
+    /// the grantor.
     pub(super) fn begin_first(&mut self, first: Snapshot) -> ProposedSnapshot {
         self.proposed_snapshot = Some(Proposal { snapshot: (&first).into(), approval: None });
         ProposedSnapshot::of(first)
@@ -92,7 +93,7 @@ impl Proposals {
         self.proposed_snapshot.take_if(|it| version >= it.snapshot.version);
     }
 
-    /// Raft answered a proposal. `None` means that the outcome is unknown.
+    /// Raft responded to a proposal. `None` means that the outcome is unknown.
     pub(super) fn handle_snapshot_outcome(
         &mut self,
         now: Moment,
@@ -124,7 +125,7 @@ impl Proposals {
         }
     }
 
-    /// The proposed snapshot will surely not be committed.
+    /// The proposed snapshot will certainly not be committed.
     pub(super) fn withdraw(&mut self, grantor: &mut Grantor) {
         if let Some(approval) = self.proposed_snapshot.take().and_then(|it| it.approval) {
             grantor.handle_proposal_failed(approval);

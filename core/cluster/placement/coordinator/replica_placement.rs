@@ -27,7 +27,7 @@ pub(super) fn wanted_replicas(
     spec: &GroupSpec,
     members: &[Member],
 ) -> u32 {
-    // Before the switch of formats a write quorum could not fall again.
+    // Before the format switch, a write quorum could never shrink again, so the configured number applies.
     if !snapshot.has_tables() {
         return spec.replication;
     }
@@ -55,8 +55,9 @@ pub(super) fn candidates(
     members.iter().map(candidate).collect()
 }
 
-/// Returns the members that get no replica of a group, because they could run nothing in it. As many of them stay in
-/// as the partitions need to keep their number of replicas, so that a program without kinds never costs a copy.
+/// Returns the members that get no replica of a group, because they can run none of its kinds. Enough of them still get
+/// replicas for the partitions to keep their number of replicas, so that a program without kinds never reduces
+/// redundancy.
 fn left_out<'a>(
     departures: &DepartureTracker,
     group: GroupId,
@@ -73,7 +74,7 @@ fn left_out<'a>(
     }
 
     let mut needed = 0;
-    // Without replicated state there is no copy to keep.
+    // Without replicated state there is no redundancy to preserve.
     if spec.replicated
         && let Some(previous) = previous
     {
@@ -87,8 +88,8 @@ fn left_out<'a>(
     idle.into_iter().skip(needed.saturating_sub(able.len())).map(Member::name).collect()
 }
 
-/// Returns the members that get no replica of the name directories, because the voters hold them. In place of a voter that
-/// holds no data, the member with the most of them stays in.
+/// Returns the members that get no replica of the name directories, because the voters have them. For a voter that
+/// stores no data, the member with the most directory replicas keeps them instead.
 pub(super) fn without_directories<'a>(
     departures: &DepartureTracker,
     voters: &BTreeSet<NodeName>,
@@ -197,7 +198,8 @@ impl<'a> Receivers<'a> {
         Self { members, receivers, load }
     }
 
-    /// Adds the receiver with the lowest `rank` to a row, if any has one. Zones and then loads decide between equals.
+    /// Adds the receiver with the lowest `rank` to a row, if any receiver has a rank. Ties are broken by zone and then
+    /// by load.
     pub(super) fn add_to<R: Ord>(&mut self, row: &mut Row, rank: impl Fn(&Member) -> Option<R>) {
         let zone_of = |name: &NodeName| {
             let member = self.members.binary_search_by(|member| member.name().cmp(name)).ok()?;

@@ -52,13 +52,14 @@ impl Coordinator {
         self.decide(now)
     }
 
-    /// A member runs all workers of a users' partition, which it has begun under the snapshot with this version.
+    /// A member runs all workers of a users' partition. They were started under the snapshot with this version.
     pub fn handle_started(&mut self, now: Now, version: Version) -> Vec<Effect> {
         self.first_move.handle_started(now.moment, version, &mut self.follow_up);
         self.decide(now)
     }
 
-    /// Replaces the list of leaving members whose children have moved. From the first call on, only those are removed.
+    /// Replaces the list of leaving members whose children have moved. After the first call, a leaving member is
+    /// removed only if it is on this list.
     pub fn handle_children_moved(&mut self, now: Now, members: BTreeSet<NodeBoot>) -> Vec<Effect> {
         self.departures.handle_children_moved(members);
         self.decide(now)

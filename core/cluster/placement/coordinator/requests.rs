@@ -33,8 +33,8 @@ impl Coordinator {
         Ok(self.decide(now))
     }
 
-    /// Returns whether this node has handed over what it can. It is primary of nothing, and if it stops, the others can hold
-    /// writes without its replicas.
+    /// Returns whether this node has handed over what it can: it has no primaries, and if it is stopping, the other
+    /// nodes can commit writes without its replicas.
     pub fn has_departed(&self, node: &NodeName) -> bool {
         let Some(snapshot) = &self.control.snapshot else { return false };
         let Some(member) = snapshot.member(node.as_str()) else { return true };
@@ -172,8 +172,8 @@ impl Coordinator {
         self.losses.begin(now.moment, &snapshot, partition)
     }
 
-    /// The partition's primary released the epoch of a lost partition, or reported why not. `None` means that it did not
-    /// answer.
+    /// The partition's primary released the epoch of a lost partition, or reported why it didn't. `None` means that it
+    /// did not respond.
     pub fn handle_lost_release(
         &mut self,
         now: Now,
@@ -195,7 +195,8 @@ impl Coordinator {
         self.losses.take_outcomes()
     }
 
-    /// Switches the cluster to the newest format on request, unless it has it. [`Self::upgrade_outcome`] has the result.
+    /// Switches the cluster to the newest format on request, unless it already uses that format.
+    /// [`Self::upgrade_outcome`] has the result.
     ///
     /// # Errors
     /// A member, or a node that is about to become one, can't read that format. Nothing changed.
@@ -206,8 +207,8 @@ impl Coordinator {
         Ok(self.decide(now))
     }
 
-    /// Result of a requested switch: every serving member has applied it, or an older node joined first. `None`: it is
-    /// under way.
+    /// Result of a requested switch: either every serving member has applied it, or a node with an older version joined
+    /// first. `None` while the switch is in progress.
     pub fn upgrade_outcome(&self) -> Option<Result<(), AskError>> {
         self.format_switch.outcome(self.control.snapshot.as_deref()?, &self.known_nodes)
     }

@@ -1,5 +1,5 @@
-//! Changes a setting of the running cluster. The change is committed with a snapshot, and answered once every node applies
-//! it.
+//! Changes a setting of the running cluster. The change is committed with a snapshot, and the requester gets a response
+//! once every node has applied that snapshot.
 //!
 //! ```text
 //!  requested ─▶ Commit: a snapshot with the new setting ─▶ Apply: every serving member applies it ─▶ answered
@@ -8,8 +8,9 @@
 //!                 └ next ones in the new mode
 //! ```
 //!
-//! A primary keeps the mode with which it started its epoch. So a change of the mode is one snapshot with the new mode and
-//! the next epoch of every partition. Once it is committed, no write is acknowledged in the former mode.
+//! A primary keeps the mode with which it started its epoch. So a change of the mode is one snapshot with the new mode
+//! and the next epoch of every partition. Once that snapshot is committed, no write is acknowledged in the previous
+//! mode.
 //!
 //! Other replicas receive the mode with the same snapshot, some a little later than the primary. Entries that they
 //! acknowledged until then may not be on their disks. An epoch that starts after every member has applied the snapshot opens
@@ -33,7 +34,7 @@ pub(super) struct SettingChange {
     /// True if this leader has renewed the epochs for `strong`, so that a repeated request has nothing left to do. A leader
     /// that was elected during a change cannot know this, and renews them once more.
     epochs_renewed: bool,
-    /// Reason why the last change was abandoned. The requester has not been answered yet.
+    /// Reason why the last change was abandoned, until the requester is told.
     failure: Option<AskError>,
 }
 
@@ -41,9 +42,10 @@ pub(super) struct SettingChange {
 enum Stage {
     /// The current snapshot does not have the setting yet.
     Commit(ClusterSetting),
-    /// This snapshot has it. Members may still use an earlier one.
+    /// This snapshot has the setting. Members may still use an earlier snapshot.
     Apply { snapshot: Arc<Snapshot>, then_renew: bool },
-    /// Every member has applied it. The `strong` partitions get a later epoch than in this snapshot.
+    /// Every member has applied the setting. The `strong` partitions now need a later epoch than they have in this
+    /// snapshot.
     RenewEpochs { snapshot: Arc<Snapshot> },
 }
 
@@ -141,8 +143,8 @@ impl SettingChange {
         }
     }
 
-    /// These partitions were not released in time for a snapshot that changes a setting. The snapshot continues without the
-    /// change, because a partition that kept its epoch would keep the former mode.
+    /// The partitions in `late` were not released in time for a snapshot that changes a setting. The snapshot continues
+    /// without the change, because a partition that kept its epoch would keep the previous mode.
     pub(super) fn abandon_unreleased(&mut self, draft: &mut Draft, snapshot: &Snapshot, late: &[Handover]) {
         if draft.renewed_groups.is_empty() {
             return;

@@ -40,7 +40,8 @@ impl<'a> Steering<'a> {
         Self { snapshot, members, contenders, impaired, is_deploying }
     }
 
-    /// Gives a fitter node a replica in each row that has none on one. `applies` selects rows by their first node.
+    /// Adds a replica on a fitter node to each row that has no replica on such a node. `applies` selects rows by their
+    /// first node.
     pub(super) fn place_replicas(&self, rows: &mut [Row], applies: impl Fn(&Assignment, &NodeName) -> bool) {
         let mut load = Load::of(rows.iter().flatten());
         for ((partition, row), old) in (0..).zip(rows).zip(&self.snapshot.users().assignments) {
@@ -76,7 +77,7 @@ impl<'a> Steering<'a> {
             || (!self.impaired.contains(fitter.member.name()) && (!is_for_lacking_kind || is_bearable))
     }
 
-    /// Selects the replica in the successor's zone, so that zones stay spread, or else one that doesn't exist yet.
+    /// Selects the replica in the successor's zone, so that zones stay spread, or else a replica that isn't built yet.
     fn replica_to_replace(&self, row: &[NodeName], successor: &Member, old: &Assignment) -> Option<usize> {
         let zone = successor.info.zone.as_ref();
         let shares_zone = |name: &NodeName| {

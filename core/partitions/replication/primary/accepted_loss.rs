@@ -1,4 +1,4 @@
-//! An operator gives up the missing members of a partition.
+//! The primary's part of an accepted loss, in which an operator abandons the missing members of a partition.
 //!
 //! ```text
 //!  lost      fewer than S members can answer a new primary   continues with the newest log, of a member or not
@@ -27,7 +27,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// An operator accepts the loss of the partition. From the next epoch on, the replica set consists of the best
-    /// remaining replicas. This epoch is released immediately, so that later answers cannot change the set.
+    /// remaining replicas. This epoch is released immediately, so that later responses cannot change the set.
     ///
     /// # Errors
     /// The loss cannot be accepted. Nothing changed.
@@ -43,7 +43,8 @@ impl<E: Payload> Primary<E> {
     /// Returns what would remain if an operator accepted the loss now.
     ///
     /// # Errors
-    /// The partition is neither lost nor stalled, or a replica that is alive has not answered yet.
+    ///
+    /// The partition is neither lost nor stalled, or a replica that is alive has not responded yet.
     pub fn check_loss(&self, alive: impl Fn(&NodeName) -> bool) -> Result<SealProgress, LossNotAccepted> {
         match self.phase {
             _ if self.record.is_unopened() => Err(LossNotAccepted::NotSealing),
@@ -60,7 +61,7 @@ impl<E: Payload> Primary<E> {
         }
     }
 
-    /// Adds the replicas that are no members to the survivors, once all that can answer have done so.
+    /// Adds the replicas that are not members to the survivors, once all that can respond have done so.
     fn add_uncounted(
         &self,
         progress: &mut SealProgress,
@@ -74,7 +75,7 @@ impl<E: Payload> Primary<E> {
         for peer in self.peers.iter().filter(|peer| alive(&peer.node)) {
             match &peer.id {
                 Some(id) if peer.sealed => found.push((id.clone(), peer.last)),
-                // Only the answer has the store id.
+                // The store id is unknown until the replica responds.
                 _ => silent.push(ReplicaId { node: peer.node.clone(), life: Life(0) }),
             }
         }
@@ -104,7 +105,8 @@ impl<E: Payload> Primary<E> {
         if present.len() >= needed {
             return Err(LossNotAccepted::NotSealing);
         }
-        // This replica takes the place of those that acknowledged the entries, so it must keep them as well as they did.
+        // This replica takes the place of those that acknowledged the entries, so it must store the entries as durably
+        // as they did.
         if self.own.acknowledged_index() < self.quorum_index.max(self.opening_sequence) {
             return Err(LossNotAccepted::NotAnswered(vec![own.clone()]));
         }

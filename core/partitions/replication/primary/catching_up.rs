@@ -5,7 +5,8 @@
 //!                └──────────── the log is kept from P on, up to a limit ─────────┘
 //! ```
 //!
-//! Nothing here affects safety. It decides when bytes are sent, and when a replica is worth counting.
+//! Nothing here affects safety. This module only decides when bytes are sent, and when a replica is close enough to
+//! become a member.
 
 use super::Primary;
 use crate::ids::NodeName;
@@ -14,15 +15,15 @@ use crate::partitions::replication::log::{Log, Payload};
 use crate::partitions::replication::peer::{MissingEntries, Peer, Stage};
 use crate::time::Moment;
 
-/// A replica that lacks at most this many committed bytes has no backlog.
+/// A replica that is missing at most this many committed bytes has no backlog.
 const BACKLOG_LEN_MIN: usize = 4 << 10;
 
-/// An answer that a primary waits for.
+/// A response that a primary waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Awaited {
     /// The acknowledgement of entries.
     Ack {
-        /// The first of them was sent at this time or earlier.
+        /// The first of those entries was sent at this time or earlier.
         sent_by: Moment,
     },
     /// The entries or the state snapshot that a new primary fetches.
@@ -54,7 +55,8 @@ impl<E: Payload> Primary<E> {
         }
     }
 
-    /// True if the next entries for the replica on this node belong to its backlog. They should leave room for others.
+    /// True if the next entries for the replica on `node` belong to its backlog. Such entries should leave bandwidth
+    /// for other traffic.
     pub fn sends_backlog_to(&self, node: &NodeName) -> bool {
         self.peers.iter().any(|peer| peer.sends_backlog() && peer.node == *node)
     }
@@ -68,8 +70,8 @@ impl<E: Payload> Primary<E> {
         })
     }
 
-    /// Sequence number after which replicas that catch up need the log, if it is cut at `position`. A replica that needs more
-    /// than its limit is left out.
+    /// If the log is trimmed at `position`, returns the sequence number after which catching-up replicas still need it.
+    /// A replica that needs more than its limit is ignored.
     pub(super) fn needed_after(&self, position: LogPosition) -> u64 {
         let log = &self.own.log;
         let needed_after = |peer: &Peer| {
@@ -89,7 +91,8 @@ impl<E: Payload> Primary<E> {
 }
 
 impl Peer {
-    /// The replica continues after its last acknowledged entry. If it lacks many committed ones, they are its backlog.
+    /// The replica continues after its last acknowledged entry. If it is missing many committed entries, they become
+    /// its backlog.
     pub(super) fn find_backlog<E: Payload>(&mut self, now: Moment, log: &Log<E>, commit_index: u64) {
         self.missing = log.exceeds(self.acked, commit_index, BACKLOG_LEN_MIN).then(|| {
             let new = MissingEntries { end: commit_index, since: now, sent_len: 0 };
@@ -97,7 +100,7 @@ impl Peer {
         });
     }
 
-    /// The replica has answered. The log is kept for it until it has acknowledged its backlog.
+    /// The replica has responded. The log is kept for it until it has acknowledged its backlog.
     pub(super) fn record_answer(&mut self, keep_len: usize) {
         self.missing.take_if(|missing| missing.end <= self.acked);
         self.keep_len_max = if self.missing.is_some() { self.keep_len_max.max(keep_len) } else { 0 };

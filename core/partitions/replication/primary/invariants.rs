@@ -1,4 +1,4 @@
-//! How the fields of a primary relate after every step.
+//! The invariants between the fields of a primary, which must be true after every step.
 //!
 //! "W members hold the commit index" is true only at the moment at which the index rises, because a member can lose its
 //! store afterwards. The models in `core/tests/models` check that across nodes.

@@ -18,7 +18,7 @@ use crate::time::Moment;
 
 impl<E: Payload> Primary<E> {
     pub(super) fn change_members(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
-        // Before the opening entry is in the log, this node may lack acknowledged entries.
+        // Before the opening entry is in the log, this node may be missing acknowledged entries.
         if self.opening_sequence == 0 || self.has_ended() || self.phase == Phase::Releasing {
             return;
         }
@@ -31,7 +31,7 @@ impl<E: Payload> Primary<E> {
         }
 
         let Some(pending) = &self.pending else { return };
-        // A requested change may take effect at any time, so the request is repeated until the outcome is known. This
+        // A requested change may take effect at any time, so the request is retried until the outcome is known. This
         // applies even if the new member has failed since, because the next change can only follow this one.
         let due = match pending.requested_at {
             // The same members hold the same entries, and a lower W only raises S.
@@ -104,7 +104,8 @@ impl<E: Payload> Primary<E> {
             && self.lowering().is_none()
     }
 
-    /// The change that is due if the partition once had more members than it has now and than the operator wants.
+    /// The change that lowers the write quorum, if the partition once had more members than it has now and than the
+    /// operator wants.
     fn lowering(&self) -> Option<Change> {
         self.replication.filter(|replicas| self.record.lowered_high(*replicas).is_some()).map(Change::Lower)
     }
@@ -162,8 +163,8 @@ impl<E: Payload> Primary<E> {
         let mut changes = Vec::from_iter(self.lowering());
         let (restored, new_replicas): (Vec<ReplicaId>, Vec<ReplicaId>) =
             self.ready_replicas().partition(|new| record.life_on(&new.node).is_some());
-        // Several members lost their stores at once. With one swap at a time, W members of the new set might never
-        // reach the commit index, although this primary has sent all entries to all of them.
+        // Several members lost their stores at the same time. With one swap at a time, W members of the new set might
+        // never reach the commit index, although this primary has sent all entries to all of them.
         if restored.len() > 1 {
             let current = |member: &ReplicaId| {
                 restored.iter().find(|new| new.node == member.node).unwrap_or(member).clone()
@@ -178,7 +179,8 @@ impl<E: Payload> Primary<E> {
         }
 
         let others = || record.members.iter().filter(|member| member.node != self.own.id().node);
-        // The one with the shortest log goes first, because W of the remaining members must have the committed entries.
+        // The member with the shortest log is removed first, because W of the remaining members must have the committed
+        // entries.
         let gone_members = others().filter(|member| self.gone_nodes.contains(&member.node));
         let gone_member = gone_members.min_by_key(|member| self.acked_by(member));
         let surplus_member = others().find(|member| !self.wanted_nodes.contains(&member.node));

@@ -19,7 +19,7 @@ pub enum AppendError {
     /// The given fence is not the valid one.
     #[error("the fencing token is not {0}, the current one; nothing changed; look up the primary again")]
     Fenced(Fence),
-    /// The epoch is not open yet, or has ended.
+    /// The epoch is not open yet, or is over.
     #[error("the epoch is not open ({0:?}); nothing changed; retry")]
     NotServing(Phase),
     /// Too many entries wait for other replicas. Append again once the commit index has moved.
@@ -42,7 +42,7 @@ impl<E: Payload> Primary<E> {
         if self.phase != Phase::Serving {
             return Err(AppendError::NotServing(self.phase));
         }
-        // A primary that is cut off would otherwise collect entries without end, and `async` could lose them all.
+        // An isolated primary would otherwise collect entries without limit, and `async` could lose them all.
         let pending = self.own.log.end() - self.quorum_index;
         if pending >= self.config.pending_entries_max {
             return Err(AppendError::Overloaded(pending));
@@ -59,25 +59,27 @@ impl<E: Payload> Primary<E> {
         effects
     }
 
-    /// Commits no entry behind the present end of the log, in any mode, and returns that end. Entries are still appended and
-    /// sent, so to all others this looks like slow replicas.
+    /// Pauses commits for a backup: in any mode, no entry after the current end of the log commits. Returns that end.
+    /// Entries are still appended and sent, so to all other components this looks like slow replicas.
     pub fn hold(&mut self) -> LogPosition {
         self.held_at = Some(self.own.log.end());
         self.own.last()
     }
 
-    /// Returns whether a [hold](Self::hold) lasts. It ends by itself if the epoch is released, or many entries wait.
+    /// Returns whether commits are [paused](Self::hold). They resume automatically if the epoch is released, or if many
+    /// entries wait.
     pub const fn is_held(&self) -> bool {
         self.held_at.is_some()
     }
 
-    /// Ends a [hold](Self::hold).
+    /// Resumes commits after a [pause](Self::hold).
     pub fn handle_hold_ended(&mut self, now: Moment) -> Vec<Effect<E>> {
         self.held_at = None;
         self.handle_appended(now)
     }
 
-    /// The next entries for the replica on this node, if there are any and its window has room. They count as sent.
+    /// Takes the next entries for the replica on `node`, if there are any and its window has capacity. They count as
+    /// sent.
     pub fn take_batch(
         &mut self,
         now: Moment,
@@ -90,7 +92,8 @@ impl<E: Payload> Primary<E> {
         }
 
         let end = self.own.log.end();
-        // In `async`, `commit_index()` covers entries that a failover may replace, and a replica could not cut those.
+        // In `async`, `commit_index()` covers entries that a failover may replace, and a replica could not truncate
+        // entries that it believes to be committed.
         let commit_index = self.quorum_index;
         let window = self.config.window_entries;
         let fence = self.fence;
@@ -107,8 +110,8 @@ impl<E: Payload> Primary<E> {
         Some(request)
     }
 
-    /// A message with only the commit index for the replica on this node, if the replica does not have it yet and no
-    /// entries wait for it. If further appends follow soon, it may as well travel with them.
+    /// A message with only the commit index for the replica on `node`, if the replica does not have that index yet and
+    /// no entries wait for it. If further appends follow soon, the index may as well travel with them.
     pub fn take_commit_update(&mut self, now: Moment, node: &NodeName) -> Option<Request<E>> {
         if !self.is_replicating() {
             return None;
@@ -135,7 +138,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// The actor has saved the state at `position` as a state snapshot. Other replicas can receive it, and the log
-    /// before it is cut.
+    /// before it is trimmed.
     ///
     /// # Errors
     /// The position is not committed yet, or not newer than the last state snapshot.
@@ -154,12 +157,12 @@ impl<E: Payload> Primary<E> {
         if !self.own.cut_log(position, keep, self.needed_after(position)) {
             return Err(StateSnapshotRejected);
         }
-        // The timer finds replicas whose next entry was cut. With `true` it sends no entries again.
+        // The timer finds the replicas whose next entry was trimmed. Passing `true` keeps it from resending entries.
         Ok(self.handle_timer_with(now, |_, _| true))
     }
 
-    /// Drops the entries that the last cut has kept, except the last `kept_len` bytes and those that a replica is about to
-    /// receive.
+    /// Drops the entries that were kept when the log was last trimmed, except the last `kept_len` bytes and those that
+    /// a replica is about to receive.
     pub fn drop_saved_entries(&mut self, now: Moment, kept_len: usize) -> Vec<Effect<E>> {
         let start = self.own.log.start().sequence;
         let following =
@@ -179,8 +182,8 @@ impl<E: Payload> Primary<E> {
         self.own.request_write();
     }
 
-    /// A state snapshot could not be sent to this node, or received no answer. The primary determines again what the
-    /// replica needs.
+    /// A state snapshot could not be sent to `node`, or got no response. The primary determines again what the replica
+    /// needs.
     pub fn handle_state_snapshot_failed(&mut self, now: Moment, node: &NodeName) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         let has_ended = self.has_ended();
@@ -189,7 +192,7 @@ impl<E: Payload> Primary<E> {
         if !has_ended && let Some(peer) = self.peers.iter_mut().find(is_target) {
             mark!("primary: a state snapshot did not reach its replica");
             peer.stage = Stage::Probing;
-            // The state may have arrived although its answer did not, so the replica reports its log again.
+            // The state may have arrived although the response did not, so the replica reports its log again.
             peer.sealed = false;
             self.send_seal_requests(now, &mut effects);
         }
@@ -225,7 +228,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Raises the commit index to the last entry that W members have. While a change of the replica set is undecided,
-    /// this applies to both sets. It rises only once this includes the opening entry of this epoch, because only
+    /// this applies to both sets. The index rises only once it includes the opening entry of this epoch, because only
     /// that entry commits the entries of older epochs.
     pub(super) fn advance_commit_index(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
         if !self.is_replicating() {
@@ -233,7 +236,7 @@ impl<E: Payload> Primary<E> {
         }
 
         let next = self.pending.as_ref().map_or(u64::MAX, |pending| self.quorum_index_of(&pending.next));
-        // A backup must neither delay a move, nor fill the log until it refuses writes.
+        // A backup must neither delay a move, nor fill the log until writes are rejected.
         let waiting = self.own.log.end().saturating_sub(self.quorum_index);
         if self.phase == Phase::Releasing || waiting > self.config.pending_entries_max / 2 {
             self.held_at = None;
@@ -315,8 +318,9 @@ impl<E> Primary<E> {
         self.quorum_index
     }
 
-    /// True if a former primary wrote an entry at this position that this log has replaced. The entry and all that
-    /// followed it are then lost for good. Valid once the epoch is open. False if the log no longer shows it.
+    /// True if a previous primary wrote an entry at this position that this log has replaced. That entry and all that
+    /// followed it are then permanently lost. Valid once the epoch is open. False if the log no longer reaches back to
+    /// the position.
     pub fn has_replaced(&self, position: LogPosition) -> bool {
         position.epoch < self.fence.epoch
             && (position.sequence >= self.opening_sequence
@@ -348,7 +352,7 @@ impl<E> Primary<E> {
         self.peers.iter().map(|peer| (&peer.node, peer.acked))
     }
 
-    /// Sequence number up to which this replica certainly has the log, if it has answered.
+    /// Sequence number up to which this replica certainly has the log, if it has responded.
     pub(in super::super) fn acked_by(&self, replica: &ReplicaId) -> Option<u64> {
         self.peer_of(replica).map(|peer| peer.acked)
     }
@@ -359,7 +363,7 @@ impl<E> Primary<E> {
         self.record.members.iter().any(|replica| replica.node == *node && present(replica))
     }
 
-    /// True if a change of the replica set is under way.
+    /// True if a change of the replica set is in progress.
     pub const fn is_changing(&self) -> bool {
         self.pending.is_some()
     }

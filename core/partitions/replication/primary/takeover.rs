@@ -44,7 +44,7 @@ impl<E: Payload> Primary<E> {
         }
 
         if self.record.is_unopened() {
-            // If all data were given up, this node's replica must not keep any either.
+            // If an accepted loss has abandoned all data, this node's replica must not keep any either.
             match self.own.commit_position() == LogPosition::ZERO {
                 true => {
                     self.own.cut_uncommitted_after(0);
@@ -59,8 +59,8 @@ impl<E: Payload> Primary<E> {
         let sealed: Vec<&ReplicaId> = members.iter().filter(|member| self.has_sealed(member)).collect();
         let mut reports: Vec<_> = sealed.iter().filter_map(|member| self.last_entry_of(member)).collect();
         if sealed.len() < self.record.seal_quorum() {
-            // With fewer than S stores only the disks help, and then those of *all* members, whatever their store ids
-            // are now.
+            // Fewer than S members still have their stores. So only what the disks kept can help, and that is needed
+            // from *all* members, whatever their store ids are now.
             reports = members.iter().filter_map(|member| self.last_entry_of(member)).collect();
             if reports.len() < members.len() {
                 return;
@@ -72,9 +72,9 @@ impl<E: Payload> Primary<E> {
         }
 
         let Some((last, id)) = reports.into_iter().max() else { return };
-        // Entries that are committed here but missing on all members were given up in an accepted loss. If the stores
-        // of all members were lost at once, the entries were not given up, and this replica may be the only one that
-        // still has them.
+        // Entries that are committed here but missing on all members were abandoned in an accepted loss. The exception
+        // is that all members lost their stores together. Then this replica may be the only one that still has the
+        // entries.
         let has_newer = self.own.commit_position() > last;
         if has_newer && !self.renewing {
             return self.discard(effects);
@@ -83,7 +83,7 @@ impl<E: Payload> Primary<E> {
         self.phase = Phase::Adopting;
         // A log with that entry also has all entries before it.
         if has_newer || self.own.contains(last) {
-            // Further entries of a replica that is no member counted for no quorum, or were given up.
+            // If this replica is not a member, its later entries counted for no quorum, or were abandoned.
             if !self.renewing && !self.own_continues_member() {
                 self.own.cut_uncommitted_after(last.sequence);
             }
@@ -97,7 +97,7 @@ impl<E: Payload> Primary<E> {
 
     /// This node has the best log. An opening entry of the present epoch makes it the log of this epoch.
     pub(super) fn open_if_adopted(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
-        // The own seal counts like any other, so it must survive a restart before the epoch opens (R3).
+        // This node's own seal counts like any other, so it must survive a restart before the epoch opens (R3).
         if self.phase != Phase::Adopting || self.source.is_some() || !self.own.is_written(self.own_seal_write)
         {
             return;
@@ -150,21 +150,21 @@ impl<E: Payload> Primary<E> {
         let before = (self.own.last(), self.own.matched());
         match self.own.accept(&self.fence, prev, entries) {
             Ok(()) => {
-                // A duplicate answer must not lead to a duplicate request.
+                // A duplicate response must not lead to a duplicate request.
                 if (self.own.last(), self.own.matched()) != before || self.own.contains(source.last) {
                     source.retries = 0;
                     self.fetch(now, effects);
                 }
             }
-            // The logs differ after a common entry, or the source has its log from the beginning but lacks entries that
-            // are committed here.
+            // The logs differ after a common entry, or the source has its log from the beginning but is missing entries
+            // that are committed here.
             Err(_) if self.own.contains(prev) || prev == LogPosition::ZERO => self.discard(effects),
             Err(_) => {}
         }
     }
 
-    /// This node's replica contains entries that the members gave up. It is not a member and can never follow them. Its
-    /// data are set aside and the epoch, in which nothing was written yet, is released.
+    /// This node's replica contains entries that the members have abandoned. It is not a member and can never follow
+    /// them. Its data is quarantined, and the epoch is released before anything was written in it.
     pub(super) fn discard(&mut self, effects: &mut Vec<Effect<E>>) {
         if !self.has_ended() {
             mark!("primary: its replica has entries that were given up");
@@ -174,7 +174,7 @@ impl<E: Payload> Primary<E> {
         }
     }
 
-    /// Repeats the request if the source has not answered, and selects another source after a while.
+    /// Retries the request if the source has not responded, and selects another source after a while.
     pub(super) fn retry_source(
         &mut self,
         now: Moment,
@@ -201,7 +201,8 @@ impl<E: Payload> Primary<E> {
         // Any S members are sufficient. The present source must seal the epoch again before it counts.
         let gone = source.id.clone();
         self.source = None;
-        // The next source may lack the entries of this one. Its answer would then look like a log that excludes ours.
+        // The next source may not have the entries of this source. Its response would then look like a log that
+        // conflicts with ours.
         self.own.forget_matched();
         self.renewing = false;
         self.phase = Phase::Sealing;

@@ -1,4 +1,4 @@
-//! How the fields of a replica relate after every step, also after a restart.
+//! The invariants between the fields of a replica, which must be true after every step and after a restart.
 //!
 //! ```text
 //!  start ≤ state snapshot ≤ commit index ≤ end          on disk ≤ oldest write under way ≤ newest one ≤ end
@@ -67,7 +67,7 @@ impl<E: Payload> ReplicaLog<E> {
         );
         require!(self.acks != AckPolicy::WithoutDisk || issued == 0, "a replica without a disk has written");
 
-        // An entry that was cut off must not count for the one that replaces it (R8).
+        // The disk write of a truncated entry must not count for the entry that replaces it (R8).
         let on_disk = writes.on_disk;
         let oldest = writes.in_flight.front().map_or(on_disk, |(_, end)| *end);
         let newest = writes.in_flight.back().map_or(on_disk, |(_, end)| *end);

@@ -1,4 +1,4 @@
-//! Disk writes of a replica, and the answers that wait for them.
+//! Disk writes of a replica, and the responses that wait for them.
 //!
 //! ```text
 //!  changes ─ collect ─▶ take_write ─▶ under way ─▶ handle_written ─▶ answers that waited for this write, or an earlier one
@@ -23,7 +23,7 @@ pub struct DiskWrite<E> {
     pub number: WriteNumber,
     /// Id of the replica.
     pub id: ReplicaId,
-    /// Former store ids whose data it continues.
+    /// Previous store ids whose data the replica continues.
     pub former_store_ids: Vec<Life>,
     /// Time at which the replica acknowledges entries, starting with this write. Pass it to [`ReplicaLog::restore`].
     pub acks: AckPolicy,
@@ -42,24 +42,24 @@ pub struct DiskWrite<E> {
     pub entries: Vec<Entry<E>>,
 }
 
-/// Collected changes, and writes under way.
+/// Collected changes, and writes in progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct PendingWrites {
     /// Sequence number up to which some write contains the log.
     pub(super) collected: u64,
-    /// True if anything else changed that an answer depends on.
+    /// True if anything else changed that a response depends on.
     pub(super) dirty: bool,
     pub(super) last_issued: WriteNumber,
     pub(super) last_written: WriteNumber,
-    /// Writes under way, each with the sequence number up to which it contains the log.
+    /// Writes in progress, each with the sequence number up to which it contains the log.
     pub(super) in_flight: VecDeque<(WriteNumber, u64)>,
     /// Sequence number up to which the log is on disk.
     pub(super) on_disk: u64,
 }
 
 impl PendingWrites {
-    /// The entries after `sequence` were cut off. A write under way that contains them does not cover the entries that
-    /// replace them.
+    /// The entries after `sequence` were truncated. A write in progress that contains them does not cover the entries
+    /// that replace them.
     pub(super) fn truncate_after(&mut self, sequence: u64) {
         let ends = self.in_flight.iter_mut().map(|(_, end)| end);
         for end in ends.chain([&mut self.collected, &mut self.on_disk]) {
@@ -139,7 +139,7 @@ impl<E: Payload> ReplicaLog<E> {
                 self.writes.dirty = true;
                 self.acks = acks;
             }
-            // A write under way may contain the other setting, so the next one corrects it.
+            // A write in progress may contain the other setting, so the next write corrects it.
             (AckPolicy::AfterDisk, AckPolicy::AfterDisk) if self.relaxed_after.take().is_some() => {
                 self.writes.dirty = true;
             }
@@ -170,7 +170,7 @@ impl<E: Payload> ReplicaLog<E> {
         }
     }
 
-    /// The write that a promise waits for: a seal, or an answer with entries that another node fetches.
+    /// The write that a promise waits for. A promise is a seal, or a response with entries that another node fetches.
     pub(in super::super) fn write_for_promise(&self) -> Option<WriteNumber> {
         if self.promises_after_disk() { self.write_of_all_changes() } else { None }
     }

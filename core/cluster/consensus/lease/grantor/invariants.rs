@@ -1,4 +1,4 @@
-//! How the fields of a [`Grantor`] relate after each step.
+//! The invariants between the fields of a [`Grantor`], which must be true after each step.
 
 use super::{Grantor, LeaderState};
 use crate::cluster::consensus::lease::Setting;

@@ -1,4 +1,4 @@
-//! How the fields of a [`Holder`] relate after each step.
+//! The invariants between the fields of a [`Holder`], which must be true after each step.
 
 use super::{Holder, SENT_REQUESTS_MAX};
 use crate::cluster::consensus::lease::{Refusal, SnapshotId};
