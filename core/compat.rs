@@ -1,7 +1,7 @@
-//! The spellings and rules of released versions. Only this module knows them.
+//! The encodings and rules of released versions. Only this module knows them.
 //!
-//! It translates at the edge, where a value is sent, received, stored or loaded. `actors/tests/runtime/layers.rs` names the
-//! files that may use it. A new fact gets a tagged field, and no spelling here.
+//! It translates at the edge, where a value is sent, received, stored or loaded. `actors/tests/runtime/layers.rs` lists
+//! the files that may use it. A new fact gets a tagged field, and no special encoding here.
 
 pub(crate) mod arguments;
 pub mod call_header;

@@ -348,7 +348,7 @@ impl Monitor {
         });
         self.delay_recovery();
 
-        // Nothing triggers a check when requests stop being blocked.
+        // When requests stop being blocked, nothing triggers a check, so such a reason needs frequent checks too.
         let may_change =
             |one: &HealthFinding| !one.is_raised || one.last_found != now || one.reason.blocks_requests();
         self.recheck_soon = self.findings.values().any(may_change);

@@ -1,6 +1,6 @@
 //! Membership: which nodes belong to the cluster.
 //!
-//! The way of a node that joins:
+//! A node that joins goes through these steps:
 //!
 //! 1. [`member`], [`labels`] and [`start_marks`] are the node's description of itself.
 //! 2. [`greeting`] exchanges the descriptions on each new connection, and rejects a peer that doesn't fit. If every seed rejects

@@ -1,10 +1,10 @@
 //! Recovery: how a cluster continues after it has lost more than it can tolerate.
 //!
-//! The way of a cluster that has lost two of its three nodes:
+//! A cluster that has lost two of its three nodes recovers in these steps:
 //!
 //! 1. [`lost_majority`] continues the cluster from the survivor, on an operator's request.
-//! 2. The operator gives up the log entries that no survivor has. [`accepted_losses`] records them, so that a returning replica
-//!    with such entries is quarantined.
+//! 2. The operator abandons the log entries that no survivor has. [`accepted_losses`] records them, so that a returning
+//!    replica with such entries is quarantined.
 //!
 //! [`store_rollback`] detects a data directory that went back in time, and [`power_cuts`] records the partitions that may have lost
 //! acknowledged writes.

@@ -6,9 +6,9 @@
 //!  retain  ──▶ the same, and the value is kept: on this node for new sessions, on all nodes for late subscribers
 //! ```
 //!
-//! A retained value that is lost on the way (a session broke, a link was full) is sent again in its newest form until it
-//! arrives. Other messages are sent once. Every subscriber receives the messages of each publisher in the order in which they
-//! were published, and none of them twice.
+//! A retained value that is lost in transit, because a session broke or a link was saturated, is sent again in its
+//! newest form until it arrives. Other messages are sent once. Every subscriber receives the messages of each publisher
+//! in the order in which they were published, and none of them twice.
 
 mod message;
 mod packet;
@@ -152,7 +152,7 @@ impl Topics {
         if retain {
             state.released = false;
             state.values.insert(self.this.node.clone(), message.clone());
-            // All nodes receive the newest value now, so none lacks it. `handle_unsent` reports the exceptions.
+            // All nodes receive the newest value now, so none is missing it. `handle_unsent` reports the exceptions.
             for unsent in self.sessions.values_mut() {
                 unsent.remove(topic);
             }
@@ -209,7 +209,8 @@ impl Topics {
         std::iter::once(begin).chain(retained).collect()
     }
 
-    /// The session with `peer` ended. Its retained values stay current until [`Self::handle_view`] reports that it is gone.
+    /// The session with `peer` was closed. Its retained values stay current until [`Self::handle_view`] reports that it
+    /// is gone.
     pub fn handle_session_down(&mut self, peer: &NodeBoot) {
         self.sessions.remove(&peer.node);
     }
@@ -220,9 +221,9 @@ impl Topics {
         self.wake = None;
     }
 
-    /// The state of other nodes has changed, or a session ended. A node is gone if it does not count as alive and has no
-    /// session. Its current values are then withdrawn until it is back and sends them again. A node that is no longer known
-    /// is forgotten.
+    /// The state of other nodes has changed, or a session was closed. A node is gone if it does not count as alive and
+    /// has no session. Its current values are then withdrawn until it is back and sends them again. A node that is no
+    /// longer known is forgotten.
     pub fn handle_view(&mut self, presence: impl Fn(&NodeName) -> Presence) {
         let has_no_session = |node: &&NodeName| !self.sessions.contains_key(*node);
         let gone: Vec<_> = self.publishers.keys().filter(has_no_session).cloned().collect();
@@ -339,7 +340,7 @@ impl Topics {
         if known.is_some_and(|known| known > (from.boot, instance)) {
             return false;
         }
-        // All messages of its former instance are obsolete, and its numbers restart.
+        // All messages of the node's previous instance are obsolete, and its numbers restart.
         self.forget(&from.node);
         self.publishers.insert(from.node.clone(), (from.clone(), instance));
         true
@@ -395,7 +396,7 @@ impl Topics {
         self.remove_unused_topics();
     }
 
-    /// A node is no longer known, or restarts. Then its former messages need no order either.
+    /// A node is no longer known, or restarts. The order of its previous messages then no longer matters either.
     fn forget(&mut self, node: &NodeName) {
         if self.publishers.remove(node).is_some() {
             for state in self.topics.values_mut() {

@@ -1,7 +1,8 @@
 //! Decision logic of connections: when to dial again, how many bytes may be in flight, when a silent peer counts as
 //! gone, and which of two connections stays. [`pending_requests`] expires requests, [`dial_schedule`] chooses the
-//! addresses to dial, [`reachability`] reports addresses that lead to no node, and [`relays`] bridges cut links.
-//! [`progress`] finds one dead connection among working ones, and [`replacements`] counts those of each link.
+//! addresses to dial, [`reachability`] reports addresses that lead to no node, and [`relays`] bridges broken links.
+//! [`progress`] finds one dead connection among working ones, and [`replacements`] counts the dead connections of each
+//! link.
 
 pub mod delays;
 pub mod dial_schedule;
@@ -18,11 +19,11 @@ use serde::{Deserialize, Serialize};
 pub use crate::backoff::Backoff;
 use crate::ids::NodeName;
 
-/// Silence after which a session ends, unless the lease is long.
+/// Silence after which a session is closed, unless the lease is long.
 pub const SILENT_AFTER: Duration = Duration::from_millis(1500);
 
-/// Returns the silence after which a session ends under this lease. The other half of a long lease is left for a new session
-/// or a relay to renew it.
+/// Returns the silence after which a session is closed under this lease. The other half of a long lease is left for
+/// renewing it over a new session or a relay.
 pub fn silence_limit(shortest: Duration, lease: Duration) -> Duration {
     shortest.max(lease / 2)
 }
@@ -41,7 +42,7 @@ impl SendWindow {
         Self { limit, sent: 0, confirmed: 0 }
     }
 
-    /// Reserves `len` bytes. Returns false if there is no room, and then changes nothing.
+    /// Reserves `len` bytes. If the window has no capacity for them, returns false and changes nothing.
     pub const fn reserve(&mut self, len: u64) -> bool {
         if self.in_flight().saturating_add(len) > self.limit {
             return false;
@@ -95,8 +96,9 @@ impl ReceiveWindow {
 
 /// Measures the silence of a peer, in heartbeats.
 ///
-/// It counts heartbeats instead of time. A process that was frozen wakes up to a long silence that it caused itself, and
-/// must read the waiting messages before it judges others. It missed its own heartbeats too, so they do not count.
+/// The detector counts heartbeats instead of time. A process that was frozen wakes up to a long silence that it caused
+/// itself, and must read the waiting messages before it judges others. It missed its own heartbeats too, so they do not
+/// count.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SilenceDetector {
     received: bool,

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::names::registry::directory::VALUE_LEN_MAX;
 
-/// Ends all arguments that have more than the first part.
+/// The suffix of all arguments that have more than the first part.
 const MARK: &[u8] = b"\xfftumen-args";
 
 /// The parts of stored arguments.

@@ -1,15 +1,16 @@
-//! A released variant that has only a text, such as [`PublicCallError::Rejected`], for a request that may have changed something.
+//! Hides a "may have changed something" flag in a released error variant that has only a text, such as
+//! [`PublicCallError::Rejected`].
 //!
-//! Programs match these variants and compare their texts, so neither can change, and `changed` is a `const fn`. The text's
-//! buffer therefore has spare room, more than a growing `String` ever has. A text that has such room by chance only loses
-//! the assurance that nothing changed.
+//! Programs match these variants and compare their texts, so neither can change, and `changed` is a `const fn`. So the
+//! flag is the spare capacity of the text's buffer: more than a growing `String` ever has. A text that has such
+//! capacity by chance only loses the assurance that nothing changed.
 
 use crate::partitions::request::PublicCallError;
 
 /// A `String` at most doubles when it grows, and its first buffer is shorter than this.
 const SPARE_MIN: usize = 16;
 
-/// Returns the same text, with or without the doubt.
+/// Returns the same text, with or without the flag.
 pub fn with(mut text: String, is_in_doubt: bool) -> String {
     if is_in_doubt {
         text.reserve_exact(text.len() + SPARE_MIN);

@@ -1,4 +1,5 @@
-//! What has happened to an effect. It is a text in its letter's `cause`, which every release keeps and backs up.
+//! The history of an effect's attempts. It is stored as text in its message's `cause`, which every version keeps and
+//! backs up.
 //!
 //! ```text
 //!  history · attempts · time of the first failure · end of the pause · last error
@@ -6,9 +7,10 @@
 
 use crate::UnixMillis;
 
-/// Length at which an error is cut, in bytes.
+/// Length at which an error is truncated, in bytes.
 const ERROR_LEN_MAX: usize = 2048;
-/// Joins the history and the node of a detached attempt. Older releases read that as an unknown history, and repeat the effect.
+/// Separates the history from the node of a detached attempt. Older versions read that as an unknown history, and run
+/// the effect again.
 const DETACHED: char = '+';
 
 /// The attempts of an effect.
@@ -31,11 +33,11 @@ pub struct Progress {
 /// Whether all attempts of an effect are counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum History {
-    /// They are.
+    /// All attempts are counted.
     Complete,
-    /// They are, until the partition moves: a member runs a release that doesn't count them.
+    /// All attempts are counted until the partition moves, because a member runs a version that doesn't count them.
     Local,
-    /// It may have run under such a release, after its backup, or before it was a dead letter.
+    /// The effect may have run uncounted: under such a version, after its backup, or before it was a dead letter.
     #[default]
     Unknown,
 }

@@ -1,8 +1,11 @@
-//! A [`Failure`] as one text. Releases up to 0.1.9 send it so, all releases store it so, and [`PublicCallError`] contains it.
+//! Encodes a [`Failure`] as one text. Versions up to 0.1.9 send it in this form, all versions store it in this form,
+//! and [`PublicCallError`] contains it.
 //!
-//! A refusal has a fixed text, or ends in a mark. Any other text gains a leading space if it looks like one of those.
+//! A rejection by the runtime has a fixed text, or a marker as its suffix. Any other text gains a leading space if it
+//! looks like one of those.
 //!
-//! The functions that read such a text are no methods, so that the test of the layers sees each file that uses them.
+//! The functions that read such a text are free functions, not methods, so that the test of the layers sees each file
+//! that uses them.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
@@ -21,16 +24,18 @@ use crate::partitions::session::erasure::REPLY_ERASED;
 
 /// Begins tagged fields in a frame. No text has this byte.
 const TAGGED: u8 = 0xff;
-/// Begins a stored rejection that has followed a change. It is stored as a worker's failure, so that no release denies the change.
+/// Prefix of a stored rejection that has followed a change. It is stored as a worker's failure, so that no version
+/// claims that nothing changed.
 const AFTER_CHANGE: &str = "it may have changed other actors, and then rejected the call: ";
 /// Begins the text of an application's typed rejection, which continues with JSON.
 const TYPED: &str = "typed error ";
-/// Ends the text of [`Refusal::Other`].
+/// Suffix of the text of [`Refusal::Other`].
 const MARK: &str = " (refused by tumen)";
-/// Ends the text of [`Refusal::Invalid`]. Older releases see [`MARK`] in it.
+/// Suffix of the text of [`Refusal::Invalid`]. Older versions see [`MARK`] in it.
 const FINAL_MARK: &str = " (final) (refused by tumen)";
 
-/// Parts of refusals that have no mark, because they come from an older release or are rewritten by their caller.
+/// Fragments of the runtime's rejections that have no marker, because they come from an older version or are rewritten
+/// by their caller.
 const UNMARKED: [&str; 6] = [
     "; it stays stored; deploy a version that can read it",
     "; nothing changed; register it with Builder::entity",
@@ -40,7 +45,7 @@ const UNMARKED: [&str; 6] = [
     "the entity is not activated: ",
 ];
 
-/// Parts of the runtime's own refusals, which releases before 0.1.2 store as replies.
+/// Fragments of the runtime's own rejections, which versions before 0.1.2 store as replies.
 const FORMER_REFUSALS: [&str; 5] = [
     " does not accept messages of type ",
     "\" cannot be read: ",
@@ -58,7 +63,7 @@ pub fn spell(failure: &Failure) -> String {
         Cause::Typed => format!("{TYPED}{text}"),
         Cause::Refused(Refusal::Invalid) => marked(text, FINAL_MARK),
         Cause::Refused(Refusal::Other | Refusal::Unavailable) => marked(text, MARK),
-        // It ends in a user's text.
+        // The suffix is part of a user's text.
         Cause::Refused(_) if text.ends_with(MARK) => format!("{text} "),
         _ => text.clone(),
     }
@@ -70,7 +75,7 @@ pub fn read(stored: &str) -> Box<Failure> {
     keeping(Failure::new(cause, text), stored)
 }
 
-/// In a worker's failure only the mark means a refusal.
+/// In a worker's failure, only the marker identifies a rejection by the runtime.
 fn read_failed(stored: &str) -> Box<Failure> {
     match split(stored).0 {
         Cause::Refused(_) if stored.ends_with(MARK) => read(stored),
@@ -214,12 +219,13 @@ impl From<PublicCallError> for CallError {
     }
 }
 
-/// Returns whether the message of an HTTP error ends in [`Refusal::NeedsCut`] or [`Refusal::CutLost`].
+/// Returns whether the message of an HTTP error has the text of [`Refusal::NeedsCut`] or [`Refusal::CutLost`] at its
+/// end.
 pub fn asks_for_cut(message: &str) -> bool {
     message.ends_with(CUT_LOST) || message.ends_with(NEEDS_CUT)
 }
 
-/// Returns whether a stored reply is a refusal by a release before 0.1.2.
+/// Returns whether a stored reply is a rejection by the runtime of a version before 0.1.2.
 pub(crate) fn is_former_refusal(error: &CallError) -> bool {
     let CallError::Rejected(failure) = error else { return false };
     let text = spell(failure);

@@ -50,7 +50,7 @@ impl FormatSwitch {
         self.is_requested &= stage == SwitchStage::Open && snapshot.all_have(Feature::Tables);
     }
 
-    /// An operator requests the switch. It is refused if a member or a connected node can't read the newest format.
+    /// An operator requests the switch. It is rejected if a member or a connected node can't read the newest format.
     pub(crate) fn request(&mut self, snapshot: &Snapshot, nodes: &KnownNodes) -> Result<(), AskError> {
         if snapshot.switch_stage() == SwitchStage::Open {
             let mut older = older_members(snapshot);
@@ -66,8 +66,8 @@ impl FormatSwitch {
         Ok(())
     }
 
-    /// Result of a requested switch: every serving member has applied it, or an older node joined first. `None`: it is
-    /// under way.
+    /// Result of a requested switch: either every serving member has applied it, or an older node joined first. `None`
+    /// while the switch is in progress.
     pub(crate) fn outcome(&self, snapshot: &Snapshot, nodes: &KnownNodes) -> Option<Result<(), AskError>> {
         if snapshot.has_tables() {
             return self.all_applied_stage(snapshot, nodes).then_some(Ok(()));
@@ -76,7 +76,7 @@ impl FormatSwitch {
         (!older.is_empty()).then_some(Err(AskError::OlderNodes(older)))
     }
 
-    /// Sets the stage with which a side that this node founds begins.
+    /// Sets the initial stage of a new side of a split cluster, if this node bootstraps that side.
     pub(crate) const fn set_former_stage(&mut self, stage: SwitchStage) {
         self.former = stage;
     }
@@ -108,7 +108,7 @@ impl FormatSwitch {
         match previous.switch_stage() {
             SwitchStage::Done => SwitchStage::Done,
             SwitchStage::Open if !self.is_requested => SwitchStage::Open,
-            // An older node joined at the same moment, or led before the nodes had stored that they refuse it.
+            // An older node joined at the same moment, or led before the nodes had persisted that they reject it.
             _ if !members.iter().all(|member| member.info.has(Feature::Tables)) => SwitchStage::Open,
             SwitchStage::Closed if is_stored() && self.all_applied_stage(previous, nodes) => {
                 SwitchStage::Done

@@ -26,8 +26,8 @@ pub(crate) fn format_of(snapshot: &Snapshot) -> Format {
 }
 
 impl Greeting {
-    /// Returns the reason why the sender refuses a peer that can't read its format. It is a mismatch of settings, because
-    /// every version reads and logs those.
+    /// Returns the reason why the sender rejects a peer that can't read its format. The reason is phrased as a mismatch
+    /// of settings, because every version reads and logs those.
     pub fn format_mismatch(&self, theirs: &Self) -> Option<SettingMismatch> {
         if theirs.info.has(Feature::Tables) || !self.refuses_older_nodes() || !self.would_be_joined_by(theirs)
         {

@@ -1,4 +1,5 @@
-//! The facts that travel among [`Greeting::modes`], as kinds that no program has. A node ignores those that it doesn't know.
+//! Facts that are encoded in [`Greeting::modes`], disguised as kinds that no program has. A node ignores those that it
+//! doesn't know.
 
 use crate::cluster::deploys::kinds::{Adopted, Numbering};
 use crate::cluster::membership::greeting::Greeting;
@@ -6,11 +7,11 @@ use crate::cluster::recovery::store_rollback::KnownStores;
 use crate::ids::{Boot, ClusterId, Kind, Life};
 use crate::storage::StoreMark;
 
-/// The entry by which a node refuses those that can't read format 3.
+/// The entry by which a node rejects peers that can't read format 3.
 const FORMAT_ENTRY: &str = "tumen.format:3";
-/// Prefix of the entries that carry the numbering.
+/// Prefix of the entries that carry the table of kind ids.
 const NUMBERING_PREFIX: &str = "tumen.kinds:";
-/// Number of bytes of a numbering in one entry, which has the length limit of a kind.
+/// Number of bytes of that table in one entry, which has the length limit of a kind.
 const NUMBERING_PART_LEN: usize = 96;
 /// Prefix of a store's mark.
 const MARK_PREFIX: &str = "tumen:store";
@@ -28,7 +29,7 @@ impl Greeting {
         self
     }
 
-    /// The sender's cluster and its numbering, if the sender knows them.
+    /// The sender's cluster and its table of kind ids, if the sender knows them.
     pub fn numbering(&self) -> Option<Adopted> {
         let text: String =
             self.modes.iter().filter_map(|(kind, _)| kind.as_str().strip_prefix(NUMBERING_PREFIX)).collect();
@@ -65,7 +66,7 @@ impl Greeting {
         })
     }
 
-    /// Makes the sender refuse nodes without `Feature::Tables`.
+    /// Makes the sender reject nodes without `Feature::Tables`.
     #[must_use]
     pub fn refusing_older_nodes(mut self) -> Self {
         self.modes.extend(Kind::new(FORMAT_ENTRY).map(|entry| (entry, None)));

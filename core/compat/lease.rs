@@ -1,4 +1,4 @@
-//! The lease beside versions before 0.1.6, which take it from their own settings and announce none.
+//! The lease in a cluster with versions before 0.1.6, which take it from their own settings and announce none.
 
 use std::time::Duration;
 

@@ -77,7 +77,7 @@ impl Balance {
             imbalance_primaries: certificate.imbalance_primaries,
             imbalance_copies: certificate.imbalance_copies,
             zone_violations: certificate.zone_violations,
-            // Partitions avoid the members that lack kinds on purpose.
+            // If members are missing kinds, partitions avoid those members on purpose, so an imbalance is expected.
             judged: group.spec.strategy == BALANCED_STRATEGY
                 && !(group.id == GroupId::Users && Programs::differ(&snapshot.members)),
         }

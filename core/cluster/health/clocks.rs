@@ -9,7 +9,8 @@ const SKEW_MAX_MS: u64 = 5000;
 
 /// Compares what the nodes' clocks show at one moment. The first clock is the comparing node's own.
 ///
-/// If two clocks are in the middle, the one nearer to its own counts. So each of two nodes names the other.
+/// If two clocks are in the middle, the one nearer to the comparing node's clock counts. So in a cluster of two, each
+/// node reports the other.
 pub fn skewed_clocks(clocks: &[(NodeName, UnixMillis)]) -> Vec<Reason> {
     let Some((_, own)) = clocks.first() else { return Vec::new() };
     let mut times: Vec<u64> = clocks.iter().map(|(_, time)| time.0).collect();

@@ -8,7 +8,7 @@
 //!
 //! [`Exit`] applies the needs of the partitions to a node that stops.
 //!
-//! All answers judge the placement as it is, whatever made it. They assume that the nodes end at the same moment and
+//! All results judge the placement as it is, whatever made it. They assume that the nodes fail at the same moment and
 //! without a handover. Prior art: Ceph's `ok-to-stop`, Consul's failure tolerance, CockroachDB's critical localities.
 
 mod facts;

@@ -5,8 +5,9 @@
 //!                                                     └▶ Failures, once they last         health
 //! ```
 //!
-//! The *share* of failures counts for each receiver, so that a busy one hides no other. Their *duration* counts for all failing
-//! receivers together, because a caller that waits for one timeout after the other meets each receiver rarely.
+//! The *share* of failures is computed for each receiver, so that a busy, healthy receiver doesn't hide a failing one.
+//! The *duration* is computed for all failing receivers together, because a caller that waits for one timeout after the
+//! other reaches each receiver only rarely.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -18,20 +19,21 @@ use crate::ids::NodeName;
 
 /// The time that one [`Tally`] covers.
 pub const ROUND: Duration = Duration::from_millis(500);
-/// A call is *late* once this many rounds have ended since it began, which takes 4 s or more. Health can't wait for its timeout.
+/// A call is *late* once this many rounds have passed since it began, which takes 4 s or more. The health check can't
+/// wait for the call's timeout.
 pub const LATE_ROUNDS: u32 = 9;
 /// A call with a longer deadline is never late.
 pub const LATE_DEADLINE_MAX: Duration = Duration::from_secs(5);
 /// Number of rounds that are remembered.
 pub const KEPT_ROUNDS: usize = 30;
 
-/// A receiver fails if one of this many calls does.
+/// A receiver counts as failing if one in this many calls fails.
 const FAILING_ONE_IN: u64 = 20;
-/// Failures last if they span this many rounds, which outlasts an ordinary failover.
+/// Failures are persistent if they span this many rounds, which outlasts an ordinary failover.
 const LASTING_ROUNDS: usize = 6;
-/// Failures have ended after this many rounds without one. A caller's next hanging call is late before that.
+/// Failures are over after this many rounds without a failure. A caller's next hanging call becomes late before that.
 const QUIET_ROUNDS: usize = 10;
-/// No cluster is expected to answer in less time.
+/// No cluster is expected to respond in less time.
 const DEADLINE_MIN: Duration = Duration::from_millis(10);
 
 /// Returns whether a deadline is so short that its call's failure is the caller's mistake.
@@ -123,7 +125,7 @@ struct Streak {
 }
 
 impl Outcomes {
-    /// Ends a round. A receiver without a tally is forgotten.
+    /// Completes a round. A receiver without a tally is forgotten.
     pub fn handle_round(&mut self, tallies: Vec<(Receiver, Tally)>) -> Verdict {
         let mut former = std::mem::take(&mut self.rounds);
         for (receiver, tally) in tallies {
@@ -139,7 +141,7 @@ impl Outcomes {
         let mut all = Streak::default();
         let mut receivers = Vec::new();
         for (receiver, rounds) in &self.rounds {
-            // Older answers may be from before a fault, and would make its receiver look sound.
+            // Earlier replies may be from before a fault, and would make the receiver look healthy.
             let answered = rounds.iter().take(LASTING_ROUNDS).map(|round| u64::from(round.answered)).sum();
             let mut recent = RecentCalls { receiver: receiver.clone(), calls: answered, failed: 0 };
             if let Some(streak) = Streak::longest(rounds) {
@@ -162,16 +164,16 @@ impl Outcomes {
 }
 
 impl Streak {
-    /// Returns the longest streak with a failing share, so that the answers before a fault don't hide it.
+    /// Returns the longest streak with a failing share, so that the replies before a fault don't hide the fault.
     fn longest(rounds: &VecDeque<Tally>) -> Option<Self> {
-        // A receiver that answers late calls is only slow.
+        // A receiver that eventually replies to late calls is only slow.
         let is_slow = rounds.iter().any(|round| round.has_late_answer);
 
         let mut streak = Self::default();
         let mut longest = None;
         for (age, round) in rounds.iter().enumerate() {
             streak.answered += u64::from(round.answered);
-            // The late calls of earlier rounds have ended, or are late in this one too.
+            // The late calls of earlier rounds have completed, or are late in this round too.
             let late = if age == 0 && !is_slow { round.late } else { 0 };
             if round.failed == 0 && late == 0 {
                 continue;

@@ -163,7 +163,7 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
         let told = seen.told.get(&id).filter(|told| told.epoch == assignment.epoch);
         let planned = expected_replicas(view, assignment).min(total);
         let there = match told {
-            // A primary takes replicas for present if their nodes are members of its snapshot.
+            // A primary counts replicas as present if their nodes are members of its snapshot.
             Some(told) if view.is_cut_off() => told.here.min(planned),
             Some(told) => told.here,
             None => planned,
@@ -185,7 +185,8 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
             standing,
             total,
             planned,
-            // A replica that is being added beside the wanted ones must not raise the number above them.
+            // A replica that is being added alongside the wanted replicas must not raise the count above the wanted
+            // number.
             healthy: there.min(total),
             behind: told.map_or(0, |told| told.behind),
             waiting: told.filter(|told| !told.is_unserved()).map_or(0, |told| told.waiting),
@@ -251,7 +252,7 @@ fn affected(partitions: &[PartitionHealth], is_so: impl Fn(&PartitionHealth) -> 
     Some(Troubled { partitions: 1 + matching.count() as u64, first })
 }
 
-/// Returns the partitions that lack replicas in one way, and the number of lacking replicas.
+/// Returns the partitions that are missing replicas by one measure, and the number of missing replicas.
 fn lacking(partitions: &[PartitionHealth], of: impl Fn(&PartitionHealth) -> u32) -> Option<(Troubled, u64)> {
     let troubled = affected(partitions, |one| of(one) > 0)?;
     Some((troubled, partitions.iter().map(|one| u64::from(of(one))).sum()))

@@ -13,7 +13,7 @@ use crate::cluster::replication::capacity::{ByteSize, KEYS_FULL, KEYS_MAX, REPLI
 use crate::cluster::replication::disk_stalls::Stall;
 use crate::ids::{NodeName, PartitionId};
 
-/// Maximum number of cut links in one text.
+/// Maximum number of broken links that one text lists.
 const LINKS_NAMED_MAX: usize = 8;
 /// Longest time for which a problem that blocks requests doesn't count. It outlasts an ordinary move and the primary's next
 /// report, and is shorter than the default deadline of a call.
@@ -658,9 +658,9 @@ impl Reason {
         }
     }
 
-    /// Time for which every check must find it before it counts. Problems that come and go by themselves, while partitions
-    /// move or in a slow moment, must last. Committed facts count immediately. A node that is `cut_off` has waited already,
-    /// and the nodes that it does not reach are the cause.
+    /// Time for which every check must find the reason before it counts. Transient problems, which occur while
+    /// partitions move or in a slow moment, must last. Committed facts count immediately. A node that is `cut_off` has
+    /// waited already, and the nodes that it does not reach are the cause.
     pub(super) fn raised_after(&self, config: &Config, cut_off: bool) -> Duration {
         match self {
             Self::NoLeader | Self::NodeUnreachable { .. } if cut_off => Duration::ZERO,
@@ -679,7 +679,7 @@ impl Reason {
         }
     }
 
-    /// Time for which it must be absent before it stops counting.
+    /// Time for which the reason must be absent before it stops counting.
     pub(super) fn cleared_after(&self, config: &Config) -> Duration {
         match self {
             Self::NodeUnreachable { .. }
@@ -690,7 +690,7 @@ impl Reason {
         }
     }
 
-    /// Returns whether it can come and go by itself, and lets requests wait or fail meanwhile.
+    /// Returns whether the reason can be transient, and makes requests wait or fail while it lasts.
     pub(super) const fn blocks_requests(&self) -> bool {
         matches!(self, Self::PartitionsStalled(_) | Self::PartitionsOpening(_) | Self::WritesRefused(_))
     }
@@ -700,7 +700,7 @@ impl Reason {
         matches!(self, Self::Arbiter { concern: ArbiterConcern::Paused, .. })
     }
 
-    /// Returns whether it can be the cause of an outage that the other reasons follow from.
+    /// Returns whether the reason can be the root cause of an outage that the other reasons follow from.
     pub(super) const fn is_first_cause(&self) -> bool {
         use ArbiterConcern::{Failing, Paused, Waiting};
         matches!(self, Self::Arbiter { concern: Failing | Paused | Waiting, .. })
@@ -736,7 +736,8 @@ impl fmt::Display for Reason {
             1 => one.first.to_string(),
             count => format!("{count} partitions (such as {})", one.first),
         };
-        // The loss of a node concerns both, so the count can exceed the cluster's number of partitions.
+        // The loss of a node affects both groups of partitions, so the count can exceed the cluster's number of
+        // partitions.
         let of_both = |one: &Troubled| match one.partitions {
             1 => one.first.to_string(),
             count => format!("{count} partitions or name directories (such as {})", one.first),

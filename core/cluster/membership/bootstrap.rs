@@ -1,4 +1,5 @@
-//! Decides when a node founds a cluster: only once no live node can know it.
+//! Decides when a node bootstraps a new cluster. It may do so only once it is sure that no live node belongs to an
+//! existing one. A node that may bootstrap is called a *founder*.
 //!
 //! ```text
 //!  a connected node belongs to a cluster ───────────▶ Join      this node asks for a lease there
@@ -9,8 +10,9 @@
 //!  none of these ───────────────────────────────────▶ FoundCluster
 //! ```
 //!
-//! Members dial their seeds and a lost member several times a second, so a founder that listens for a second receives a dial
-//! from each of them. [`members_file`] covers the rest: silence of a member does not prove that it is gone.
+//! Members dial their seeds and any lost member several times a second, so a founder that listens for a second receives
+//! a dial from each of them. But a member's silence does not prove that it is gone, so [`members_file`] remembers the
+//! members for the next start.
 
 pub mod members_file;
 
@@ -28,12 +30,12 @@ pub const LISTEN_CHECKS: u32 = 50;
 /// Start options of a founder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// Number of nodes that found the cluster together; 1 for a node alone.
+    /// Number of nodes that bootstrap the cluster together; 1 for a single node.
     pub expected_nodes: usize,
     /// True if other nodes may know the address from an earlier run. Never true if the system chose the port.
     pub is_findable: bool,
-    /// True if the founder waits for the members of its former cluster. It does not if availability has priority, because
-    /// sides that meet later merge.
+    /// True if the founder waits for the members of its previous cluster. It does not if availability has priority,
+    /// because sides that meet later merge.
     pub waits_for_members: bool,
 }
 
@@ -49,11 +51,11 @@ pub enum Search {
 /// Next action of a founder.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FoundingAction {
-    /// Found a cluster.
+    /// Bootstrap a cluster.
     FoundCluster,
     /// Ask for a lease, because a connected node belongs to a cluster.
     Join,
-    /// Dial these members of the former cluster. They may still live, or their disks may hold its data.
+    /// Dial these members of the previous cluster. They may still be alive, or their disks may contain its data.
     WaitForMembers(Vec<KnownMember>),
     /// Wait for the seeds. Members of a running cluster may be there.
     WaitForSeeds(Search),
@@ -63,16 +65,16 @@ pub enum FoundingAction {
     WaitForNodes,
 }
 
-/// Founding decision of one node.
+/// One node's decision whether to bootstrap a cluster.
 #[derive(Clone, Debug)]
 pub struct FoundingDecision {
     me: NodeName,
     config: Config,
     checks: u32,
-    /// The members of the former cluster that are not proven gone.
+    /// The members of the previous cluster that are not proven gone.
     members: Vec<KnownMember>,
     search: Search,
-    /// True after an operator's order to found without the nodes that do not answer.
+    /// True after an operator's command to bootstrap without the nodes that do not respond.
     ignores_seeds: bool,
     /// Number of checks in a row that found no obstacle.
     clear_checks: u32,
@@ -85,7 +87,7 @@ impl FoundingDecision {
         Self { me, config, checks: 0, members, search, ignores_seeds: false, clear_checks: 0 }
     }
 
-    /// The members of the former cluster that are not proven gone.
+    /// The members of the previous cluster that are not proven gone.
     pub fn members(&self) -> &[KnownMember] {
         &self.members
     }
@@ -100,7 +102,7 @@ impl FoundingDecision {
         self.search = search;
     }
 
-    /// An operator abandons the members and seeds that do not answer.
+    /// An operator abandons the members and seeds that do not respond.
     pub fn abandon_members(&mut self) {
         self.members.clear();
         self.ignores_seeds = true;
@@ -109,7 +111,7 @@ impl FoundingDecision {
     /// Runs one check. `peers` holds the greetings of the nodes that this one has a session with.
     pub fn check(&mut self, peers: &[Greeting]) -> FoundingAction {
         let clear_checks = std::mem::take(&mut self.clear_checks);
-        // A caller neither founds nor keeps a cluster.
+        // A caller node neither bootstraps a cluster nor keeps one alive.
         let peers: Vec<&Greeting> = peers.iter().filter(|peer| !peer.info.is_caller()).collect();
         if peers.iter().any(|peer| peer.member_of.is_some()) {
             self.checks = 0;
@@ -130,7 +132,8 @@ impl FoundingDecision {
         } else if self.waits_for_seeds() {
             FoundingAction::WaitForSeeds(self.search.clone())
         } else if together && peers.len() >= self.config.expected_nodes && clear_checks < LISTEN_CHECKS {
-            // The peers are enough without this node, and may have founded just after they sent their greetings.
+            // The peers are enough without this node, and may have bootstrapped a cluster just after they sent their
+            // greetings.
             self.clear_checks = clear_checks + 1;
             FoundingAction::Listen
         } else {
@@ -144,8 +147,8 @@ impl FoundingDecision {
         !all_answered && is_patient && !self.ignores_seeds
     }
 
-    /// Returns whether `peer` is to found the cluster instead: the founder with the lowest name does. If several nodes are
-    /// expected, all of them are founders, even those whose version does not announce it.
+    /// Returns whether `peer` should bootstrap the cluster instead: the founder with the lowest name does. If several
+    /// nodes are expected, all of them are founders, even those whose version does not announce it.
     fn yields_to(&self, peer: &Greeting) -> bool {
         let founds = self.config.expected_nodes > 1 || peer.info.shows(Mark::Founds);
         founds && *peer.info.name() < self.me

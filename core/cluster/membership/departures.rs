@@ -54,8 +54,9 @@ impl Departures {
     /// Returns the nodes that stop or leave according to this snapshot, sorted. A newer boot of a node cancels its
     /// departure.
     ///
-    /// A member that is still up doesn't count, because the snapshot lacks the replicas that replace its own. A primary
-    /// would retire them meanwhile, and might keep one whose node has exited.
+    /// A member that is still up doesn't count, because the snapshot doesn't yet contain the replicas that replace the
+    /// member's. A primary would retire the member's replicas too early, and might keep a replica whose node has
+    /// exited.
     pub fn leaving(&self, snapshot: &Snapshot) -> Vec<NodeName> {
         let is_leaving = |(node, boot): (&NodeName, Boot)| {
             let member = snapshot.member(node.as_str());
@@ -68,7 +69,8 @@ impl Departures {
             .collect()
     }
 
-    /// Returns the copies that partitions need to serve without the nodes that stop, each with the node that receives it.
+    /// Returns the new replicas that partitions need to serve without the stopping nodes, each with the node that
+    /// receives it.
     pub fn urgent_copies(&self, snapshot: &Snapshot) -> BTreeSet<(PartitionId, NodeName)> {
         let stops = |member: &Member| matches!(self.get(member.id()), Some(Departure::Stop { .. }));
         let stays = |member: &&Member| member.status.may_serve() && !stops(member);
@@ -82,7 +84,8 @@ impl Departures {
 
             let mut missing =
                 assignment.record().write_quorum().saturating_sub(counted.filter(stays).count());
-            // A stopping primary hands over to the first complete replica, and a second copy would then start again (T5).
+            // A stopping primary hands over to the first complete replica, and a second transfer would then have to
+            // start again (T5).
             if snapshot.primary(assignment).is_some_and(stops) {
                 missing = missing.min(1);
             }

@@ -1,4 +1,4 @@
-//! Membership: discovers the nodes of a cluster, and suspects those that do not answer. It makes no decisions for the
+//! Membership: discovers the nodes of a cluster, and suspects those that do not respond. It makes no decisions for the
 //! cluster.
 //!
 //! ```text
@@ -11,8 +11,8 @@
 //! ```
 //!
 //! A false alarm restarts nothing, because only the committed member list permits promoting a replica, rebuilding it
-//! elsewhere, or releasing a name. A node that was marked as down by mistake learns of it, takes a new *revival*, and is
-//! alive again.
+//! elsewhere, or releasing a name. A node that was marked as down by mistake learns of it, increments its *revival*
+//! counter, and is alive again.
 //!
 //! SWIM with suspicion: Das, Gupta, Motivala 2002; comparing lists: Hashicorp's memberlist.
 
@@ -56,7 +56,7 @@ pub enum Effect {
     Send {
         /// The receiver.
         to: NodeName,
-        /// The packet. Its answer, if any, goes to [`Membership::handle_packet`].
+        /// The packet. Its response, if any, goes to [`Membership::handle_packet`].
         packet: Bytes,
     },
     /// Call [`Membership::handle_timer`] at this time. It replaces the time that was requested before.
@@ -127,7 +127,7 @@ struct KnownNode {
 #[derive(Clone, Debug)]
 struct Session {
     boot: Boot,
-    /// Time at which the sender's used allowance is restored (the generic cell rate algorithm, ITU-T I.371).
+    /// Time at which the sender's rate limit is fully restored (the generic cell rate algorithm, ITU-T I.371).
     busy_until: Moment,
     /// Time at which the whole list was last sent. The list is large.
     list_sent_at: Option<Moment>,
@@ -136,7 +136,7 @@ struct Session {
 #[derive(Clone, Debug)]
 enum Timer {
     Swim(foca::Timer<Identity>),
-    /// The session with this identity ended. The node is down unless it was reported alive since.
+    /// The session with this identity was closed. The node is down unless it was reported alive since.
     SessionLost {
         identity: Identity,
         incarnation: u16,
@@ -233,7 +233,7 @@ impl Membership {
         self.take_effects(now)
     }
 
-    /// The session with `peer` ended. The node becomes suspected, because its process may have ended too.
+    /// The session with `peer` was closed. The node becomes suspected, because its process may have exited too.
     pub fn handle_session_down(&mut self, now: Moment, peer: &NodeBoot) -> Vec<Effect> {
         if self.has_left || self.sessions.get(&peer.node).is_none_or(|session| session.boot != peer.boot) {
             return self.take_effects(now);

@@ -1,4 +1,4 @@
-//! The first messages of two nodes on a new connection, and the reasons why one refuses the other.
+//! The first messages of two nodes on a new connection, and the reasons why one node rejects the other.
 
 use std::fmt;
 
@@ -41,24 +41,24 @@ pub struct Greeting {
     pub requirements: Option<Requirements>,
 }
 
-/// A founded cluster, as one of its nodes describes it.
+/// A bootstrapped cluster, as one of its nodes describes it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterSummary {
     /// The cluster's random identity.
     pub id: ClusterId,
-    /// Time of its founding.
+    /// Time of its bootstrap.
     pub founded_at: UnixMillis,
-    /// Its generation. A side that founds its own cluster has the next one.
+    /// Its generation. A side of a split cluster that bootstraps its own cluster has the next generation.
     pub generation: Generation,
     /// Version of the newest snapshot that the sender knows.
     pub version: Version,
     /// Number of members in that snapshot.
     pub members: u32,
-    /// True if the sender has been without a lease for long, cut off from the nodes that could grant one.
+    /// True if the sender has been without a lease for a long time, isolated from the nodes that could grant one.
     pub stranded: bool,
-    /// True if clients may rely on the cluster's data. The sender acknowledged a write in it, or another node may have done
-    /// so, because the sender did not found the cluster or was not alone in it. Names and children do not count: their
-    /// holders run on the sender, and claim them again after it joins another cluster.
+    /// True if clients may rely on the cluster's data. The sender acknowledged a write in it, or another node may have
+    /// done so, because the sender did not bootstrap the cluster or was not alone in it. Names and children do not
+    /// count: their holders run on the sender, and claim them again after it joins another cluster.
     pub has_client_data: bool,
 }
 
@@ -81,8 +81,8 @@ impl ClusterSummary {
         self.members <= 1 && !self.has_client_data
     }
 
-    /// Decides the outcome when a node that belongs to `self` meets one that belongs to `theirs`. Both nodes reach the same
-    /// decision: of two such one-node clusters the older one stays, by founding time and then by id.
+    /// Decides the outcome when a node that belongs to `self` meets one that belongs to `theirs`. Both nodes reach the
+    /// same decision: of two disposable one-node clusters the older one stays, by bootstrap time and then by id.
     pub fn meet(&self, theirs: &Self) -> MeetingOutcome {
         match (self.is_disposable(), theirs.is_disposable()) {
             _ if self.id == theirs.id => MeetingOutcome::Compatible,
@@ -102,9 +102,9 @@ pub enum PeerRefusal {
     /// The two builds have no common protocol version.
     #[error("protocol {theirs} is not supported here (this node uses {ours}): upgrade the older node")]
     Protocol {
-        /// The refusing node's version.
+        /// The rejecting node's version.
         ours: u16,
-        /// The refused node's version.
+        /// The rejected node's version.
         theirs: u16,
     },
     /// The caller does not know the cookie.
@@ -113,9 +113,9 @@ pub enum PeerRefusal {
     /// The nodes are configured for different clusters.
     #[error("this node belongs to cluster {ours}, not {theirs}: check --cluster and the join addresses")]
     Cluster {
-        /// The refusing node's cluster.
+        /// The rejecting node's cluster.
         ours: ClusterName,
-        /// The refused node's cluster.
+        /// The rejected node's cluster.
         theirs: ClusterName,
     },
     /// The nodes' configurations differ in settings that must be equal.
@@ -135,9 +135,9 @@ pub enum PeerRefusal {
     TwoClusters {
         /// The name of both clusters.
         name: ClusterName,
-        /// Id of the refusing node's cluster.
+        /// Id of the rejecting node's cluster.
         ours: ClusterId,
-        /// Id of the refused node's cluster.
+        /// Id of the rejected node's cluster.
         theirs: ClusterId,
     },
     /// The node is shutting down.
@@ -153,9 +153,9 @@ pub enum PeerRefusal {
 pub struct SettingMismatch {
     /// The setting's name.
     pub setting: String,
-    /// The refusing node's value.
+    /// The rejecting node's value.
     pub ours: String,
-    /// The refused node's value.
+    /// The rejected node's value.
     pub theirs: String,
 }
 
@@ -204,8 +204,8 @@ impl Greeting {
         }
     }
 
-    /// Returns whether the peer would get the sender's data. Otherwise the sender gives up its cluster, or both clusters stay,
-    /// which is another refusal.
+    /// Returns whether the peer would get the sender's data. Otherwise the sender abandons its cluster, or both
+    /// clusters stay, which is rejected for another reason.
     pub(crate) fn would_be_joined_by(&self, theirs: &Self) -> bool {
         let (Some(ours), Some(others)) = (&self.member_of, &theirs.member_of) else { return true };
         let outcome =
@@ -244,8 +244,8 @@ impl Greeting {
         }
         compare("lease drift", self.lease.drift_ppm.to_string(), theirs.lease.drift_ppm.to_string());
 
-        // In a founded cluster the committed settings take precedence, and a node that was started with others joins all the
-        // same.
+        // In a bootstrapped cluster the committed settings take precedence, and a node that was started with others
+        // still joins.
         let founding = self.member_of.is_none() && theirs.member_of.is_none();
         for (id, a) in &self.groups {
             let Some((_, b)) = theirs.groups.iter().find(|(other, _)| other == id) else { continue };
@@ -265,7 +265,7 @@ impl Greeting {
             compare(&format!("mode of {kind}"), shown(ours), shown(theirs));
         }
 
-        // A disposable cluster yields, and takes the other's numbering.
+        // A disposable cluster yields, and takes the other cluster's kind ids.
         if let Some(adopted) = self.numbering()
             && !self.member_of.as_ref().is_some_and(ClusterSummary::is_disposable)
             && adopted.numbering.is_misread_by(&theirs.info, &theirs.replicated_kinds())

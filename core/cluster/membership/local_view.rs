@@ -6,9 +6,9 @@
 //!  newest snapshot, lost partitions ────────────┴─▶ LocalView ─▶ HTTP, metrics, health, events, Rust API
 //! ```
 //!
-//! A node that is cut off from the majority of the voters receives no newer snapshot, so its snapshot may list dead nodes as
-//! up. Such a node confirms nothing about other nodes: no partition counts as served, and a member without a session as
-//! unreachable. A node that holds a lease shows the committed snapshot.
+//! A node that is isolated from the majority of the voters receives no newer snapshot, so its snapshot may list dead
+//! nodes as up. Such a node confirms nothing about other nodes: no partition counts as served, and a member without a
+//! session counts as unreachable. A node that holds a lease shows the committed snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,15 +19,16 @@ use crate::ids::{ClusterId, Epoch, NodeBoot, NodeName, PartitionId};
 use crate::time::Moment;
 use crate::wire::StableHasher;
 
-/// Time without its former lease after which a node counts as cut off. An election takes less time.
+/// Time after losing its lease at which a node counts as isolated. An election takes less time.
 const CUT_OFF_AFTER: Duration = Duration::from_millis(500);
-/// The same time for a node that has not had a lease in its cluster yet. The first lease takes longer.
+/// Replaces `CUT_OFF_AFTER` for a node that has not had a lease in its cluster yet, because the first lease takes
+/// longer.
 const NEVER_LEASED_AFTER: Duration = Duration::from_secs(2);
 
 static NO_BOOTS: BTreeSet<NodeBoot> = BTreeSet::new();
 static NO_LOSSES: BTreeMap<PartitionId, Epoch> = BTreeMap::new();
 
-/// Decides when a node without a lease counts as cut off.
+/// Decides when a node without a lease counts as isolated.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeaseWatch {
     cluster: Option<ClusterId>,
@@ -36,8 +37,8 @@ pub struct LeaseWatch {
 }
 
 impl LeaseWatch {
-    /// Runs one check, and returns whether the node is cut off. `cluster` is the one of its newest snapshot. A node without
-    /// a snapshot is never cut off.
+    /// Runs one check, and returns whether the node is isolated. `cluster` is the cluster of its newest snapshot. A
+    /// node without a snapshot never counts as isolated.
     pub fn check(&mut self, now: Moment, cluster: Option<ClusterId>, leased: bool) -> bool {
         if cluster != self.cluster || cluster.is_none() {
             *self = Self { cluster, ..Self::default() };
@@ -58,7 +59,7 @@ impl LeaseWatch {
 /// The nodes that one node reaches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Connectivity {
-    /// True if the node is cut off from the majority of the voters; see [`LeaseWatch`].
+    /// True if the node is isolated from the majority of the voters; see [`LeaseWatch`].
     pub cut_off: bool,
     /// The boots that it has a session with, and its own.
     pub reached: BTreeSet<NodeBoot>,
@@ -108,12 +109,12 @@ impl<'a> LocalView<'a> {
         self.snapshot
     }
 
-    /// Returns whether the node is cut off from the majority of the voters.
+    /// Returns whether the node is isolated from the majority of the voters.
     pub const fn is_cut_off(&self) -> bool {
         self.cut_off
     }
 
-    /// Returns whether a member may serve by the snapshot, but is out of reach of this node, which is cut off.
+    /// Returns whether a member may serve according to the snapshot, but this node is isolated and can't reach it.
     pub fn is_unreachable(&self, id: &NodeBoot, status: Status) -> bool {
         self.cut_off && status.may_serve() && !self.reached.contains(id)
     }
@@ -142,7 +143,7 @@ impl<'a> LocalView<'a> {
         self.reached.range(id..).next().is_some_and(|next| next.node == id.node && next != id)
     }
 
-    /// The member that is primary of an assignment. Always `None` on a node that is cut off, because it cannot know.
+    /// The member that is primary of an assignment. Always `None` on an isolated node, because it cannot know.
     pub fn primary(&self, assignment: &Assignment) -> Option<&'a Member> {
         if self.cut_off { None } else { self.snapshot.primary(assignment) }
     }
@@ -165,7 +166,7 @@ impl<'a> LocalView<'a> {
         if self.is_lost(partition, assignment) { None } else { Some(primary) }
     }
 
-    /// Returns the leader `last_known`, the last one that the node learned of. A node that is cut off returns it only if it
+    /// Returns the leader `last_known`, the last one that the node learned of. An isolated node returns it only if it
     /// reaches that leader, and never returns itself.
     pub fn leader(&self, me: &NodeName, last_known: Option<NodeName>) -> Option<NodeName> {
         let reaches =

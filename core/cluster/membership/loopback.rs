@@ -1,12 +1,14 @@
-//! Identifies the loopback interface on which a node listens, so that others can interpret a refused dial of its address.
+//! Identifies the loopback interface on which a node listens, so that other nodes know whether a rejected connection
+//! attempt to its address proves a crash.
 //!
 //! ```text
 //!  node-1  listens at 127.0.0.1:7101 itself, and announces its loopback interface ─▶ refused there: its process is gone
 //!  node-2  announces none: a tunnel or a sidecar listens for it, or it is older   ─▶ refused: its lease has to run out
 //! ```
 //!
-//! Every machine, and every network namespace of a machine, has a loopback interface of its own. A loopback address that one
-//! node advertises may lead another node to a forwarder, and a dead forwarder refuses connections for a live node.
+//! Every machine, and every network namespace of a machine, has a loopback interface of its own. A loopback address
+//! that one node advertises may lead another node to a forwarder, and a dead forwarder rejects connections although the
+//! node is alive.
 
 use std::net::SocketAddr;
 
@@ -23,8 +25,8 @@ impl Loopback {
     }
 }
 
-/// Returns whether a listener that is bound at `bound` answers at the address `advertised` of the same machine. This is
-/// always false for a host name, which may lead elsewhere on each machine.
+/// Returns whether a listener that is bound at `bound` accepts connections at the address `advertised` of the same
+/// machine. This is always false for a host name, which may lead elsewhere on each machine.
 pub fn is_served_by(advertised: &str, bound: SocketAddr) -> bool {
     advertised.parse::<SocketAddr>().is_ok_and(|address| {
         let all_interfaces = bound.ip().is_unspecified() && bound.is_ipv4() == address.is_ipv4();

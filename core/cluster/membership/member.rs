@@ -48,7 +48,7 @@ pub enum Status {
     Up,
     /// The member is being drained or is about to stop. It hands over what it serves and receives nothing new.
     Leaving,
-    /// The member stopped in good order and is expected back. It keeps its replicas and is primary of nothing.
+    /// The member shut down gracefully and is expected back. It keeps its replicas and has no primaries.
     Away,
     /// The member vanished. It is primary of nothing, and its replicas are rebuilt elsewhere only after `rebuild_after`.
     Lost,

@@ -1,4 +1,4 @@
-//! Decides when a node stops trying to join: every configured seed refuses it, for a reason that does not pass by itself.
+//! Decides when a node stops trying to join: every configured seed rejects it, for a reason that is not temporary.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use crate::SortedMap;
 use crate::cluster::membership::greeting::PeerRefusal;
 use crate::time::Moment;
 
-/// Time for which every seed must have refused before the node stops trying to join. A name that is taken may belong to this
-/// node's former run, and other nodes hold that run for alive until its lease is over.
+/// Time for which every seed must have rejected the node before it stops trying to join. A name that is taken may
+/// belong to this node's previous run, which other nodes consider alive until its lease has expired.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
 /// Results of the dials to a node's seeds, until one of them accepts the node.
@@ -23,7 +23,7 @@ impl SeedRefusals {
         Self { seeds, refusals: SortedMap::new() }
     }
 
-    /// The node at this address refused this node, or was refused by it.
+    /// The node at this address rejected this node, or was rejected by it.
     pub fn handle_refused(&mut self, now: Moment, address: &str, refusal: &PeerRefusal) {
         if !is_temporary(refusal) && self.seeds.iter().any(|seed| seed == address) {
             let since = self.refusals.get(address).map_or(now, |(since, _)| *since);
@@ -33,7 +33,7 @@ impl SeedRefusals {
         }
     }
 
-    /// A dial to this address ended without a refusal.
+    /// A dial to this address completed without a rejection.
     pub fn handle_not_refused(&mut self, address: &str) {
         self.refusals.remove(address);
     }
@@ -56,7 +56,7 @@ impl SeedRefusals {
     }
 }
 
-/// Returns whether a refusal may pass by itself, without a changed setting.
+/// Returns whether a rejection may go away without a change of settings.
 const fn is_temporary(refusal: &PeerRefusal) -> bool {
     match refusal {
         PeerRefusal::Protocol { .. }

@@ -7,9 +7,9 @@
 //!              Sides that meet again merge node by node: each node of the lower-ranked side leaves it and joins the other
 //! ```
 //!
-//! The ranking uses only facts that stay the same while nodes change sides. Lowest is a side without a lease, then a node
-//! alone, then the side that was founded in a later generation. Of two sides of one generation the one with the higher id is
-//! lower. So a side that kept the majority stays.
+//! Sides are ranked only by facts that stay the same while nodes change sides. Lowest is a side without a lease, then a
+//! single node, then the side that was bootstrapped in a later generation. Of two sides of one generation the one with
+//! the higher id is lower. So a side that kept the majority stays.
 
 use std::fmt;
 
@@ -51,7 +51,7 @@ impl ClusterSummary {
     /// Decides the outcome when a node of the side `self` meets one of the side `theirs`. Both nodes reach the same
     /// decision.
     pub fn meet_as_side(&self, theirs: &Self) -> MeetingOutcome {
-        // A side without a lease offers nothing to join, and one of the two founds a cluster sooner or later.
+        // A side without a lease offers nothing to join, and one of the two bootstraps a cluster sooner or later.
         if self.id == theirs.id || (self.stranded && theirs.stranded) {
             return MeetingOutcome::Compatible;
         }
@@ -60,9 +60,9 @@ impl ClusterSummary {
     }
 }
 
-/// Returns the generation of a side that founds its own cluster. It is later than the side's former generation and differs
-/// from every other side's, so that a receiver recognises messages with a fencing token of another side. The upper 32 bits
-/// count, and the lower 32 bits are those of the side's random id.
+/// Returns the generation of a side that bootstraps its own cluster. It is later than the side's previous generation
+/// and differs from every other side's, so that a receiver recognises messages with a fencing token of another side.
+/// The upper 32 bits are a counter, and the lower 32 bits come from the side's random id.
 pub const fn next_generation(former: Generation, id: ClusterId) -> Generation {
     let count = (former.0 >> 32) + 1;
     let random_bits = id.0 & 0xFFFF_FFFF;
@@ -94,7 +94,7 @@ pub enum Verdict {
     Fine,
     /// The node has been without a lease for long. Another node has to act.
     Stranded,
-    /// The node founds a cluster for its side.
+    /// The node bootstraps a cluster for its side.
     FoundCluster,
 }
 
@@ -105,8 +105,8 @@ pub const CHECK_EVERY_MS: u64 = 100;
 /// Number of checks after which a node no longer waits for the first node of its side.
 const FIRST_WITHIN_CHECKS: u32 = 4 * STRANDED_AFTER_CHECKS;
 
-/// Decides when a node without a lease founds a cluster for its side. It counts its own checks instead of time, because a
-/// frozen process has not been checking.
+/// Decides when a node without a lease bootstraps a cluster for its side. It counts its own checks instead of time,
+/// because a frozen process has not been checking.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SideMonitor {
     checks: u32,

@@ -1,4 +1,5 @@
-//! Silent members: their lease is over, but they may only be paused, so they keep what lives in their memory.
+//! Silent members: their lease has expired, but they may only be stalled. During a grace period they keep the actors
+//! that live in their memory.
 //!
 //! ```text
 //!  up ─ lease over ─┬─ connections closed ───────────────────────────────────────▶ lost
@@ -6,8 +7,8 @@
 //!   └──── it has applied that snapshot ───┘
 //! ```
 //!
-//! A silent member has the status `Up` and a mark. Only its lease lets it run anything, and only its status frees its names. So
-//! safety doesn't depend on the mark, and older nodes may ignore it.
+//! A silent member has the status `Up` and an additional mark. A member runs nothing without a lease, and only its
+//! status frees its names. So safety doesn't depend on the mark, and nodes with an older version may ignore it.
 
 use super::member::{Member, Status};
 use crate::cluster::feature::Feature;
@@ -16,11 +17,11 @@ use crate::cluster::placement::snapshot::Snapshot;
 /// Whether a member takes part in the cluster. The leader decides that, and each snapshot records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// It may hold a lease.
+    /// The member may hold a lease.
     Present,
-    /// It is in its grace.
+    /// The member is in its grace period.
     Silent,
-    /// It surely serves nothing, and nothing waits for it.
+    /// The member certainly serves nothing, and nothing waits for it.
     Gone,
 }
 

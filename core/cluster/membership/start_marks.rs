@@ -5,9 +5,9 @@ use crate::cluster::membership::member::NodeInfo;
 /// One fact about how a node was started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mark {
-    /// The node keeps everything in memory: when its process ends, all its data is lost.
+    /// The node keeps everything in memory: when its process exits, all its data is lost.
     InMemory,
-    /// The node founds a cluster if it finds none, because it was started without the address of another node.
+    /// The node bootstraps a cluster if it finds none, because it was started without the address of another node.
     Founds,
     /// The program has a replicated worker or an entity.
     Replicates,
@@ -15,7 +15,7 @@ pub enum Mark {
     FoundsOldFormat,
     /// The program has a kind whose own mode is `strong`.
     StrongKind,
-    /// The node only calls: it has no data, no vote and no children.
+    /// A caller node, which only sends requests: it has no data, no vote and no children.
     Caller,
     /// When the node greeted, its newest snapshot recorded the cluster's lease.
     LeaseRecorded,
@@ -34,7 +34,7 @@ pub enum Mark {
 }
 
 impl NodeInfo {
-    /// Returns whether the node only calls. Its weight is 0.
+    /// Returns whether this is a caller node, which only sends requests. Its weight is 0.
     pub fn is_caller(&self) -> bool {
         self.weight == 0 && self.shows(Mark::Caller)
     }

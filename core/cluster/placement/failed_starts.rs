@@ -198,7 +198,7 @@ impl FailedStarts {
             self.failures.retain(|_, failure| failure.seen_at == now);
             self.trial = None;
         } else if failing.iter().any(is_tried) {
-            // The next pause counts for all partitions, or they would be tried one after the other.
+            // The next pause applies to all partitions. Otherwise they would be tried one after the other.
             self.failures.values_mut().for_each(|failure| failure.seen_at = now);
             self.trial = None;
         } else if !self.failures.keys().any(is_tried) {
@@ -209,7 +209,8 @@ impl FailedStarts {
     fn begin_trial(&mut self, now: Moment) {
         let is_requested = std::mem::take(&mut self.is_trial_requested);
         let pause = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(self.trials)).min(LONGEST_PAUSE);
-        // A worker that fails at its new primary too is never due, so its partition doesn't circle.
+        // A worker that also fails on its new primary is never due for a trial, so its partition doesn't move in
+        // circles.
         let is_due = |failure: &Failure| {
             failure.stage == Stage::Moved && (is_requested || now.since(failure.seen_at) >= pause)
         };

@@ -1,7 +1,7 @@
-//! Pins: places that an operator or the load has chosen, and that balancing by count leaves alone.
+//! Pins: placements that an operator or placement by load has chosen, and that balancing by count leaves alone.
 //!
-//! All lie under one reserved key, so each leader and each mover knows them. A pin names a boot, and ends with it. Names are
-//! stored as hashes, so that a fixed number of pins fits into one value.
+//! All pins are stored under one reserved key, so each leader and each mover knows them. A pin refers to a boot, and
+//! expires with that boot. Names are stored as hashes, so that a fixed number of pins fits into one value.
 
 use super::drains::{NodeOrder, NodeOrderError, removal};
 use super::snapshot::Snapshot;
@@ -23,14 +23,14 @@ const KEY: &str = ConfigKey::Pins.name();
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pins(SortedMap<(Sort, u64), Pin>);
 
-/// What a pin holds. The number beside it says which one.
+/// What is pinned. The accompanying number identifies the item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Sort {
     /// A child that an operator has placed.
     Child,
     /// A primary that an operator has placed.
     OrderedPrimary,
-    /// A primary that has followed its load.
+    /// A primary that placement by load has moved.
     LoadedPrimary,
     /// A node whose children have followed their load.
     Node,
@@ -61,7 +61,7 @@ impl Pins {
         self.0.insert((Sort::Child, stable_hash(name)), Pin { boot: hash_of_boot(node), origin: 0 });
     }
 
-    /// Pins the primary of a users' partition to a node. The load never replaces an operator's pin.
+    /// Pins the primary of a users' partition to a node. Placement by load never replaces an operator's pin.
     pub fn pin_primary(&mut self, snapshot: &Snapshot, index: u32, node: &NodeBoot, is_by_operator: bool) {
         if !is_by_operator && self.is_by_operator(index) {
             return;
@@ -73,7 +73,7 @@ impl Pins {
         self.0.insert((sort, index.into()), Pin { boot: hash_of_boot(node), origin });
     }
 
-    /// Notes that the load decides which children a node has.
+    /// Records that placement by load decides which children a node has.
     pub fn pin_node(&mut self, node: &NodeBoot) {
         let boot = hash_of_boot(node);
         self.0.insert((Sort::Node, boot), Pin { boot, origin: 0 });
@@ -90,7 +90,7 @@ impl Pins {
             && self.0.get(&(Sort::Child, stable_hash(name))).is_some_and(|pin| pin.boot == hash_of_boot(node))
     }
 
-    /// Returns whether the load decides which children a node has.
+    /// Returns whether placement by load decides which children a node has.
     pub fn holds_node(&self, node: &NodeBoot) -> bool {
         self.0.contains_key(&(Sort::Node, hash_of_boot(node)))
     }
@@ -119,7 +119,7 @@ impl Pins {
         self.0.contains_key(&(Sort::OrderedPrimary, index.into()))
     }
 
-    /// Returns the write that stores these pins. `None`: they are stored.
+    /// Returns the write that stores these pins, or `None` if they are already stored.
     ///
     /// # Errors
     /// They are more than [`PINS_MAX`].

@@ -1,4 +1,5 @@
-//! A proposed snapshot without the parts that only steps change.
+//! A proposed snapshot without the lists of in-sync replicas, so that it fits into one message. Only *steps*, the
+//! updates between two snapshots, change those lists.
 //!
 //! ```text
 //!  Snapshot ─ of ─▶ ProposedSnapshot ─ Raft's messages and log ─▶ complete(the current snapshot) ─▶ Snapshot

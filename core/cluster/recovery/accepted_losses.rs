@@ -1,4 +1,5 @@
-//! The parts of logs that operators have given up. A replica that returns with such entries is set aside.
+//! Records the parts of logs that operators have abandoned in accepted losses. A replica that returns with such entries
+//! is quarantined.
 //!
 //! ```text
 //!  log of the survivors   ── 4.17 ─────────────── 6.18 ──▶      kept: 4.17, epoch: 6
@@ -25,7 +26,7 @@ pub(crate) struct Loss {
     pub(crate) epoch: Epoch,
 }
 
-/// A part of a log that was given up. A later one is greater.
+/// An abandoned part of a log. A later part compares as greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Branch {
     /// The first epoch after the loss.
@@ -35,9 +36,9 @@ pub struct Branch {
 }
 
 impl AcceptedLosses {
-    /// A partition continues in `epoch` with a log that ends at `kept`.
+    /// A partition continues in `epoch` with a log whose last entry is `kept`.
     pub fn add(&mut self, partition: PartitionId, kept: LogPosition, epoch: Epoch) {
-        // An older version sets nothing aside, so its replica can bring the entries of an earlier loss back.
+        // An older version quarantines nothing, so its replica can bring the entries of an earlier loss back.
         self.0.retain(|loss| !loss.covers(partition, kept));
         // The primary of a stalled partition has the newest entry of all.
         if kept.epoch.next() < epoch {
@@ -62,14 +63,14 @@ impl AcceptedLosses {
         Self(self.0.iter().filter(|loss| loss.partition == partition).copied().collect())
     }
 
-    /// The branch of an entry in a log that has reached `epoch`. `None`: the entry was not given up.
+    /// The branch of an entry in a log that has reached `epoch`. `None` if the entry was not abandoned.
     pub fn branch_of(&self, partition: PartitionId, epoch: Epoch, sequence: u64) -> Option<Branch> {
         let mut later = self.0.iter().filter(|loss| loss.partition == partition && loss.epoch > epoch);
         let loss = later.find(|loss| sequence > loss.kept.sequence)?;
         Some(Branch { ended_by: loss.epoch, after: loss.kept.sequence })
     }
 
-    /// Returns whether a log that ends at `last` has entries that were given up.
+    /// Returns whether a log whose last entry is `last` has entries that were abandoned.
     pub fn gave_up(&self, partition: PartitionId, last: LogPosition) -> bool {
         self.0.iter().any(|loss| loss.covers(partition, last))
     }

@@ -7,8 +7,9 @@
 //!      └─ a node that is still of this one ───┘ stops serving, sets its data aside, and joins as a new node
 //! ```
 //!
-//! The cluster keeps its id, its name, its partitions and its configuration. All numbers leap, so that the new generation
-//! uses no number that the old one used, even if some of the old nodes still run for a while.
+//! The cluster keeps its id, its name, its partitions and its configuration. All versions, epochs and terms jump far
+//! ahead, so that the new generation uses no number that the old one used, even if some of the old nodes still run for
+//! a while.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +82,7 @@ pub struct HeldReplica {
     pub partition: PartitionId,
     /// Id of the replica.
     pub replica: ReplicaId,
-    /// Store ids of former replicas whose bytes this one read from disk.
+    /// Store ids of previous replicas whose bytes this replica read from disk.
     pub former_store_ids: Vec<Life>,
     /// Position of the last entry in the replica's log.
     pub last: LogPosition,
@@ -192,7 +193,7 @@ fn kept_share(record: &Record, held: &HeldReplica, waits_for_replicas: bool) -> 
         return Kept::Most;
     }
     if !held.is_in_sync && !record.contains(&held.replica) {
-        // A partition that never opened cannot lack any entry.
+        // A partition that never opened cannot be missing any entry.
         return if record.is_unopened() { Kept::All } else { Kept::Some };
     }
     let mut members = record.members.clone();
@@ -248,7 +249,7 @@ impl ControlState {
         if let Some(lease) = lease::Setting::recorded_in(former_snapshot) {
             lease.record_in(&mut members);
         }
-        // Without disks no replica can be set aside.
+        // Without disks no replica can be quarantined.
         if !former_snapshot.members.iter().all(|member| member.info.shows(Mark::InMemory)) {
             losses_after_recovery(former_snapshot, held).record_in(&mut members);
         }
@@ -294,7 +295,8 @@ pub fn predecessor_of(next: Lineage, known: &Snapshot) -> Snapshot {
     snapshot
 }
 
-/// Records where the survivor's logs end. Later entries in the data that other nodes set aside are then known as lost.
+/// Records where the survivor's logs end. Later entries in the data that other nodes quarantine are then known to be
+/// lost.
 fn losses_after_recovery(former: &Snapshot, held: &[HeldReplica]) -> AcceptedLosses {
     let ends = held.iter().map(|held| (held.partition, held.last)).collect_map();
     let mut losses = AcceptedLosses::recorded_in(former);

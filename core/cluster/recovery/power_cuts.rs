@@ -1,4 +1,5 @@
-//! The partitions that opened from what their disks kept in a power cut, and so may lack acknowledged writes.
+//! Records the partitions that reopened from their disks after a power failure, and so may be missing acknowledged
+//! writes.
 //!
 //! ```text
 //!  a primary renews all members ─▶ tumen:power-cut/NODE ─ committed ─▶ the partition opens

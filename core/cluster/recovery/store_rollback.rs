@@ -5,9 +5,10 @@
 //!  the node restarts ─ greets ─▶ peers send their memory ─ newer than its file ─▶ it sets its votes aside and restarts
 //! ```
 //!
-//! A data directory that was replaced by an older copy of itself, for example from a volume snapshot, looks intact. But it
-//! lacks the votes and acknowledgements that its node gave since, and other nodes rely on those. The boot id alone does not
-//! reveal this: a snapshot of a running node has the present one.
+//! A data directory that was replaced by an older copy of itself, for example from a volume snapshot, looks intact. But
+//! it is missing the votes and acknowledgements that its node has given since, and other nodes rely on those. The boot
+//! id alone does not reveal this, because a volume snapshot of a running node has the current boot id. So nodes
+//! remember each other's *marks*, which state how far a store has progressed.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -23,12 +24,12 @@ const STORES_MAX: usize = 1024;
 
 /// The greatest mark received for each store.
 ///
-/// The memory and a greeting both have a limit. The stores on which the cluster relies come first, however long ago their
-/// nodes started, and then those whose nodes started last.
+/// Both this table and a greeting have limited space. The stores on which the cluster relies come first, however long
+/// ago their nodes started, and then those whose nodes started last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownStores {
     stores: SortedMap<Life, KnownStore>,
-    /// The members, and the former members whose replicas still count.
+    /// The members, and the previous members whose replicas still count.
     needed_nodes: BTreeSet<NodeName>,
 }
 
@@ -61,7 +62,7 @@ impl KnownStores {
             return false;
         }
 
-        // A name that returns with one empty disk after the other must not fill the places of the needed stores.
+        // A node that keeps returning with a new empty disk must not displace the needed stores.
         if former.is_none() {
             for (_, known) in self.stores.iter_mut().filter(|(_, known)| known.mark.boot < from.boot) {
                 known.node.take_if(|node| *node == from.node);

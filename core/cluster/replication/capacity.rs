@@ -20,16 +20,16 @@ pub use self::ballast::BallastNeeds;
 pub use self::budget::{Budget, DiskUsage, MemoryUsage, MemoryWatch};
 pub use self::shortages::{LeftOut, Remedies, Shortages, TableLens, WriteLimits};
 
-/// Beginning of the text with which a primary refuses a write that needs room on a full node.
+/// Start of the text with which a primary rejects a write that needs space on a full node.
 pub const NODE_FULL: &str = "a node is full";
-/// Error text for a new key in a partition that has no room for it.
+/// Error text for a new key in a partition that has no capacity for it.
 pub const KEYS_FULL: &str = "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or 65,536 keys and 64 MiB before \
     `tumen cluster upgrade`";
-/// Default of a partition's number of idempotency keys that are no rows.
+/// Default limit on a partition's idempotency keys that are not stored as rows.
 pub(crate) const KEYS_MAX: usize = 1 << 16;
 /// Default of the total length of the replies that a partition keeps for its sessions, and again for those keys, in bytes.
 pub(crate) const REPLIES_LEN_MAX: usize = 64 << 20;
-/// Interval at which primaries read the reports, and a node that has little room measures it.
+/// Interval at which primaries read the reports, and at which a node with little free space measures it.
 pub const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// A node with less slack than this reports it, so that primaries pace their writes. In bytes.
 const PACED_BELOW: u64 = 1 << 30;
@@ -53,7 +53,7 @@ pub enum Level {
     Enough,
     /// Little: health warns.
     Low,
-    /// Only the reserve: writes that need room are refused.
+    /// Only the reserve is left, so writes that need space are rejected.
     Full,
 }
 
@@ -62,7 +62,7 @@ pub enum Level {
 pub struct Report {
     /// The resource.
     pub resource: Resource,
-    /// How much of it is left.
+    /// How much of the resource is left.
     pub level: Level,
     /// The amount that the node may use.
     pub limit: u64,
@@ -95,12 +95,12 @@ impl Resource {
 }
 
 impl Report {
-    /// Returns whether other nodes have to know it.
+    /// Returns whether other nodes need this report.
     pub fn is_needed(&self) -> bool {
         self.level > Level::Enough || self.slack < PACED_BELOW
     }
 
-    /// Returns whether it differs so much from the last published one that it replaces it.
+    /// Returns whether this report differs enough from the last published one to replace it.
     pub fn outdates(&self, published: &Self) -> bool {
         let differs = |new: u64, old: u64| new.abs_diff(old) > (old / 8).max(256 << 10);
         (self.resource, self.level) != (published.resource, published.level)

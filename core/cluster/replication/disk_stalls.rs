@@ -37,9 +37,9 @@ const SETTLED_AFTER: u32 = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Stall {
-    /// A write does not end.
+    /// A write does not complete.
     Hung,
-    /// Writes end again, but not for long enough yet.
+    /// Writes complete again, but haven't done so for long enough yet.
     Recovering,
 }
 
@@ -80,7 +80,7 @@ impl DiskWatch {
         self.stall
     }
 
-    /// Returns whether a write has been under way for half a second.
+    /// Returns whether a write has been in progress for half a second.
     pub fn is_slow(&self) -> bool {
         self.waits_for(SLOW_AFTER)
     }
@@ -162,7 +162,7 @@ impl StalledDisks {
 mod tests {
     use super::*;
 
-    /// Returns the number of checks until the condition is `wanted`. Another writer makes progress meanwhile.
+    /// Returns the number of checks until the condition is `wanted`. Another writer keeps making progress.
     fn checks_until(watch: &mut DiskWatch, is_waiting: bool, wanted: Option<Stall>) -> u64 {
         let mut check = |ended| {
             watch.handle_check(&[Writes { ended: 1, is_waiting }, Writes { ended, is_waiting: true }])

@@ -1,5 +1,5 @@
-//! The floor of the write quorum, like Kafka's `min.insync.replicas`. No failure and no stop of a node takes a partition's
-//! write quorum below it: the partition stalls instead.
+//! The minimum write quorum, called the *floor* in the code, like Kafka's `min.insync.replicas`. No failure and no stop
+//! of a node takes a partition's write quorum below it: the partition stalls instead.
 //!
 //! The floor only forbids changes of the replica set. So a partition that has not reached it yet, as on the first node of a
 //! cluster or after an accepted loss, writes to the replicas that it has.
@@ -21,7 +21,7 @@ pub const DEFAULT: &str = "default";
 /// The reserved key of the setting.
 const KEY: &str = ConfigKey::MinReplicas.name();
 
-/// The orders of an operator that determine the floor.
+/// The operator's settings and commands that determine the floor.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Floor {
     setting: Option<u32>,

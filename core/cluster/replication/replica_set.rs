@@ -60,9 +60,9 @@ pub enum Change {
     Retire(ReplicaId),
     /// Updates the store ids of all members.
     ///
-    /// The primary requests this if several stores were lost at once while it kept running and copied its log to all of
-    /// them again. It also does if fewer than S of the former stores are left, and every member has reported the bytes
-    /// that its disk kept. In that case entries that were acknowledged but not yet on disk may be missing.
+    /// The primary requests this if several stores were lost together while it kept running and copied its log to all
+    /// of them again. It also does if fewer than S of the previous stores are left, and every member has reported the
+    /// bytes that its disk kept. In that case entries that were acknowledged but not yet on disk may be missing.
     Renew(Vec<ReplicaId>),
     /// Lowers `high` towards this number of replicas, which an operator has set. The members stay.
     ///
@@ -197,7 +197,7 @@ impl Record {
 
     /// Returns the replica set after an operator accepted a loss. The partition continues with the entries of these
     /// replicas, and all other acknowledged entries are lost. Without survivors it starts empty. The epoch rises, so
-    /// that no node continues with the former replica set.
+    /// that no node continues with the previous replica set.
     ///
     /// # Errors
     /// Two survivors are on the same node, or there are more than [`MEMBERS_MAX`].

@@ -1,7 +1,8 @@
 //! Works out how long a request has waited in buffers, so that its deadline doesn't start anew when it is read.
 //!
-//! Two nodes share no clock. But the distance between the sender's time and the reader's is smallest for a request that has
-//! not waited, and whatever another one has more is its delay. The way through the network stays uncounted.
+//! Two nodes share no clock. But the difference between the sender's timestamp and the reader's time is smallest for a
+//! request that has not waited. Any request's excess over that minimum is its delay. The network latency itself is not
+//! counted.
 
 use std::time::Duration;
 

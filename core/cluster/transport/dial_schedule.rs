@@ -21,8 +21,9 @@ use crate::ids::NodeName;
 use crate::time::Moment;
 use crate::wire::StableHasher;
 
-/// Longest wait between two dials of an address where no node answers. A founder that is started again listens for a second,
-/// and must receive several dials from its members meanwhile (see [`founding`](crate::cluster::membership::bootstrap)).
+/// Longest wait between two dials of an address where no node responds. A restarted node listens for a second before it
+/// bootstraps a new cluster, and must receive several dials from its members in that time (see
+/// [`founding`](crate::cluster::membership::bootstrap)).
 pub const DIAL_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// Number of known addresses for which the wait grows by another [`DIAL_INTERVAL_MAX`]. So a node that returns to a
 /// large cluster is dialled at most 80 times a second.
@@ -36,7 +37,7 @@ const ABSENT_WAIT: Backoff = Backoff::new(Duration::from_millis(400), Duration::
 /// Target of a dial.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// Any node that answers at a seed address.
+    /// Any node that responds at a seed address.
     Seed(String),
     /// A node that this one knows.
     Node(NodeName),
@@ -190,7 +191,7 @@ impl DialSchedule {
         }
     }
 
-    /// The session with `node` ended.
+    /// The session with `node` was closed.
     pub fn handle_session_down(&mut self, now: Moment, node: &NodeName) {
         self.connected.remove(node);
         let due = self.first_dial(now, node);
@@ -225,9 +226,9 @@ impl DialSchedule {
         self.entries.remove(target);
     }
 
-    /// No node answered. Returns the number of consecutive failures.
+    /// No node responded. Returns the number of consecutive failures.
     pub fn handle_failed(&mut self, now: Moment, target: &Target) -> u32 {
-        // Nodes that ended long ago must not slow down the dials of the others.
+        // Nodes that disappeared long ago must not slow down the dials of the others.
         let wanted =
             self.entries.iter().filter(|(target, entry)| self.long_wait(target, entry).is_none()).count();
         let wanted = u32::try_from(wanted).unwrap_or(u32::MAX);
@@ -238,7 +239,7 @@ impl DialSchedule {
         )
     }
 
-    /// The wait for a node that is no member, and has not answered for a while. `None` for all other targets.
+    /// The wait for a node that is not a member, and has not responded for a while. `None` for all other targets.
     fn long_wait(&self, target: &Target, entry: &Entry) -> Option<Duration> {
         let Target::Node(node) = target else { return None };
         let further = entry.failures.checked_sub(QUICK_DIALS)?;
@@ -250,8 +251,8 @@ impl DialSchedule {
         self.record_failure(now, target, self.backoff.longest)
     }
 
-    /// Records why the last dial led to no node. Returns the report, if it should be logged now. If the address belongs to a
-    /// known node, the end of that node was reported instead.
+    /// Records why the last dial led to no node. Returns the report, if it should be logged now. If the address belongs
+    /// to a known node, the loss of that node was reported instead.
     pub fn handle_cause(&mut self, now: Moment, target: &Target, cause: &str) -> Option<UnreachableAddress> {
         let entry = self.entries.get_mut(target)?;
         if !entry.attempts.handle_failed(now, cause) {

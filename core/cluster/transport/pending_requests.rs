@@ -1,4 +1,4 @@
-//! Requests that wait for an answer, each with a deadline.
+//! Requests that wait for a response, each with a deadline.
 
 use crate::time::Moment;
 
@@ -8,10 +8,11 @@ const TICK_BITS: u32 = 23;
 const WHEEL_TICKS: usize = 512;
 const NO_SLOT: u32 = u32::MAX;
 
-/// Requests that wait for an answer, each with a deadline: a slab, with a wheel of lists through it.
+/// Requests that wait for a response, each with a deadline. They are stored in a slab, and linked into the lists of a
+/// timer wheel.
 ///
-/// Adding, taking or expiring a request takes a few steps, whatever their number. Memory is bounded by the largest number
-/// that ever waited together. Until [`Self::drain`] numbers are never reused, so a late answer finds no request.
+/// Adding, taking or expiring a request takes constant time. Memory is bounded by the largest number that ever waited
+/// together. Until [`Self::drain`] numbers are never reused, so a late response finds no request.
 #[derive(Debug)]
 pub struct PendingRequests<T> {
     slots: Vec<Slot<T>>,

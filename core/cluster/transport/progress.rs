@@ -11,7 +11,8 @@ use crate::time::Moment;
 
 /// Returns how long one connection may stall, if a whole session may be silent for `silent_after`.
 ///
-/// TCP repeats a lost packet after 0.2, 0.6, 1.4 and 3 s. A replacement leaves the outcome of calls unknown, so it waits for these.
+/// TCP retransmits a lost packet after 0.2, 0.6, 1.4 and 3 s. Replacing the session leaves the outcome of calls
+/// unknown, so the limit allows for these retransmissions.
 pub fn stall_limit(silent_after: Duration) -> Duration {
     silent_after * 2
 }
@@ -59,13 +60,13 @@ impl Progress {
 
     /// A report arrived. `samples` has all connections of the session. Returns the numbers of the dead ones.
     pub fn handle_report(&mut self, now: Moment, samples: &[Sample], silent_after: Duration) -> Vec<u64> {
-        // After a cut or a pause, TCP resumes each connection at a time of its own.
+        // After a network outage or a freeze, TCP resumes each connection at a different time.
         if now.since(self.last_report) > silent_after {
             self.stalls.clear();
         }
         self.last_report = now;
 
-        // The report at the limit may come just before TCP's last repetition, so the next one decides.
+        // The report at the limit may come just before TCP's last retransmission, so the next report decides.
         let limit = stall_limit(silent_after) + self.report_every / 2;
         let mut former = std::mem::take(&mut self.stalls);
         let mut dead = Vec::new();

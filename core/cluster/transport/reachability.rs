@@ -26,7 +26,7 @@ pub struct UnreachableAddress {
     pub address: String,
     /// The cause, as part of a sentence.
     pub cause: String,
-    /// The longest time until the next try. Zero while one is under way.
+    /// The longest time until the next try. Zero while a try is in progress.
     pub next_try: Duration,
 }
 
@@ -50,7 +50,7 @@ pub fn list_addresses(unreached: &[UnreachableAddress]) -> String {
     format!("{}{more}", named.join(", "))
 }
 
-/// Record of the tries of one address since a node last answered there.
+/// Record of the tries of one address since a node last responded there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DialAttempts {
     since: Option<Moment>,
@@ -86,7 +86,7 @@ impl DialAttempts {
         should_report
     }
 
-    /// A node answered. Returns whether to report that, which is so only if a failure was reported.
+    /// A node responded. Returns whether to report that, which is so only if a failure was reported.
     pub fn handle_reached(&mut self) -> bool {
         std::mem::take(self).reported.is_some()
     }
@@ -97,10 +97,10 @@ impl DialAttempts {
     }
 }
 
-/// Describes why the node at a dialled address does not become a peer, as part of a sentence in which "it" is that node.
-/// `by_us` is true if the dialling node refused, and false if the other one did.
+/// Describes why the node at a dialled address does not become a peer, as part of a sentence in which "it" is that
+/// node. `by_us` is true if the dialling node rejected the peer, and false if the peer rejected the dialling node.
 pub fn describe_refusal(refusal: &PeerRefusal, by_us: bool) -> String {
-    // A refusal calls the refusing node's values "ours".
+    // A rejection calls the rejecting node's values "ours".
     fn sides<T>(by_us: bool, ours: T, theirs: T) -> (T, T) {
         if by_us { (ours, theirs) } else { (theirs, ours) }
     }

@@ -8,8 +8,9 @@
 //!   │◀────── Deliver{b, Accept} ─┤◀───── Forward{a, Accept} ┤
 //! ```
 //!
-//! The relay keeps no state. It forwards over direct sessions only, and never forwards a `Deliver`, so no frame can loop. The
-//! two ends number their messages, and a gap ends the session. A direct session replaces a relayed one.
+//! The relay keeps no state. It forwards over direct sessions only, and never forwards a `Deliver`, so no frame can
+//! loop. The two endpoints number their messages, and a gap closes the session. A direct session replaces a relayed
+//! one.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +34,7 @@ use crate::time::Moment;
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
 /// Longest interval between two searches.
 const FIND_EVERY_MAX: Duration = Duration::from_secs(2);
-/// Number of nodes that one search asks.
+/// Number of nodes that one search queries.
 const ASKED_MAX: usize = 3;
 /// Time in which a node that others reach is expected to connect directly. It exceeds a dial and the wait before it.
 const DIRECT_WITHIN: Duration = Duration::from_millis(2500);
@@ -43,7 +44,7 @@ const URGENT_FOR: Duration = Duration::from_secs(1);
 /// Message between a node and a relay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Frame {
-    /// Asks whether the receiver can relay to this node. Answered by [`Frame::Found`], or not at all.
+    /// Queries whether the receiver can relay to this node. The response is [`Frame::Found`], or none.
     Find(NodeName),
     /// The sender has a direct session with this boot, which accepts relayed sessions.
     Found(NodeBoot),
@@ -53,7 +54,7 @@ pub enum Frame {
     Deliver(NodeBoot, Message),
 }
 
-/// Message between the two ends of a relayed session.
+/// Message between the two endpoints of a relayed session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     /// Id of the session. The opening boot never uses one twice.
@@ -97,7 +98,7 @@ impl Frame {
     }
 }
 
-/// The way to the other end of a relayed session.
+/// The route to the other endpoint of a relayed session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Route {
     /// The other end.
@@ -118,7 +119,7 @@ impl Route {
     }
 }
 
-/// Why a relayed session ended.
+/// Why a relayed session was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// The peer or the relay closed it, the relay is gone, or a message is missing.
@@ -127,7 +128,7 @@ pub enum End {
     Silence,
     /// Another session with the peer replaces it.
     Replaced,
-    /// This node ended it on request.
+    /// This node closed the session on request.
     Disconnected,
     /// This node stops.
     Stopped,
@@ -145,7 +146,7 @@ pub enum Effect {
     },
     /// A relayed session begins, with the peer's greeting.
     Up(Route, Box<Greeting>),
-    /// A relayed session has ended.
+    /// A relayed session was closed.
     Down(Route, End),
     /// Pass a message to the handler of its channel.
     Receive {
@@ -198,7 +199,7 @@ pub struct Relays {
     searches: SortedMap<NodeName, Search>,
     sessions: SortedMap<NodeName, Relayed>,
     next_heartbeat: Moment,
-    /// Silence after which a relayed session ends.
+    /// Silence after which a relayed session is closed.
     silent_after: Duration,
     last_session: u64,
     /// Number of searches so far. It selects the nodes to ask.
@@ -253,21 +254,21 @@ impl Relays {
         self.end(now, peer.name(), End::Replaced)
     }
 
-    /// A direct session has ended. `was_silent` is true if it ended for lack of messages.
+    /// A direct session was closed. `was_silent` is true if the reason was that no messages arrived.
     pub fn handle_direct_down(&mut self, now: Moment, peer: &NodeName, was_silent: bool) -> Vec<Effect> {
         self.direct.remove(peer);
         self.begin_search(now, peer, was_silent);
         self.end_all(now, |session| (session.route.via == *peer).then_some(End::Closed))
     }
 
-    /// The next tick ends the relayed session with this boot, if there is one.
+    /// The next tick closes the relayed session with this boot, if there is one.
     pub fn handle_disconnect(&mut self, peer: &NodeBoot) {
         if let Some(session) = self.sessions.get_mut(&peer.node).filter(|it| it.route.peer == *peer) {
             session.is_disconnected = true;
         }
     }
 
-    /// This node stops. It ends its relayed sessions, and accepts no others.
+    /// This node stops. It closes its relayed sessions, and accepts no others.
     pub fn handle_stop(&mut self, now: Moment) -> Vec<Effect> {
         self.is_stopped = true;
         self.searches.clear();
@@ -432,7 +433,7 @@ impl Relays {
             search.opening = None;
         }
 
-        // Another boot keeps its name until its own session has ended.
+        // Another boot keeps its name until its own session is closed.
         let is_replaceable = |it: &Relayed| it.route.peer == route.peer && it.route.session < route.session;
         let is_free = !self.direct.contains_key(&node) && self.sessions.get(&node).is_none_or(is_replaceable);
         let fits = |ours: &Greeting, theirs: &Greeting| {

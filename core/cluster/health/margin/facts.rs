@@ -24,13 +24,13 @@ pub struct Facts {
     pub snapshot: Arc<Snapshot>,
     /// All voters, also dead ones. Empty if this node doesn't vote.
     pub voters: Voters,
-    /// The nodes that run with the store that has their vote.
+    /// The voters that still run with the store that contains their vote.
     pub active_voters: BTreeSet<NodeName>,
     /// The boots that this node has a session with, and its own.
     pub reached: BTreeSet<NodeBoot>,
     /// The pairs of members that reach each other only through a third one, each sorted.
     pub cut_links: BTreeSet<[NodeName; 2]>,
-    /// The replicas that count, and still lack data.
+    /// The counted replicas that are still missing data.
     pub lagging: LaggingReplicas,
     /// The nodes that stop or leave on purpose.
     pub departures: Departures,
@@ -41,7 +41,7 @@ pub struct Facts {
 }
 
 impl Facts {
-    /// Returns the facts that concern replicas. They have no voters and no cut links.
+    /// Returns the facts that concern replicas, without voters and without broken links.
     pub fn of_replicas(
         snapshot: Arc<Snapshot>,
         reached: BTreeSet<NodeBoot>,
@@ -70,13 +70,13 @@ impl Facts {
             && !matches!(self.departures.get(member.id()), Some(Departure::Stop { .. }))
     }
 
-    /// Returns whether two members have a connection of their own.
+    /// Returns whether two members have a direct connection.
     pub(super) fn are_linked(&self, one: &NodeName, other: &NodeName) -> bool {
         let pair = [one.min(other).clone(), one.max(other).clone()];
         one != other && !self.cut_links.contains(&pair)
     }
 
-    /// Returns whether a member's counted replica has its data. One of a node that has returned without its disk doesn't.
+    /// Returns whether a member's counted replica has its data. It doesn't if the node has returned without its disk.
     pub(super) fn has_data(&self, member: &Member, partition: PartitionId) -> bool {
         match self.lagging.get(member.id()) {
             Some(lagging) => !lagging.contains(&partition),
@@ -84,13 +84,13 @@ impl Facts {
         }
     }
 
-    /// Returns whether the cluster continues by itself without a quorum of its name directories.
+    /// Returns whether the cluster continues automatically without a quorum of its name directories.
     pub(super) fn reopens_directories(&self) -> bool {
         self.each_side_serves || !has_outsiders(&self.snapshot)
     }
 
-    /// Returns whether the cluster continues by itself without a majority of the voters. With replicated data, an arbiter
-    /// either doesn't allow that, or gives writes up (A10).
+    /// Returns whether the cluster continues automatically without a majority of the voters. With replicated data, an
+    /// arbiter either doesn't allow that, or abandons writes (A10).
     pub(super) fn survives_minority(&self) -> bool {
         let has_data = self.snapshot.users().spec.replicated
             || self.snapshot.servers().any(|member| member.info.shows(Mark::Replicates));

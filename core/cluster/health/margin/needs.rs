@@ -1,4 +1,5 @@
-//! What the cluster needs of its nodes. Each need is "so many of these nodes", so one rule answers for all of them.
+//! What the cluster needs of its nodes. Each need has the form "so many of these nodes", so one rule evaluates all of
+//! them.
 
 mod exit;
 
@@ -28,11 +29,11 @@ pub struct Needs {
 #[derive(Clone, Debug)]
 struct Need {
     subject: Subject,
-    /// The present members that meet it, as indices into the snapshot's members.
+    /// The present members that can meet the need, as indices into the snapshot's members.
     nodes: Vec<usize>,
     /// Number of them that must remain.
     least: usize,
-    /// True if the cluster continues by itself after a pause, with fewer of them.
+    /// True if the cluster continues automatically after a pause, even with fewer of these members.
     has_takeover: bool,
 }
 
@@ -61,7 +62,7 @@ impl Needs {
         needs
     }
 
-    /// Returns what stops and what is lost if these nodes end.
+    /// Returns what stops and what is lost if these nodes fail.
     pub fn without(&self, nodes: &[NodeName]) -> StopCheck {
         let ends: Vec<bool> = self.snapshot.members.iter().map(|it| nodes.contains(it.name())).collect();
 
@@ -90,14 +91,15 @@ impl Needs {
         self.tolerance_of(|_| true)
     }
 
-    /// As [`Self::tolerance`], for votes and replicas only. The cluster places these, and the operator answers for the rest.
+    /// As [`Self::tolerance`], for votes and replicas only. The cluster places these, and the operator is responsible
+    /// for the rest.
     pub(super) fn tolerance_of_quorums(&self) -> Tolerance {
         self.tolerance_of(|subject| {
             !matches!(subject, Subject::Kind(_) | Subject::Label(_) | Subject::Relay { .. })
         })
     }
 
-    /// Names the first need that survives less than `wanted`.
+    /// Describes the first need that tolerates fewer failures than `wanted`.
     pub(super) fn limit(&self, wanted: Tolerance) -> Option<String> {
         let mut needs = self.needs.iter().filter(|need| !need.has_takeover);
         let need = needs.find(|need| self.tolerance_of_need(need).is_below(wanted))?;
@@ -187,7 +189,8 @@ impl Needs {
         }
     }
 
-    /// Two nodes with a cut link need one that reaches both, because a message passes one relay at most.
+    /// Two nodes without a direct link need a third node that reaches both, because a message passes through at most
+    /// one relay.
     fn add_relays(&mut self, facts: &Facts, is_present: &[bool]) {
         for [one, other] in &facts.cut_links {
             let index_of = |name: &NodeName| self.snapshot.member_index(name.as_str());
@@ -261,7 +264,7 @@ impl Need {
         self.nodes.iter().filter(|at| !ends[**at]).count()
     }
 
-    /// `ends` says for each member whether it ends. `None`: the need is still met.
+    /// `ends` is true for each member that fails. Returns `None` if the need is still met.
     fn consequence(&self, ends: &[bool]) -> Option<ConsequenceKind> {
         let remaining = self.remaining(ends);
         if remaining >= self.least {

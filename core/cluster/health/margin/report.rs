@@ -1,4 +1,4 @@
-//! The answers about the margin, as the API and JSON have them.
+//! The results about the margin, as they appear in the API and in JSON.
 
 use std::fmt;
 

@@ -1,7 +1,7 @@
 //! Compares the margin with what the nodes allow, and with what they allowed before a loss.
 //!
-//! A snapshot forgets a lost member after `rebuild_after`. Six nodes in two zones then look as if they had been planned so, and
-//! only this memory knows that there was a third.
+//! A snapshot forgets a lost member after `rebuild_after`. Six nodes in two zones then look as if they had been planned
+//! that way, and only this module remembers that there was a third zone.
 
 use std::time::Duration;
 
@@ -115,7 +115,7 @@ impl Watch {
         let Some(last) = &self.last else { return };
         let lineage = |snapshot: &Snapshot| (snapshot.cluster, snapshot.generation);
         if lineage(&last.facts.snapshot) != lineage(&facts.snapshot) {
-            // A recovery has given the missing nodes up.
+            // A recovery has abandoned the missing nodes.
             self.before_loss = None;
             return;
         }
@@ -139,7 +139,7 @@ impl Assessment {
     }
 }
 
-/// Returns whether a former member has vanished without a departure.
+/// Returns whether a previous member has vanished without a planned departure.
 fn is_lost(former: &Member, facts: &Facts) -> bool {
     let member = facts.snapshot.member(former.name().as_str());
     member.is_none_or(|member| member.status == Status::Lost)

@@ -24,7 +24,8 @@ pub struct KnownMember {
     pub address: String,
     /// True if its data outlives its process, or if that is unknown.
     pub durable: bool,
-    /// True if it listened on this node's loopback interface itself. Then no forwarder can refuse a connection in its place.
+    /// True if the member listened directly on this node's loopback interface. Then no forwarder can reject a
+    /// connection in its place.
     pub local: bool,
 }
 
@@ -40,7 +41,7 @@ impl KnownMember {
         }
     }
 
-    /// Returns whether a refused dial of the member's address proves that its process is gone.
+    /// Returns whether a rejected connection attempt to the member's address proves that its process is gone.
     pub fn is_gone_if_refused(&self, proof: CrashDetection) -> bool {
         proof.holds_for(&self.address) && (self.local || proof == CrashDetection::Always)
     }

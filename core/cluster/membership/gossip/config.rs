@@ -8,7 +8,7 @@ use std::time::Duration;
 pub const PACKET_LEN_MAX: usize = 64 << 10;
 
 /// Maximum length of a packet that SWIM itself creates or accepts, in bytes. Gossip runs over ordered streams, so no
-/// datagram limits it: one packet has room for updates about a hundred nodes.
+/// datagram limits it: one packet can contain updates about a hundred nodes.
 pub(super) const SWIM_PACKET_LEN_MAX: usize = 16 << 10;
 
 /// Settings of membership.
@@ -17,12 +17,13 @@ pub struct Config {
     /// Interval at which the node probes one other node, in a shuffled round. Default 250 ms. At least twice `probe_rtt`,
     /// which leaves time for indirect probes.
     pub probe_interval: Duration,
-    /// Time limit for a direct answer, before other nodes are asked to probe. Default 100 ms.
+    /// Time limit for a direct response, before other nodes are asked to probe. Default 100 ms.
     pub probe_rtt: Duration,
     /// Number of other nodes that are asked to probe. Default 3.
     pub indirect_probes: u8,
     /// Time in which a suspected node can refute the suspicion before it is marked as down. Default 500 ms. At least
-    /// `probe_interval`, and at least three times `gossip_interval`, or the suspicion ends before its refutation arrives.
+    /// `probe_interval`, and at least three times `gossip_interval`, or the suspicion expires before its refutation
+    /// arrives.
     pub suspicion: Duration,
     /// Interval at which updates are gossiped to `gossip_fanout` others, while there are any. Default 100 ms.
     pub gossip_interval: Duration,
@@ -34,8 +35,8 @@ pub struct Config {
     /// Time for which a newcomer's arrival is held back, so that one packet announces a burst. Default 10 ms. At most
     /// `gossip_interval`.
     pub news_window: Duration,
-    /// Time for which a node is remembered after its end, and dialled unless it left. Default 1 h. At least four times `suspicion` and
-    /// `sync_interval`, or a node would be forgotten and learned again in a loop.
+    /// Time for which a node is remembered after it is gone, and dialled unless it left. Default 1 h. At least four
+    /// times `suspicion` and `sync_interval`, or a node would be forgotten and learned again in a loop.
     pub forget_after: Duration,
     /// Maximum number of known nodes, this one and those that are down included. Default 2,048.
     pub nodes_max: usize,
@@ -118,7 +119,7 @@ impl Config {
         if !(2..=16_384).contains(&self.nodes_max) {
             return refuse("nodes_max", self.nodes_max.to_string(), "from 2 to 16384".into());
         }
-        // With a lower limit, the answers to ordinary probes of a few nodes would be rejected.
+        // With a lower limit, the responses to ordinary probes of a few nodes would be rejected.
         if !(50..=1_000_000).contains(&self.packets_per_second_max) {
             let value = self.packets_per_second_max.to_string();
             return refuse("packets_per_second_max", value, "from 50 to 1000000".into());
@@ -126,9 +127,9 @@ impl Config {
         Ok(())
     }
 
-    /// Longest time until a node that froze silently is marked as down, in a cluster of `nodes` without packet loss. Its
-    /// turn to be probed comes (a shuffled round, then the next), the probe fails, the suspicion ends, and the update
-    /// spreads. A node whose session ends is detected after `suspicion`.
+    /// Longest time until a node that froze silently is marked as down, in a cluster of `nodes` without packet loss.
+    /// Its turn to be probed comes (a shuffled round, then the next), the probe fails, the suspicion expires, and the
+    /// update spreads. A node whose session closes is detected after `suspicion`.
     pub fn detection_max(&self, nodes: usize) -> Duration {
         let others = u32::try_from(nodes.saturating_sub(1)).unwrap_or(u32::MAX).max(1);
         // Every survivor probes independently. From four nodes on, the first of them is early enough.
@@ -137,7 +138,8 @@ impl Config {
         self.probe_interval * (turns + 2) + self.suspicion + self.gossip_interval * hops
     }
 
-    /// Silence after which this node itself must have been frozen. Events that it missed meanwhile prove nothing.
+    /// Silence after which this node itself must have been frozen. Events that it missed during the freeze prove
+    /// nothing.
     pub(super) fn frozen_after(&self) -> Duration {
         self.probe_interval * 2
     }

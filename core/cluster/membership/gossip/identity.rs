@@ -10,8 +10,8 @@ use crate::wire::{StableHasher, stable_hash};
 
 /// One identity of a node in the gossip. Cheap to clone.
 ///
-/// SWIM's *down* is final for an identity, and a running process cannot change its boot id. So a node that was marked as
-/// down by mistake (it was frozen, or cut off) returns with a higher `revival`.
+/// SWIM's *down* is final for an identity, and a running process cannot change its boot id. So a node that was marked
+/// as down by mistake, because it was frozen or isolated, returns with a higher `revival`.
 #[derive(Clone)]
 pub(super) struct Identity(Arc<Inner>);
 

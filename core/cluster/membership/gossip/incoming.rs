@@ -1,7 +1,7 @@
 //! Handles the packets that membership receives over its sessions.
 //!
 //! # Problem
-//! Reports about a node arrive late, twice and in any order, and some are about a process that has ended long ago. All nodes must
+//! Reports about a node arrive late, twice and in any order, and some are about a process that exited long ago. All nodes must
 //! still reach the same list. foca decides that for one identity, but it searches its whole list for each update, and knows neither
 //! restarts nor a limit on the number of nodes.
 //!
@@ -11,18 +11,19 @@
 //! | Update | Result |
 //! |---|---|
 //! | suspected, incarnation 1 | dropped: B has refuted that already, by taking incarnation 2 |
-//! | suspected, incarnation 2 | applied. B is told at once, and answers with incarnation 3 |
+//! | suspected, incarnation 2 | applied. B is told immediately, and responds with incarnation 3 |
 //! | down | applied, and final for this identity |
 //! | alive, incarnation 3 | dropped. B learns that it counts as down, and takes revival 1 |
 //! | alive, revival 1 | applied, because it is a later identity |
-//! | down, boot 6 | dropped: it is about B's former process |
+//! | down, boot 6 | dropped: it is about B's previous process |
 //!
 //! # Rule
 //! Each packet passes three steps. Its sender must be within its rate, and speak in its own name. Then only the updates that are
 //! *new* remain: a later boot or revival wins, and within one identity SWIM's order decides. At last foca applies these, and each
 //! node that has something to refute is told.
 //!
-//! A hello also compares the two lists by their hashes. A newcomer gets the whole list at once, so that it need not wait for gossip.
+//! A hello also compares the two lists by their hashes. A newcomer gets the whole list immediately, so that it need not
+//! wait for gossip.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -83,7 +84,7 @@ impl Membership {
         if entry
             .is_some_and(|known| known.state != State::Alive && known.identity.boot() == hello.identity.boot)
         {
-            // The node does not know its state here, and it alone can refute it.
+            // The node does not know its state in this node's list, and only the node itself can refute that state.
             self.send_members(from, false, std::slice::from_ref(from));
             return Ok(());
         }
@@ -273,7 +274,7 @@ impl Membership {
         }
     }
 
-    /// Makes room for this number of new nodes, by forgetting those that have been down for longest.
+    /// Frees capacity for this number of new nodes, by forgetting those that have been down for longest.
     fn make_room(&mut self, count: usize) -> Result<(), PacketError> {
         let max = self.config.nodes_max;
         while self.known_nodes.len() + 1 + count > max {

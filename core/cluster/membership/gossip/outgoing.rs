@@ -11,10 +11,11 @@ use crate::wire::stable_hash;
 use foca::Member;
 
 impl Membership {
-    /// Takes over the nodes that the former `Membership` of this boot knew. Their revivals are unknown, so each starts with
-    /// the lowest one until the node sends its own.
+    /// Takes over the nodes that the previous `Membership` of this boot knew. Their revivals are unknown, so each
+    /// starts with the lowest revival until the node sends its own.
     pub(super) fn take_over(&mut self, now: Moment, former: &View) {
-        // An operator's marks stay valid. The former `Membership` knew the removed nodes, so this one must know them too.
+        // An operator's marks stay valid. The previous `Membership` knew the removed nodes, so this one must know them
+        // too.
         let is_marked_down = |node: &&ObservedNode| node.source == Source::Operator;
         self.marked_down = former
             .nodes
@@ -33,8 +34,8 @@ impl Membership {
         self.apply_swim_changes(now, Cause::Session);
     }
 
-    /// If timers fire much too late, this node was frozen or starved. It could receive no answer meanwhile, so all its
-    /// timers are postponed by the lost time.
+    /// If timers fire much too late, this node was frozen or starved. It could receive no response during that time, so
+    /// all its timers are postponed by the lost time.
     pub(super) fn postpone_timers(&mut self, now: Moment) {
         let Some(((due, _), _)) = self.timers.first_key_value() else { return };
         let delay = now.since(*due);
@@ -45,7 +46,7 @@ impl Membership {
         }
     }
 
-    /// A session ended a while ago. If the node was not reported alive since, it is down.
+    /// A session was closed a while ago. If the node was not reported alive since, it is down.
     pub(super) fn handle_session_timeout(&mut self, now: Moment, identity: Identity, incarnation: u16) {
         let Some(known) = self.known_nodes.get(identity.name()) else { return };
         let unchanged = known.identity == identity && known.incarnation == incarnation;
@@ -87,8 +88,8 @@ impl Membership {
         }
     }
 
-    /// Sends the whole list, this node first. A list is large, so it is sent at most once per probe interval, however often
-    /// a hostile node asks for it.
+    /// Sends the whole list, this node first. A list is large, so it is sent at most once per probe interval, however
+    /// often a hostile node requests it.
     pub(super) fn send_list(&mut self, now: Moment, to: &NodeName, wants_reply: bool) {
         let interval = self.config.probe_interval;
         let Some(session) = self.sessions.get_mut(to) else { return };

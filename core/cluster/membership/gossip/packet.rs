@@ -52,7 +52,7 @@ pub enum PacketError {
         /// Maximum number of packets per second.
         max: u32,
     },
-    /// It lists more nodes than this node has room for.
+    /// It lists more nodes than this node can store.
     #[error("the cluster has more than {max} nodes: raise membership.nodes_max on every node")]
     TooManyNodes {
         /// Maximum number of known nodes.
@@ -152,7 +152,7 @@ pub(super) fn hello(identity: &Identity, incarnation: u16, digest: u64, known_co
     packet.into()
 }
 
-/// Encodes a list into as many packets as it needs. Only the last one asks for an answer.
+/// Encodes a list into as many packets as it needs. Only the last packet requests a response.
 pub(super) fn members<'a>(
     wants_reply: bool,
     members: impl Iterator<Item = (&'a Identity, u16, State)>,
@@ -276,7 +276,7 @@ impl RawIdentity<'_> {
         let http = if reader.flag()? { Some(reader.str()?.to_owned()) } else { None };
         let zone = if reader.flag()? { Some(Zone(reader.str()?.into())) } else { None };
         let count = reader.u16()?;
-        // A service takes at least two bytes, so a false count ends soon.
+        // A service takes at least two bytes, so a false count soon runs out of input.
         let services = (0..count).map(|_| reader.str().map(ToOwned::to_owned)).collect::<Result<_, _>>()?;
         reader.end()?;
         let id = NodeBoot::new(node, boot);

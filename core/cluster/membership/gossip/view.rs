@@ -13,11 +13,11 @@ use crate::time::Moment;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// The node answers.
+    /// The node responds.
     Alive,
-    /// The node did not answer, or its session ended. It counts as alive until the suspicion ends.
+    /// The node did not respond, or its session was closed. It counts as alive until the suspicion expires.
     Suspected,
-    /// The node counts as dead, and returns as soon as it answers, because it is still dialled. An operator can also mark a
+    /// The node counts as dead, but is still dialled, and returns as soon as it responds. An operator can also mark a
     /// node as down. Such a node is not dialled.
     Down,
     /// The node announced that it left. It is not dialled.
@@ -50,7 +50,7 @@ pub enum Source {
     Itself,
     /// Another node's report.
     Gossip,
-    /// Probes without an answer.
+    /// Probes without a response.
     Probe,
     /// The end of the session with the node.
     Session,

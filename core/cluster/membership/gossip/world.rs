@@ -1,7 +1,7 @@
-//! Many memberships in one seeded world: sessions, delays, losses, crashes and freezes in virtual time.
+//! A simulation of many memberships, driven by one seed: sessions, delays, losses, crashes and freezes in virtual time.
 //!
-//! A session is an ordered stream, as in the transport. A node is dialled until it is forgotten. A crash ends its sessions
-//! immediately, and a cut connection ends them after `CUT_DETECTED_AFTER`.
+//! A session is an ordered stream, as in the transport. A node is dialled until it is forgotten. A crash closes its
+//! sessions immediately, and a broken link closes them after `CUT_DETECTED_AFTER`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::random::SeededRng;
 use crate::time::Moment;
 use crate::wire::PROTOCOL;
 
-/// Time from a cut to the end of both nodes' sessions.
+/// Time from the failure of a link until both nodes' sessions close.
 pub(super) const CUT_DETECTED_AFTER: Duration = Duration::from_secs(1);
 const REDIAL_AFTER: Duration = Duration::from_millis(200);
 
@@ -209,7 +209,7 @@ impl World {
                     return self.push(until, Event::Packet { from, to, to_boot, packet });
                 }
                 self.handle_event(to, to_boot, |membership, now| {
-                    // A packet can be rejected only because its session ended meanwhile.
+                    // A packet can be rejected only because its session was closed while it was in flight.
                     membership.handle_packet(now, &name(from), &packet).unwrap_or_default()
                 });
             }

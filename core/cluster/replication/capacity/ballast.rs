@@ -1,11 +1,12 @@
 //! Decides the length of a node's *ballast*: a file without data, which keeps a part of the reserve from other programs.
 //!
-//! Deleted rows leave the disk only when a merge has written the rest of their table again. On a tight disk the ballast shrinks
-//! to make room for that. All sizes are in bytes.
+//! Deleted rows leave the disk only when a merge has rewritten the rest of their table. On a nearly full disk, the
+//! ballast shrinks to free the space for that merge. All sizes are in bytes.
 
 /// The length is a multiple of this, so that it seldom changes. A node with less data has no ballast.
 const STEP: u64 = 1 << 20;
-/// Bounds of the space beside a merge. It exceeds what [`Budget::room_for_files`](super::Budget) leaves to the journal.
+/// Bounds of the margin on top of a merge's space. It exceeds what [`Budget::room_for_files`](super::Budget) leaves to
+/// the journal.
 const MARGIN_MIN: u64 = 3 << 20;
 const MARGIN_MAX: u64 = 128 << 20;
 
@@ -25,7 +26,7 @@ pub struct BallastNeeds {
 }
 
 impl BallastNeeds {
-    /// The space with which the node can free that of any deletion.
+    /// The working space that the node needs to reclaim the space of any deletion.
     pub fn working_room(&self) -> u64 {
         self.largest + self.margin()
     }
@@ -35,7 +36,8 @@ impl BallastNeeds {
         if self.data < STEP {
             return 0;
         }
-        // The other program may take whatever is free, so the room for a merge is given up only when one is worth it.
+        // Another program may take any free space, so the ballast releases the space for a merge only when a merge is
+        // worthwhile.
         let for_merge = if self.garbage >= self.largest / 16 { self.largest } else { 0 };
         let spare = available.saturating_sub(self.margin() + self.unsaved + for_merge);
         self.working_room().next_multiple_of(STEP).min(spare / STEP * STEP)

@@ -4,7 +4,7 @@
 //!  limit: │ data │ logs │ room │ reserve: half is slack │ copies of the largest state │
 //! ```
 //!
-//! Logs are no data, because the node can cut them. They only make writes wait.
+//! Logs don't count as data, because the node can trim them. Long logs only make writes wait.
 
 use super::{Level, Report, Resource};
 
@@ -12,7 +12,7 @@ use super::{Level, Report, Resource};
 const RESERVE_MIN: u64 = 8 << 20;
 const DISK_RESERVE_MAX: u64 = 512 << 20;
 const MEMORY_RESERVE_MAX: u64 = 1 << 30;
-/// A resource is low if the room is less than an eighth of its limit, and less than this.
+/// A resource is low if the space left for data is less than an eighth of its limit, and less than this.
 const LOW_MAX: u64 = 2 << 30;
 
 /// The use of a node's disk.
@@ -28,7 +28,7 @@ pub struct DiskUsage {
     pub reusable: u64,
     /// Space that logs take, and replaced or deleted rows in the tables' files.
     pub logs: u64,
-    /// Upper bound of the growth of the states if all logs are cut.
+    /// Upper bound of the growth of the states if all logs are trimmed.
     pub unsaved: u64,
     /// Size of the largest replica's state.
     pub largest: u64,
@@ -39,13 +39,13 @@ pub struct DiskUsage {
 pub struct MemoryUsage {
     /// The amount that the process may use.
     pub limit: u64,
-    /// The amount that it has, without cached files.
+    /// The amount that the process uses, without cached files.
     pub resident: u64,
     /// Size of the replicas' states, as far as they are in memory.
     pub states: u64,
     /// Size of their logs.
     pub logs: u64,
-    /// The same for the largest replica.
+    /// Size of the largest replica's state in memory.
     pub largest: u64,
 }
 
@@ -54,7 +54,7 @@ pub struct MemoryUsage {
 pub struct Budget {
     /// The resource.
     pub resource: Resource,
-    /// How much of it is left.
+    /// How much of the resource is left.
     pub level: Level,
     /// The amount that the node may use.
     pub limit: u64,
@@ -64,9 +64,9 @@ pub struct Budget {
     overdraft: u64,
     /// The amount by which the data may grow.
     pub room: u64,
-    /// The amount that may be written before the logs are cut.
+    /// The amount that may be written before the logs are trimmed.
     pub slack: u64,
-    /// True if the logs have to be cut now.
+    /// True if the logs have to be trimmed now.
     pub are_logs_too_long: bool,
 }
 
@@ -84,7 +84,7 @@ impl DiskUsage {
         // Other files on the same disk only lower the limit.
         let limit = used.saturating_add(free);
         let reserve = (limit / 4).clamp(RESERVE_MIN, DISK_RESERVE_MAX);
-        // A state is deleted only after its successor is written, and another one may arrive meanwhile.
+        // A state is deleted only after its successor is written, and another state may arrive during that time.
         let available = free.saturating_add(reusable);
         let needed = unsaved + 2 * largest;
         let room = available.saturating_add(logs).saturating_sub(needed + reserve);
@@ -105,7 +105,7 @@ impl MemoryWatch {
         self.held_peak = self.held_peak.max(held);
         let used = resident.min(self.resident_peak.saturating_sub(self.held_peak - held));
         let reserve = (limit / 4).clamp(RESERVE_MIN, MEMORY_RESERVE_MAX);
-        // A state snapshot takes two copies, and a transfer may run beside it.
+        // A state snapshot needs two copies in memory, and a transfer may run concurrently.
         let free = limit.saturating_sub(resident);
         let needed = used + 4 * largest;
         let room = limit.saturating_add(logs).saturating_sub(needed + reserve);
@@ -128,7 +128,7 @@ struct Amounts {
 impl Budget {
     fn new(resource: Resource, former: Level, amounts: Amounts) -> Self {
         let Amounts { limit, free, reserve, room, slack, logs } = amounts;
-        // A level ends only with a margin, so that it doesn't change with each write.
+        // A node leaves a level only with a margin, so that the level doesn't change with each write.
         let margin = |level| if former >= level { reserve / 8 } else { 0 };
         let level = if room <= margin(Level::Full) || slack == 0 {
             Level::Full
@@ -154,7 +154,7 @@ impl Budget {
         (self.free + self.overdraft).saturating_sub((self.limit / 4).clamp(RESERVE_MIN, DISK_RESERVE_MAX) / 8)
     }
 
-    /// The used part of what data may take, which is 1 once no room is left.
+    /// The used share of the space for data, which is 1 once none is left.
     pub fn used_ratio(&self) -> f64 {
         let used = self.limit - self.free;
         if self.room == 0 { 1.0 } else { used as f64 / (used + self.room) as f64 }

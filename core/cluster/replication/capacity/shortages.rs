@@ -1,12 +1,12 @@
-//! Decides what the partitions do about nodes that are short of room.
+//! Decides what the partitions do about nodes that are short of disk space or memory.
 //!
 //! ```text
 //!  a replica's node is full ─ are the others a write quorum? ─┬─ no ──▶ writes that need room are refused
 //!                                                             └─ yes ─▶ the replica is left out, as a lost one is
 //! ```
 //!
-//! A replica that is left out keeps its data. It follows the log only while that makes it smaller, so deletions still give its
-//! node room. Nothing here affects safety: members change by the usual steps.
+//! A replica that is left out keeps its data. It follows the log only while that makes it smaller, so deletions still
+//! free space on its node. Nothing here affects safety: members change by the usual steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,12 +29,13 @@ const SLACK_SHARES: u64 = 8;
 /// The sizes of a node's tables in bytes, by the index of the partition.
 pub type TableLens = BTreeMap<u32, u64>;
 
-/// What one node knows about the room of all members.
+/// What one node knows about the free capacity of all members.
 #[derive(Clone, Copy, Debug)]
 pub struct Shortages<'a> {
     /// The newest snapshot.
     pub snapshot: &'a Snapshot,
-    /// The counted replicas of the partitions that this node leads. Its snapshot lacks the steps since that version.
+    /// The counted replicas of the partitions that this node leads. The node's snapshot doesn't contain the steps since
+    /// its version.
     pub records: &'a BTreeMap<PartitionId, Record>,
     /// The reports of the members that may serve.
     pub reports: &'a [(NodeName, Report)],
@@ -62,7 +63,7 @@ pub struct Remedies {
 /// What the primaries of one node may write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteLimits {
-    /// The partitions whose writes are paced. Those that need a full node have the text of the refusal.
+    /// The partitions whose writes are paced. Those that need a full node also have the text of the rejection.
     pub partitions: BTreeMap<PartitionId, Option<Arc<str>>>,
     /// Number of bytes that all of them together may write in each check.
     pub allowance: u64,
@@ -125,7 +126,8 @@ impl Shortages<'_> {
                 let is_left_out = remedies.avoided.contains(node)
                     && match self.quorum_of(assignment, record, &remedies.avoided) {
                         Quorum::WithoutFullNodes => true,
-                        // The partition no longer grows, so a replica that lacks little may as well count again.
+                        // The partition no longer grows, so a replica that is only slightly behind may as well count
+                        // again.
                         Quorum::WithFullNodes => {
                             record.is_some()
                                 && !is_active
@@ -144,7 +146,7 @@ impl Shortages<'_> {
 
                 least_slack = least_slack.min(*slack);
                 let limit = remedies.limits.partitions.entry(partition).or_default();
-                // The reserve takes the writes during a handover, but not for ever.
+                // The reserve absorbs the writes during a handover, but not forever.
                 if let Some(refusal) = refusal
                     && (!is_left_out || *slack == 0 && self.is_handover_overdue)
                 {
@@ -188,7 +190,8 @@ impl Shortages<'_> {
                 && self.snapshot.member(node.as_str()).is_some_and(|it| it.status.may_serve())
         };
         let wanted = assignment.copies.iter().map(|at| self.snapshot.members[*at as usize].name());
-        // For the partitions of other nodes only health needs an answer, which assumes that all wanted replicas count.
+        // For the partitions of other nodes, only the health check needs the result. It assumes that all wanted
+        // replicas count.
         let counted: Vec<&NodeName> = match record {
             Some(record) => record.members.iter().map(|replica| &replica.node).collect(),
             None => wanted.collect(),

@@ -13,7 +13,7 @@ pub struct Report {
     pub record: Record,
     /// Write quorum W: number of members that must hold a write.
     pub write_quorum: usize,
-    /// Seal quorum S: number of members that must answer a new primary.
+    /// Seal quorum S: number of members that must respond to a new primary.
     pub seal_quorum: usize,
     /// The members of the replica set.
     pub copies: Vec<CopyReport>,
@@ -22,7 +22,7 @@ pub struct Report {
 /// State of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum State {
-    /// The primary waits for other replicas before it serves, and enough of them may still answer.
+    /// The primary waits for other replicas before it serves, and enough of them may still respond.
     Opening,
     /// The partition is served.
     Serving,
@@ -48,12 +48,12 @@ pub struct CopyReport {
 /// State of a member, as far as the primary knows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum CopyState {
-    /// The replica answered.
+    /// The replica has responded.
     Here,
-    /// Its node is available, but has not answered yet.
+    /// The replica's node is available, but has not responded yet.
     Awaited,
     /// Its node is not available.
     Away,
-    /// Its node answered with another store id, so some or all of its data are lost.
+    /// The replica's node responded with another store id, so some or all of the replica's data is lost.
     Gone,
 }

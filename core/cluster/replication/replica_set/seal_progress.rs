@@ -12,9 +12,9 @@ pub struct SealProgress {
     pub needed: usize,
     /// Number of members that have sealed it.
     pub sealed: usize,
-    /// Members that have not answered. Their nodes may still have the data.
+    /// Members that have not responded. Their nodes may still have the data.
     pub awaited: Vec<ReplicaId>,
-    /// Members whose stores are lost, because their nodes answered with other store ids.
+    /// Members whose stores are lost, because their nodes responded with other store ids.
     pub lost: Vec<ReplicaId>,
     /// Remaining data of the members, each as its present replica with its last entry. This includes members that
     /// sealed the epoch, and replicas that continue the data of a member whose store id has changed. For an accepted
@@ -28,7 +28,7 @@ pub enum LossNotAccepted {
     /// The partition has a write quorum, is about to open, or is being released.
     #[error("the partition is not lost: enough of its replicas answered")]
     NotSealing,
-    /// Enough members may still answer.
+    /// Enough members may still respond.
     #[error("the partition is not lost: enough of its replicas are present, or may still answer: {}", list(.0))]
     MayAnswer(Vec<ReplicaId>),
     /// The partition is lost, but a node that is alive has not reported its data yet.

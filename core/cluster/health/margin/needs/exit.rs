@@ -1,4 +1,5 @@
-//! When a stopping node may exit (M9): once each of its partitions serves without all nodes that stop, or never will.
+//! Decides when a stopping node may exit (M9): once each of its partitions can serve without all stopping nodes, or
+//! never will be able to.
 
 use std::sync::Arc;
 
@@ -12,14 +13,14 @@ use crate::ids::{GroupId, NodeName};
 /// What the exit of a stopping node would do now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Exit {
-    /// True if a partition can't serve without the stopping nodes, and a copy or a retirement can change that.
+    /// True if a partition can't serve without the stopping nodes, and a new replica or a retirement can change that.
     pub awaits_quorum: bool,
-    /// True if a replica that the node doesn't return with still counts, and is about to be replaced or retired. Until then
-    /// its partition couldn't spare a further replica.
+    /// True if the node won't return with one of its counted replicas, and that replica is about to be replaced or
+    /// retired. Until then its partition couldn't tolerate the loss of a further replica.
     pub awaits_replacement: bool,
     /// Names of the partitions that would keep too few replicas for a write.
     pub stalled: Vec<String>,
-    /// Names of those that would keep too few to know their last writes.
+    /// Names of the partitions that would keep too few replicas to determine their last writes.
     pub lost: Vec<String>,
 }
 
@@ -45,7 +46,8 @@ impl Exit {
             let Subject::Partition { id, .. } = need.subject else { continue };
             let Some(assignment) = snapshot.assignment(id).filter(|it| it.is_in_sync(node)) else { continue };
             let record = assignment.record();
-            // The margin expects that missing replicas are dropped. One on a node that has stopped may count for long.
+            // The margin assumes that missing replicas are dropped. But a replica on a stopped node may stay counted
+            // for a long time.
             let need = Need { least: record.write_quorum(), ..need };
 
             let wanted = || assignment.copies.iter().map(|at| *at as usize);
