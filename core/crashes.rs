@@ -1,11 +1,12 @@
-//! Finds the application's code that ends the process, so that the runtime doesn't run it again for ever.
+//! Finds the application's code that crashes the whole process, so that the runtime doesn't run it again forever.
 //!
 //! ```text
 //!  unclean end ─▶ nodes note what they poll ─ found after a crash ─▶ suspect ─ found again ─▶ blocked
 //!                                                                       └ it returns ─▶ forgotten ◀─ operator ┘
 //! ```
 //!
-//! Each finding is a reserved key of the cluster configuration, so all nodes reach the same verdicts.
+//! A *finding* records that some work was running during a crash. Each finding is a reserved key of the cluster
+//! configuration, so all nodes reach the same verdicts.
 
 mod caution;
 mod finding;

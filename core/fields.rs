@@ -108,11 +108,11 @@ impl Unknown {
     }
 }
 
-/// Why a list of fields was refused.
+/// Why a list of fields was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FieldError {
-    /// The list is truncated, repeats a tag, or has a value that doesn't fit its field.
+    /// The list is truncated, contains a tag twice, or has a value that doesn't fit its field.
     #[error("its fields are malformed")]
     Malformed,
     /// The list has a required field with this name, which the reader doesn't know.
@@ -123,7 +123,7 @@ pub enum FieldError {
     TooMuchUnknown,
 }
 
-/// The values of `N` fields. `None`: the list lacks that field.
+/// The values of `N` fields, with `None` for a field that isn't in the list.
 pub type Values<'a, const N: usize> = [Option<&'a [u8]>; N];
 
 /// Takes a list from the front of `bytes`. Returns the values of the `known` fields in their order, and the other fields.

@@ -1,6 +1,6 @@
 //! Decision logic of tumen: state machines over plain values, without async code, clocks or randomness.
 //!
-//! Events go in, and effects come out. Time arrives as a [`Moment`], randomness as a seed. Each module uses only those
+//! Events go in, and actions come out. Time arrives as a [`Moment`], randomness as a seed. Each module uses only those
 //! below it, which `actors/tests/runtime/layers.rs` checks:
 //!
 //! ```text
@@ -34,12 +34,12 @@
 //! self_checks    `check!` and `mark!`: invariants and rare branches in tumen's own tests
 //! ```
 //!
-//! [`compat`] stands beside this order, and has the spellings of released versions.
+//! [`compat`] is outside this order, and has the encodings of released versions.
 //!
 //! An item lies in the lowest module that needs it. A higher one re-exports it if callers look for it there, as
 //! [`entities`] does with [`EntityRecord`](entities::EntityRecord).
 
-// The other crates need this one, so the build ends here with a single message.
+// The other crates need this one, so the build fails here with a single message.
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!(
     "tumen runs on Linux and macOS. On Windows, build and run it in WSL 2: https://learn.microsoft.com/windows/wsl/install"

@@ -25,7 +25,7 @@ pub enum Subject {
     Child(Name),
     /// A users' partition, with all its workers and entities.
     Partition(u32),
-    /// The actors for which a report has no room. They stay.
+    /// The actors that don't fit into a report. They don't move.
     #[default]
     Others,
 }
@@ -39,7 +39,7 @@ pub struct Work {
     pub kind: String,
     /// Handlers a second.
     pub handled: f64,
-    /// Refused calls a second.
+    /// Rejected calls per second.
     pub refused: f64,
     /// Mean number of running handlers.
     pub busy: f64,

@@ -13,7 +13,7 @@ impl Setting {
         if self.origin == Origin::Automatic { self.bound.max(FORMER_DEFAULT) } else { self.bound }
     }
 
-    /// Returns the setting in force under a snapshot that has such a member, or no record.
+    /// Returns the setting in force under a snapshot that has a member before 0.1.6, or that records no setting.
     pub(crate) fn beside_older_nodes(self, recorded: Option<Self>) -> Self {
         // Only older versions make snapshots without a record, and they have accepted this node's greeting.
         let Some(recorded) = recorded else { return Self::new(Origin::Inherited, self.of_older_nodes()) };

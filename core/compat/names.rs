@@ -1,6 +1,6 @@
-//! The spellings of a directory's facts for which released versions have no variant and no key.
+//! Encodes the facts of a name directory for which released versions have no variant and no key.
 //!
-//! A [`Blameless`] end is sent and stored as a crash with a fixed text.
+//! A [`Blameless`] exit is sent and stored as a crash with a fixed text.
 
 use std::fmt;
 
@@ -9,12 +9,12 @@ use crate::names::registry::claim::{Blameless, Reason};
 use crate::reserved::MetaKey;
 use crate::supervision::Exit;
 
-/// Prefix of the key that marks an unfinished restore. It begins as that of the era does, which older versions leave out of
-/// lists and backups too.
+/// Prefix of the key that marks an unfinished restore. It starts like the key of the era, which older versions also
+/// leave out of lists and backups.
 pub const RESTORE_MARK_PREFIX: &str = MetaKey::Restoring.name();
 
 impl Blameless {
-    /// Returns an application's text so that no node takes it for such an end.
+    /// Escapes an application's text, so that no node mistakes it for a blameless exit.
     pub fn escape(text: String) -> String {
         if Self::read(&text).is_some() { format!("{text:?}") } else { text }
     }
@@ -68,13 +68,14 @@ impl ChildStartError {
 }
 
 impl NodeReport {
-    /// Returns the report for a primary without `Feature::RefusedEnds`, which counts such an end as a failure.
+    /// Returns the report for a primary without `Feature::RefusedEnds`, which counts an exit after tumen's rejection as
+    /// a failure.
     pub fn without_refused_end(self) -> Self {
         let Self::Refused { name, number, why, handed } = self else { return self };
         Self::Ended { name, number, exit: Some(Exit::Failed(why)), handed: Some(handed) }
     }
 
-    /// Returns the report for a primary without `Feature::TaggedFields`, which counts a refused start as a failure.
+    /// Returns the report for a primary without `Feature::TaggedFields`, which counts a rejected start as a failure.
     pub fn without_refusal(self) -> Self {
         match self {
             Self::NotStarted { name, number, why: ChildStartError::Refused(why) } => {

@@ -1,4 +1,4 @@
-//! The numbering beside versions before 0.1.2, which number the kinds of their own program and record nothing.
+//! Kind ids in a cluster with versions before 0.1.2, which number the kinds of their own program and record nothing.
 
 use crate::cluster::deploys::kinds::{KnownKinds, Numbering, Program};
 use crate::cluster::feature::Feature;
@@ -14,14 +14,15 @@ pub(crate) const NEEDS_KIND_NAMES: &str =
 /// Reason why the kinds in a cluster's data can't be told apart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UnknownNumbering {
-    /// The former program had a kind that this one lacks. If it was replicated, it shifted the numbers of the others.
+    /// The previous program had a kind that this program doesn't have. If that kind was replicated, it shifted the ids
+    /// of the others.
     #[error(
         "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and {node} then had the \
          worker `{kind}`, which this program lacks; nothing changed; deploy a program that still has `{kind}`, and \
          remove it in the next deploy"
     )]
     Removed {
-        /// A node that ran the former program.
+        /// A node that ran the previous program.
         node: NodeName,
         /// The kind.
         kind: String,
@@ -39,13 +40,13 @@ pub enum UnknownNumbering {
          known here; nothing changed; start a node with the former program or with its data directory"
     )]
     NoWriter,
-    /// This node read its replicas with another numbering than the cluster records.
+    /// This node read its replicas with other kind ids than the cluster records.
     #[error(
         "this node took the first replicated workers of its cluster for {ours}, but the cluster records {recorded}; \
          restart it with an empty data directory"
     )]
     Contradicted {
-        /// The numbering that this node used.
+        /// The kind ids that this node used.
         ours: Numbering,
         /// The cluster's.
         recorded: Numbering,

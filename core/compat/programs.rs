@@ -1,4 +1,4 @@
-//! Members of older versions whose programs lack entities.
+//! Members with an older version whose programs have no entities.
 
 use crate::cluster::deploys::programs::PartitionKind;
 use crate::cluster::feature::Feature;

@@ -1,8 +1,8 @@
 //! Keeps nodes without `Feature::ShardMappings` away from a set with another mapping than [`Mapping::Ranges`].
 //!
-//! They can't decode its record, so they send it no message and start none of its shards. But they would create a set of their
-//! own over its saved state. No version does that while a child has the set's name, so a *guard* holds it: a child that never
-//! starts, and that this version doesn't show.
+//! Such nodes can't decode the set's record, so they send it no message and start none of its shards. But they would
+//! create a set of their own over its saved state. No version does that while a child has the set's name, so a *guard*
+//! occupies the name: a child that never starts, and that this version doesn't show.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ pub fn add_guard(directory: &Directory, record: &Record, from: &NodeBoot) -> Vec
         needs: None,
         ..Specification::clone(&record.spec)
     };
-    // A full directory has no room for the shards either.
+    // A full directory has no capacity for the shards either.
     directory.validate_keep_running(&record.name, &Arc::new(spec), &Bytes::new(), from).unwrap_or_default()
 }
 

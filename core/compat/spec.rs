@@ -1,9 +1,10 @@
-//! The released form of a [`Specification`], which is public, stored and sent. Its six fields also spell the later facts:
+//! The released form of a [`Specification`], which is public, stored and sent. Its six fields also encode the facts
+//! that were added later:
 //!
 //! | Fact | Spelling |
 //! |---|---|
 //! | no limit of restarts | exactly 5 in 30 s. If a user sets these values, the window is 1 ns longer |
-//! | the child keeps its state | the window ends in 2 ns |
+//! | the child keeps its state | the window has 2 ns beyond whole microseconds |
 //! | labels and zone | a placement that nobody has: `tumen:on@r3:gpu@p3:ssd@z4:eu-1@s12:least_loaded`. Each part has a tag and a length |
 //!
 //! Older nodes compare whole specifications, so each one is written with the bytes from which it was read.
@@ -155,7 +156,7 @@ fn write_placing(needs: &Needs, strategy: &PlacementStrategy) -> Result<Placemen
         .map_err(|_| InvalidNeeds::TooLong(word.len().saturating_sub(NAME_LEN_MAX)))
 }
 
-/// Reverses [`write_placing`]. `None`: that has not written this name.
+/// Reverses [`write_placing`]. Returns `None` if that function did not produce this name.
 fn read_placing(placing: &PlacementStrategy) -> Option<(Needs, PlacementStrategy)> {
     let mut rest = placing.as_str().strip_prefix(PREFIX)?;
     let mut needs = Needs::NONE;

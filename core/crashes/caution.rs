@@ -1,12 +1,13 @@
-//! How one node behaves after an unclean end, its own or a peer's.
+//! How one node behaves after an unclean exit of a process, its own or a peer's.
 
 use std::time::Duration;
 
 use crate::{Moment, UnixMillis};
 
-/// Time for which attempts are noted. It exceeds the longest pause of Kubernetes between restarts.
+/// Time for which the node records the work that it runs. It exceeds the longest backoff of Kubernetes between
+/// restarts.
 const NOTES_FOR: Duration = Duration::from_secs(600);
-/// Time for which the cluster must be whole. A node that has returned commits its findings meanwhile.
+/// Time for which the cluster must be complete. A node that has returned commits its findings during that time.
 const SETTLES_IN: Duration = Duration::from_secs(1);
 /// Suspects run this far apart, so that the next crash finds only one.
 const TURN: Duration = Duration::from_secs(2);
@@ -22,13 +23,13 @@ const INTERRUPTED_WAIT_MAX: Duration = Duration::from_secs(10);
 pub enum Presence {
     /// A member or voter is not connected.
     Missing,
-    /// All are connected, but one lacks its vote or its replicas.
+    /// All members are connected, but one is missing its vote or its replicas.
     Rejoining,
     /// All voters and replicas are present.
     Whole,
 }
 
-/// The time after one unclean end.
+/// The period after one unclean exit.
 #[derive(Clone, Copy, Debug)]
 pub struct Caution {
     since: Moment,
@@ -40,7 +41,7 @@ pub struct Caution {
 }
 
 impl Caution {
-    /// A process has ended uncleanly.
+    /// A process has exited uncleanly.
     pub const fn begin(now: Moment, unix: UnixMillis) -> Self {
         Self { since: now, since_unix: unix, whole_since: None, has_returned: false }
     }
@@ -69,8 +70,9 @@ impl Caution {
         now < self.settled_at(SUSPECTS_WAIT_MAX) + TURN * (turn % TURNS) as u32
     }
 
-    /// Returns whether stored work waits in a cluster without disks, because it may have caused the unclean end. A second
-    /// crash would lose the majority of votes and replicas for good. This node has led its partition since `led_since`.
+    /// Returns whether stored work has to wait in a cluster without disks, because it may have caused the unclean exit.
+    /// A second crash would permanently lose the majority of votes and replicas. This node has led the work's partition
+    /// since `led_since`.
     pub fn holds_interrupted(&self, now: Moment, due: UnixMillis, led_since: Moment) -> bool {
         let wait_max = if self.has_returned { SUSPECTS_WAIT_MAX } else { INTERRUPTED_WAIT_MAX };
         due <= self.since_unix && led_since >= self.since && now < self.settled_at(wait_max)

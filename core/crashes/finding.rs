@@ -1,4 +1,4 @@
-//! The stored forms of work that ran when a process ended.
+//! The stored forms of work that was running when a process crashed.
 //!
 //! ```text
 //!  attempt   suspect (0, 1) | role | kind | activity | content | name
@@ -29,7 +29,7 @@ pub struct Attempt<'a> {
     pub is_suspect: bool,
 }
 
-/// An attempt that was under way when its process ended. `Display` writes its stored form.
+/// An attempt that was in progress when its process crashed. `Display` writes its stored form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     /// Time of the node's next start.

@@ -1,7 +1,7 @@
 //! Decides from the findings which work is suspected, and which is blocked.
 //!
-//! A kill can hit any work, and a crash ends the work of other threads too. So a finding blocks work only if that was a
-//! suspect already, and ran alone.
+//! A kill can hit any work, and a crash also aborts the work of other threads. So a finding blocks work only if that
+//! work was already a suspect, and ran alone.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,11 +12,11 @@ use crate::UnixMillis;
 use crate::sorting::SharedSort;
 use crate::supervision::{Activity, Role};
 
-/// Number of findings that block a suspect although other work ran beside it each time.
+/// Number of findings that block a suspect although other work ran concurrently each time.
 const IN_COMPANY_MAX: usize = 3;
 /// Number of blocked actors or messages from which their function is blocked for all. Each one has cost several crashes.
 const BLOCKED_OF_CODE_MAX: usize = 8;
-/// The same for the hooks and timers of workers, which do the same in each partition.
+/// Replaces `BLOCKED_OF_CODE_MAX` for the hooks and timers of workers, which do the same in each partition.
 const BLOCKED_OF_WORKERS_MAX: usize = 2;
 /// Number of findings in a cluster.
 const FINDINGS_MAX: usize = 256;
@@ -34,7 +34,7 @@ pub struct Verdicts {
     all: Vec<Verdict>,
 }
 
-/// What the findings about one work amount to.
+/// The conclusion from all findings about one piece of work.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
     /// The work.
@@ -48,9 +48,9 @@ pub struct Verdict {
 /// The reason why work doesn't run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Suspension {
-    /// It has ended the processes of these nodes.
+    /// The work has crashed the processes of these nodes.
     Culprit(Vec<String>),
-    /// The same function has ended processes for this many other actors or messages.
+    /// The same function has crashed processes for this many other actors or messages.
     SameCode(usize),
 }
 
@@ -118,8 +118,8 @@ impl Verdicts {
 
     /// Returns whether a suspect that has just returned is innocent. It was polled for `busy` of the last `observed`.
     ///
-    /// All timers of an actor are one work, so the return of one proves nothing about the next. They are innocent if they
-    /// run so much that a kill explains the finding.
+    /// All timers of an actor count as the same work, so the return of one proves nothing about the next. They are
+    /// innocent if they run so much that a kill explains the finding.
     pub fn acquits(work: &Work<'_>, busy: Duration, observed: Duration) -> bool {
         let are_timers = work.activity == Activity::Timer && work.content == 0;
         !are_timers || busy >= TIMERS_BUSY_MIN.max(observed / TIMERS_SHARE_DIVISOR)

@@ -15,7 +15,8 @@ pub const FIELD: &str = "$serde_json::private::Number";
 /// A property of the program's build, so it is the same for all nodes of a process.
 static IS_READ_AS_PLAIN: AtomicBool = AtomicBool::new(false);
 
-/// Declares that this program lacks the feature. Types that accept any value then receive a plain number for the struct.
+/// Declares that this program is built without the feature. Types that accept any value then receive a plain number for
+/// the struct.
 pub fn read_as_plain() {
     IS_READ_AS_PLAIN.store(true, Ordering::Relaxed);
 }

@@ -1,9 +1,9 @@
 //! Reader for values whose fields follow each other without names.
 //!
-//! The layout is that of bincode 1 with numbers of fixed width in little-endian order. Unlike in bincode, a struct may
-//! end where the input ends. serde then fills in the last fields if they have a `#[serde(default)]`. An application
-//! that adds such a field can therefore read the values of its former version, as long as the struct is the last part
-//! of the value.
+//! The layout is that of bincode 1 with numbers of fixed width in little-endian order. Unlike in bincode, the input may
+//! run out in the middle of a struct. serde then fills in the last fields if they have a `#[serde(default)]`. An
+//! application that adds such a field can therefore read the values of its previous version, as long as the struct is
+//! the last part of the value.
 
 use serde::de::value::U32Deserializer;
 use serde::de::{

@@ -82,7 +82,7 @@ enum Head<'de> {
     Text(&'de str),
     Bytes(&'de [u8]),
     ByteSeq(&'de [u8]),
-    /// `None`: the sequence ends at [`tag::END`].
+    /// The length, or `None` if the sequence is terminated by [`tag::END`].
     Seq(Option<usize>),
     Map(Option<usize>),
     Struct(usize),

@@ -51,7 +51,7 @@ pub(super) enum Kept {
     Instead(Arc<Value>),
     /// The program has skipped these fields, entries or elements.
     More(Vec<Arc<Value>>),
-    /// The field isn't stored, and the program has taken its default. It may be the former name of a skipped field.
+    /// The field isn't stored, and the program has taken its default. It may be the previous name of a skipped field.
     Absent,
 }
 

@@ -8,8 +8,9 @@
 //!  gap:    `g` · description of rows that cannot be read
 //! ```
 //!
-//! A restore sends parts in any order, and some of them twice. So a record deletes the former items only if the stored record
-//! has another mark, and items are accepted only while it has theirs.
+//! A restore sends parts in any order, and some of them twice. So each copy of an entity has a *mark*. A record deletes
+//! the previous items only if the stored record has another mark, and items are accepted only while the stored record
+//! has their mark.
 
 pub mod one_entity;
 
@@ -87,11 +88,11 @@ pub enum ExportPart<'a> {
         /// The change that puts them. See [`collections::decode_items`].
         change: &'a [u8],
     },
-    /// A letter of a [cut](super::messages::requests::CutStep).
+    /// A message from a [consistent snapshot](super::messages::requests::CutStep).
     Letter {
         /// Id of the entity whose partition stores it.
         id: &'a str,
-        /// The change that puts it. A repetition has the same effect.
+        /// The change that puts the message. Applying it twice has the same effect.
         change: &'a [u8],
     },
 }
@@ -110,7 +111,7 @@ impl<'a> ExportPart<'a> {
         bytes.into()
     }
 
-    /// Encodes a letter that belongs into this tray.
+    /// Encodes a message that belongs in this location.
     pub fn of_letter(tray: Tray, number: Number, bytes: &[u8]) -> Option<Bytes> {
         let letter = Letter::decode(bytes)?;
         // Delayed letters stay with their sender, whose limit counts them.

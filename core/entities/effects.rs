@@ -1,11 +1,13 @@
-//! Effects as letters. Each has a receiver of its own, and stays in the inbox of its partition until it has ended.
+//! Effects are stored as durable messages. Each has a receiver of its own, and stays in the inbox of its partition
+//! until it has finished.
 //!
 //! ```text
 //!  tumen.effect:order.charge:5f0c…9a/17
 //!               └── name ──┘ └ id ─┘ └ the entity's key, so both always share a partition
 //! ```
 //!
-//! To a version without effects, that is an entity of a kind that is not deployed yet. It keeps the letter.
+//! To a version without effects, that receiver looks like an entity of a kind that is not deployed yet. So such a
+//! version keeps the message.
 
 mod cancellation;
 mod fairness;
@@ -33,7 +35,7 @@ pub fn is_effect(receiver: &str) -> bool {
     receiver.starts_with(PREFIX)
 }
 
-/// Returns the name in the receiver of an effect. `None`: it is that of an entity or a cancellation.
+/// Returns the name in the receiver of an effect. `None` if the receiver is that of an entity or a cancellation.
 pub fn name_of(receiver: &str) -> Option<&str> {
     let (kind, _) = receiver.strip_prefix(PREFIX)?.split_once('/')?;
     let (name, _) = kind.rsplit_once(':')?;
@@ -64,7 +66,7 @@ pub struct EffectPolicy {
     pub concurrency: u16,
     /// Name of the declared limit of which each attempt needs a permit too.
     pub limit: Option<&'static str>,
-    /// True if an effect begins only when the earlier ones of its kind and entity have ended.
+    /// True if an effect begins only when the earlier ones of its kind and entity have finished.
     pub ordered: bool,
     /// True if an attempt continues on its node when its partition moves.
     pub finishes_in_place: bool,
@@ -104,7 +106,7 @@ impl EffectPolicy {
             return None;
         }
         if let Some(named) = named {
-            // It often comes from the other system, which must not cause a busy loop.
+            // The named pause often comes from an external system, which must not be able to cause a busy loop.
             let shortest = self.first_pause.min(Self::DEFAULT.first_pause);
             return (named <= left).then_some(named.max(shortest));
         }

@@ -31,7 +31,7 @@ pub const VALUES_MAX: usize = 64;
 pub const INDEXES_MAX: usize = 16;
 /// Key of the stamp.
 pub const STAMP: &[u8] = b"index.stamp";
-/// Key of a row that exists while a primary has changed indexes whose samples have not ended.
+/// Key of a row that exists while a primary has changed indexes whose samples are not complete.
 pub const UNSAMPLED: &[u8] = b"index.unsampled";
 
 const PROGRESS: &[u8] = b"index:";
@@ -57,7 +57,7 @@ pub struct IndexInfo {
 /// How far one partition has built an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Entities may lack their rows.
+    /// Some entities may not have their rows yet.
     Building {
         /// The id up to which all entities have them.
         after: String,
@@ -66,7 +66,7 @@ pub enum Progress {
     },
     /// All entities have their rows.
     Ready {
-        /// The log entry that ended the build. It distinguishes two builds.
+        /// The log entry that completed the build. It distinguishes two builds.
         sequence: u64,
     },
 }
@@ -172,8 +172,9 @@ pub fn split_row(row: &Row) -> Option<(&[u8], &str)> {
     Some((value, std::str::from_utf8(key).ok()?))
 }
 
-/// Returns a key that is greater than the rows of the value `low`, and less than those of `high`. It ends at the first byte in which
-/// they differ, so repeated splits separate the first parts of tuples before the later ones. `None`: the values are equal.
+/// Returns a key that is greater than the rows of the value `low`, and less than those of `high`. It stops at the first
+/// byte in which they differ, so repeated splits separate the first parts of tuples before the later ones. `None` if
+/// the values are equal.
 pub fn split_between(low: &[u8], high: &[u8], chance: u64) -> Option<Vec<u8>> {
     let at = low.iter().zip(high).position(|(low, high)| low != high)?;
     let step = chance.checked_rem(high[at].saturating_sub(low[at]).into())?;

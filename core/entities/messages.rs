@@ -1,4 +1,4 @@
-//! Messages that entities send. The code calls a stored message a *letter*, to tell it from calls and from its type.
+//! Durable messages, which entities send through an outbox. They are stored, unlike calls.
 //!
 //! ```text
 //!  sender's partition                                      receiver's partition
@@ -7,9 +7,10 @@
 //!                                                                             └─ taken by nobody ─▶ Dead
 //! ```
 //!
-//! Each [`Tray`] is a collection of the partition's table that no entity owns, so letters are replicated like any item. A
-//! letter changes its tray in one log entry. Only the step between partitions is repeated: the receiver's *mark*, the highest
-//! [`Number`] that it has accepted from a partition, recognises a repetition.
+//! Each location of a message ([`Tray`]) is a collection of the partition's table that no entity owns, so messages are
+//! replicated like any item. A message changes its location in one log entry. Only the step between partitions is
+//! retried. The receiver recognises a duplicate by its *mark*: the highest [`Number`] that it has accepted from the
+//! sending partition.
 
 mod budget;
 mod delayed;
@@ -51,20 +52,22 @@ pub const RESULT_SUFFIX: &str = ".result";
 
 /// Number of letters for one entity, or from one partition to another, that are [`Fill::Full`].
 pub(super) const FULL_COUNT: usize = 16_384;
-/// The same in bytes.
+/// Length of the messages for one entity, or from one partition to another, that counts as full, in bytes.
 pub(super) const FULL_LEN: usize = 8 << 20;
 /// Factor between [`Fill::Full`] and [`Fill::Overfull`].
 const OVERFULL: usize = 4;
 
-/// Returns whether one entity may have `own` of a common `limit`, of which all have `used` together.
+/// Returns whether one entity may use `own` of a shared `limit`, of which all entities together use `used`.
 ///
-/// It gets a seventh of what stays free, and so an eighth if it is alone. Many large users thus leave room for small ones.
+/// An entity gets a seventh of what stays free, and so an eighth if it is alone. Many large users thus leave capacity
+/// for small ones.
 pub(super) const fn is_within_share(own: usize, used: usize, limit: usize) -> bool {
     own.saturating_mul(7) <= limit.saturating_sub(used)
 }
 
-/// Identity of a letter in its tray: epoch and sequence of the log entry that put it there, and its place in that entry. So
-/// numbers rise through all failovers, and need no counter. An effect keeps its first number in every tray.
+/// Identifies a message within its location: epoch and sequence of the log entry that put it there, and its index in
+/// that entry. So numbers rise through all failovers, and need no counter. An effect keeps its first number in every
+/// location.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Number(pub u128);
 
@@ -103,7 +106,8 @@ pub enum Fill {
     /// Every handler may add to it.
     #[default]
     Open,
-    /// Only handlers of letters may add to it. Otherwise two full entities that answer each other would both stop.
+    /// Only handlers of durable messages may add to it. Otherwise two full entities that reply to each other would
+    /// deadlock.
     Full,
     /// No handler may add to it.
     Overfull,

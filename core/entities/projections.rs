@@ -28,7 +28,7 @@ pub const LAGS: MessageId = MessageId(0x656e_7469_7479_00a0);
 pub const BATCH_MAX: u32 = 10_000;
 /// Length of a batch without its last event, and maximum length of the changes that a cursor holds, in bytes.
 pub const CHANGES_LEN_MAX: usize = 1 << 20;
-/// Time for which a partition notes the changed entities for a projection that its program lacks.
+/// Time for which a partition records the changed entities for a projection that its program doesn't have.
 pub const REMOVED_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 /// Beginning of the key of each [`Registration`].
 pub const REGISTRATIONS: &[u8] = b"projection:";
@@ -67,7 +67,7 @@ pub struct ProjectionInfo {
     pub max_unread: u32,
     /// True if it starts over with the state, even if all events are stored.
     pub from_state: bool,
-    /// False if the node acts as if its program lacked it.
+    /// False if the node acts as if its program didn't have the projection.
     pub enabled: bool,
     /// Returns whether the program can read this stored event.
     pub can_read: fn(&[u8]) -> bool,
@@ -99,9 +99,9 @@ pub struct Registration {
     pub version: u32,
     /// The last epoch whose primary has followed it.
     pub epoch: Epoch,
-    /// Set while it starts over with all entities: the id up to which it has.
+    /// Set while the projection starts over with all entities: the id up to which it has done so.
     pub started_until: Option<String>,
-    /// Time since which the primaries' programs lack it.
+    /// Time since which the primaries' programs don't have the projection.
     pub removed_at: Option<UnixMillis>,
 }
 
@@ -128,7 +128,8 @@ impl Registration {
     }
 }
 
-/// A projection that some member has, and that a primary lacks. So that node owes it all its changes.
+/// A projection that some member has, and that a primary doesn't have. All changes on that primary therefore wait for
+/// the projection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Missing {
     /// The name of its effect.

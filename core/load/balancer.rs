@@ -14,15 +14,15 @@ use crate::names::children::planner::{ChildFacts, movable_groups};
 
 /// Interval between surveys. A report covers one to two such intervals.
 pub const SURVEY_EVERY: Duration = Duration::from_secs(5);
-/// Number of surveys in a row in which a node must be short of room. A short burst shows in up to three.
+/// Number of consecutive surveys in which a node must be saturated. A short burst shows in up to three.
 const LASTING_FROM: u32 = 4;
 /// Number of surveys for which that evidence counts, so that the balancer finishes its work.
 const URGED_FOR: u32 = 12;
 /// The averages follow about this many surveys.
 const AVERAGED_MAX: u32 = 4;
-/// They begin anew if a node's load changes by this share, beyond its noise.
+/// The averages start over if a node's load changes by this share, beyond its noise.
 const SHIFT_FROM: f64 = 0.2;
-/// Load of each actor for being there, as a share of the mean load.
+/// Base load of each actor, even if it is idle, as a share of the mean load.
 const BASE_SHARE: f64 = 0.03;
 /// A partition stays while its handlers take longer than this many seconds, because a handover would interrupt them.
 const LONG_HANDLER: f64 = 0.5;
@@ -162,7 +162,7 @@ impl Balancer {
         self.surveys = 0;
     }
 
-    /// Returns whether a node was short of room in the last survey.
+    /// Returns whether a node was saturated in the last survey.
     pub fn is_pressed(&self) -> bool {
         self.nodes.values().any(|node| node.is_pressed)
     }
@@ -232,7 +232,7 @@ impl Balancer {
     }
 }
 
-/// Adds the calls that their senders have refused to the actors for which they were meant.
+/// Attributes the calls that were shed on their senders' nodes to the actors for which they were meant.
 fn credit_refusals(reports: &mut [(NodeBoot, Report)]) {
     let mut at_senders: SortedMap<(Subject, String), Vec<&mut f64>> = SortedMap::new();
     let mut receivers = Vec::new();
@@ -283,7 +283,7 @@ impl NodeLoad {
     }
 }
 
-/// Says where each subject may go.
+/// Determines where each child or partition may go.
 struct Rules<'a> {
     around: &'a Surroundings<'a>,
     nodes: &'a [&'a NodeBoot],
@@ -311,7 +311,8 @@ impl<'a> Rules<'a> {
         Self { around, nodes, groups, group_of, node_of, for_primaries }
     }
 
-    /// A subject that has moved since its report counts on its new node, and stays there. So does one that is on its way.
+    /// A subject that has moved since its report counts on its new node, and stays there. So does one that is moving
+    /// now.
     fn item(&self, subject: &Subject, load: &Load, host: usize) -> Item<'_> {
         let Surroundings { snapshot, pins, .. } = self.around;
         let mut item = Item { host, cost: load.cost, allowed: &[], preferred: Vec::new() };

@@ -7,13 +7,13 @@ use super::{Report, Work};
 use crate::SortedMap;
 use crate::sorting::SharedSort;
 
-/// Nothing on a node can be full while its handlers run for less than this share of the time.
+/// Nothing on a node can be saturated while its handlers run for less than this share of the time.
 const BUSY_FROM: f64 = 0.5;
-/// Share of the threads' time from which a node is short of room.
+/// Share of the threads' time from which a node counts as saturated.
 const FULL_FROM: f64 = 0.7;
-/// Ratio of the time that calls spend on a node to the time that they need, from which it is short of room.
+/// A node also counts as saturated from this ratio of the time that calls spend on it to the time that they need.
 const DELAYED_FROM: f64 = 1.5;
-/// Share of refused calls from which it is.
+/// Share of rejected calls from which a node counts as saturated.
 const REFUSING_FROM: f64 = 0.01;
 /// Times within this factor of the kind's differ by chance. Those beyond twice the factor count as measured.
 const ALIKE_WITHIN: f64 = 1.5;
@@ -22,7 +22,7 @@ const ALIKE_WITHIN: f64 = 1.5;
 pub(super) struct NodeCosts {
     /// One for each actor of the report.
     pub(super) actors: Vec<f64>,
-    /// True if there is evidence that the node is short of room.
+    /// True if there is evidence that the node is saturated.
     pub(super) is_pressed: bool,
 }
 
@@ -61,12 +61,12 @@ fn of_node(report: &Report, typical: &ByKind<'_, Typical>, quickest: &ByKind<'_,
     let mut actors = Vec::new();
     for (at, work) in report.actors.iter().enumerate() {
         let mut seconds = quickest.get(work.kind.as_str()).copied().unwrap_or(0.0);
-        // Without a time, all its calls were refused, or one handler has run all the time.
+        // Without a measured time, all the actor's calls were rejected, or one handler has run all the time.
         let mut needed = work.busy;
-        // An actor runs one handler at a time on any node, however many calls it refuses. A partition has many actors.
+        // An actor runs one handler at a time on any node, however many calls it rejects. A partition has many actors.
         let mut cost_max = work.busy.max(1.0);
         if let Some(measured) = seconds_of(work) {
-            // A handler can only have waited for those that ran beside it.
+            // A handler can only have waited for those that ran concurrently with it.
             let crowding_max = 1.0 + (busy - work.busy.min(1.0)).max(0.0);
             let crowding = (typical[work.kind.as_str()].seconds / seconds).max(1.0).min(crowding_max);
             let own_seconds = measured / crowding;

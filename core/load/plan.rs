@@ -8,9 +8,10 @@ use crate::sorting::SharedSort;
 
 /// A host gives items away once it exceeds its bound by this factor, beyond its noise.
 const TOLERANCE: f64 = 1.08;
-/// It stops at this factor. The gap between the two lets the cluster rest.
+/// A host stops giving items away at this factor. The gap to `TOLERANCE` keeps the cluster from moving items all the
+/// time.
 const AIM: f64 = 1.03;
-/// The same for light items, of which the last percents would take many.
+/// Replaces `AIM` for light items, because the last few percent would take many moves.
 const AIM_OF_LIGHT: f64 = 1.06;
 /// An item is light below this share of its host's bound.
 const LIGHT: f64 = 0.01;
@@ -64,7 +65,7 @@ pub fn plan(hosts: &[Host], items: &[Item<'_>]) -> Plan {
         return best;
     }
 
-    // Two heavy items can only part if lighter ones make room. Among equal items that would gain nothing.
+    // Two heavy items can only be separated if lighter ones are displaced. Among equal items that would gain nothing.
     for may_displace in [false, true] {
         let candidate = problem.relieve(may_displace);
         if problem.penalty(&candidate) < problem.penalty(&best) {
@@ -81,7 +82,7 @@ struct Problem<'a> {
     /// The items, the heaviest first.
     order: Vec<usize>,
     loads: Vec<f64>,
-    /// The load for each unit of weight that remains if the items that fill a host have one each.
+    /// The fair load per unit of weight, once each item that fills a host has a host of its own.
     level: f64,
     too_hot: f64,
     largest_weight: f64,
@@ -201,7 +202,8 @@ impl<'a> Problem<'a> {
         })
     }
 
-    /// The loads above the level, each the more the higher it is, and the price of the moves.
+    /// The score that a plan should minimise: the price of its moves, plus each host's load above its fair share. That
+    /// excess is weighted by the square of the host's relative load.
     fn penalty(&self, plan: &Plan) -> f64 {
         let mut penalty: f64 = plan.moves.iter().map(|(at, _)| PRICE * self.items[*at].cost).sum();
         for (host, load) in self.hosts.iter().zip(&plan.after) {

@@ -1,11 +1,11 @@
 //! Supervised children and singletons: when and where they start, restart, move and stop.
 //!
-//! The way of a child:
+//! A child goes through these steps:
 //!
-//! 1. A [`specification`] says how to start and restart the child, and [`needs`] lists the labels that its node must have. A
-//!    singleton from the builder also has a [`declaration`].
-//! 2. On the directory's primary, [`commands`] picks a node by a [`placement`] from the [`placement_registry`], and repeats the start
-//!    command until that node reports.
+//! 1. A [`specification`] describes how to start and restart the child, and [`needs`] lists the labels that its node
+//!    must have. A singleton from the builder also has a [`declaration`].
+//! 2. On the directory's primary, [`commands`] picks a node by a [`placement`] from the [`placement_registry`], and
+//!    resends the start command until that node reports.
 //! 3. On that node, [`running_children`] carries out each start once, and reports each exit.
 //! 4. The child writes [`records`] into its directory: [`saved`] state, [`schedules`], and a [`handover`] for its next instance.
 //! 5. The [`planner`] decides which children move, and [`pace`] decides when.

@@ -18,7 +18,8 @@ static TAGGED: [[u8; 2]; 256] = {
 };
 
 impl<'de> Reader<'de> {
-    /// Takes the elements of a long sequence at once, if all are numbers below 128. Text in a `Vec<u8>` is written so.
+    /// Takes the elements of a long sequence in one step, if all are numbers below 128. Text in a `Vec<u8>` is written
+    /// that way.
     #[inline]
     pub(super) fn with_byte_run(&mut self, head: Head<'de>) -> Head<'de> {
         if let Head::Seq(Some(len)) = head

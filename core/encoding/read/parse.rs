@@ -10,7 +10,7 @@ use crate::encoding::tree::{Form, Value};
 
 /// A sample has this many elements from the beginning of each list and map, so that tuples and arrays stay whole.
 const SAMPLE_ELEMENTS: usize = 32;
-/// The same for a map of unknown length, which may be a struct with `flatten`.
+/// Replaces `SAMPLE_ELEMENTS` for a map of unknown length, which may be a struct with `flatten`.
 const SAMPLE_FIELDS: usize = 256;
 /// Maximum number of values in a sample. Each takes about 150 bytes.
 const SAMPLE_VALUES_MAX: usize = 1 << 20;

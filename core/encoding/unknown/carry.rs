@@ -127,7 +127,7 @@ impl<'a> Carrier<'a> {
     }
 }
 
-/// Ends the work on two equal values that have no notes inside.
+/// Finishes two equal values that have no notes inside.
 fn settle_whole(known: &Arc<Value>, changed: &Arc<Value>) {
     known.walk(&mut |value| value.set_carried());
     changed.walk(&mut |value| value.settle(None));

@@ -17,8 +17,8 @@
 //!  `complete` logs                Put("ann", Cart { items: 3, coupon: "X" })
 //! ```
 //!
-//! For the snapshot, `merge` needs the place of the change's cart. The change has the text `"ann"` beside a struct with the field
-//! `items`, and the state has such a struct under that key. So the coupon goes there.
+//! For the snapshot, `merge` needs the place of the change's cart. The change has the text `"ann"` next to a struct
+//! with the field `items`, and the state has such a struct under that key. So the coupon goes there.
 //!
 //! The second change would remove the coupon on each replica that runs the newer program. So `complete` finds the cart that it
 //! replaces in the same way, and copies the coupon into the change before that is logged.
@@ -26,11 +26,11 @@
 //! # Rule
 //! A value of a change belongs to the value of the state that has the same *place*. A place has two parts:
 //!
-//! - The *path* has the keys of the maps around the value. The keys beside a value in its change are the candidates.
+//! - The *path* has the keys of the maps around the value. The keys next to a value in its change are the candidates.
 //! - The *signature* has the names of a struct's fields. For a variant, and for anything in a list, it has the whole content.
 //!
-//! Each replica keeps the last stored state and the changes since, as bytes. For each place the latest of them counts. If a place
-//! is not certain, `merge` reports that, and `complete` refuses the change.
+//! Each replica keeps the last stored state and the changes since, as bytes. For each place the latest of them counts.
+//! If a place is not certain, `merge` reports that, and `complete` rejects the change.
 
 mod unknown_parts;
 mod whole_lists;
@@ -157,7 +157,7 @@ impl KeptData {
         Ok(carrier.finish().err())
     }
 
-    /// Returns the earlier state as this program reads it, with notes on what that lacks.
+    /// Returns the earlier state as this program reads it, with notes on the data that this reading is missing.
     fn stored_with_notes(&self, types: Rewrites) -> Result<Option<Arc<Value>>, Error> {
         let Some(stored) = &self.state else { return Ok(None) };
         find_unknown(stored, &(types.state)(stored)?, types.state)

@@ -1,4 +1,4 @@
-//! Compares a stored value with the program's reading of it, and notes what the reading lacks.
+//! Compares a stored value with the program's reading of it, and notes what the reading is missing.
 //!
 //! A name that only the stored value has is unknown, or an alias. serde doesn't say which, so the comparison decodes an
 //! edited copy: a known field is an error if it occurs twice, and an unknown variant reads like any other unknown one.
@@ -14,7 +14,7 @@ use crate::encoding::{Error, json_number};
 /// Number of edited copies for one value. Further names count as unknown.
 const TRIALS_MAX: usize = 128;
 
-/// Returns the tree of `known` with notes, or `None` if it lacks nothing of `stored`.
+/// Returns the tree of `known` with notes, or `None` if it is missing nothing of `stored`.
 pub(super) fn find_unknown(
     stored: &[u8],
     known: &[u8],

@@ -1,7 +1,7 @@
 //! Opens a stored value that has one field under two names.
 //!
-//! A version without the alias of a field's new name takes the default, writes it under the former name, and keeps the new
-//! name as an unknown field after its own. A version with the alias then finds the field twice.
+//! A version without the alias of a field's new name takes the default, writes it under the old name, and keeps the new
+//! name as an unknown field after its own fields. A version with the alias then finds the field twice.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ fn resolve(root: &Arc<Value>, name: &str, rewrite: Rewrite, keeps_other: bool) -
     }))
 }
 
-/// Finds the other name of a field: the one without which the error ends.
+/// Finds the other name of a field: the name whose removal makes the error disappear.
 fn find<'a>(root: &'a Arc<Value>, name: &'a str, rewrite: Rewrite) -> Option<Duplicate<'a>> {
     let mut neighbours: SortedMap<&str, BTreeSet<u64>> = SortedMap::new();
     root.walk(&mut |value| {

@@ -22,7 +22,7 @@ pub(super) struct Pairs<'a> {
 }
 
 /// Pairs the elements or entries of a stored collection with the program's reading of them. Also returns those that the
-/// reading lacks.
+/// reading is missing.
 pub(super) fn pair_stored<'a>(
     stored: &'a Arc<Value>,
     known: &'a Arc<Value>,

@@ -61,8 +61,8 @@ pub(super) struct Trees {
     pub(super) changed: Option<Arc<Value>>,
 }
 
-/// As [`keep_unknown`](super::keep_unknown), for several places. Returns for each one the bytes to store, if its written value
-/// lacks data. Equal values move in the order of their places.
+/// As [`keep_unknown`](super::keep_unknown), for several places. Returns for each place the bytes to store, if its
+/// written value is missing data. Equal values move in the order of their places.
 ///
 /// # Errors
 /// The change is ambiguous, or a value doesn't have its type.

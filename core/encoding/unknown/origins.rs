@@ -1,4 +1,5 @@
-//! Decides from which of the values that a handler has seen a written one comes.
+//! Traces each value that a handler has written back to the value that it came from, so that unknown data can follow
+//! it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ pub(super) struct Site {
 /// The way in which a value has taken the place of a different one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// It is the former value after a change.
+    /// It is the previous value after a change.
     InPlace,
     FromElsewhere,
     Unclear,
@@ -152,7 +153,7 @@ impl Origins {
             _ if !known.holds_kept() && !origin.value.holds_kept() => Arrival::InPlace,
             _ if is_renamed && is_foreign => Arrival::FromElsewhere,
             Fate::Stays => Arrival::InPlace,
-            // One balance often becomes what another one was.
+            // In a list of balances, for example, one value often becomes what another was.
             Fate::Overwritten
                 if !is_renamed && !is_foreign && matches!(site.container, Container::Map(_)) =>
             {
@@ -174,7 +175,7 @@ impl Origins {
         origin
     }
 
-    /// The origin of a value that has changed on its way.
+    /// The origin of a value that has both moved and changed.
     fn before_change(&self, value: &Value, site: Site) -> Option<Arc<Value>> {
         let has_id = id(value).is_some();
         let is_elsewhere = |it: &Origin| it.site != site || self.are_in_two_fields(&it.value, value);
@@ -287,7 +288,7 @@ fn identity(value: &Value) -> Option<u64> {
     id(value).or(is_name.then_some(first.hash))
 }
 
-/// Either value may lack some fields, as with `skip_serializing_if`.
+/// Either value may omit some fields, as with `skip_serializing_if`.
 fn have_one_type(one: &Value, other: &Value) -> bool {
     let [ones, others] =
         [one, other].map(|it| BTreeSet::from_iter(parts(it).iter().map(|part| part.field_name())));

@@ -4,7 +4,7 @@ use std::fmt::Error;
 
 use serde::ser::{Impossible, Serialize, Serializer};
 
-/// A serialiser that returns a byte, and refuses all other values.
+/// A serialiser that returns a byte, and rejects all other values.
 pub(super) struct Byte;
 
 type Never = Impossible<u8, Error>;

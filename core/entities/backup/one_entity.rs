@@ -1,15 +1,17 @@
 //! The restore of one entity while the application runs.
 //!
-//! Ann's transfers from after the backup may still be waiting, although the restore rolls back their debits. They can be in any
-//! partition, and they move. So the entity is *held* while the partitions are searched: it sends nothing and takes nothing.
+//! Suppose that Ann's account is restored. Her transfers from after the backup may still be waiting, although the
+//! restore rolls back their debits. They can be in any partition, and they move. So the entity is paused (*held*) while
+//! the partitions are searched: it sends nothing and handles nothing.
 //!
 //! ```text
 //!  her partition      Hold ━━━━━━━━━━━━━━━━━━━━━ Replace ━━━━ Drop ━━━━ Release
 //!  other partitions          Search                           Drop
 //! ```
 //!
-//! The first three steps each list her letters, in the order in which a letter travels to its receiver and back. So none slips
-//! between the lists. Everything in them was sent before the replacement, and is rolled back unless the backup has its identity.
+//! The first three steps each list her messages, in the order in which a message travels to its receiver and back. So
+//! no message slips between the lists. Everything in them was sent before the replacement, and is rolled back unless
+//! the backup has its id.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,8 +26,8 @@ use crate::partitions::request::MessageId;
 use crate::partitions::session::key_rows::CopiedKey;
 use crate::table::entities::Reminders;
 
-/// An [`EntityRestore`]. The reply is an optional [`Listing`]. The value is arbitrary, but must never change. The value that ends
-/// in `0009` belongs to a released request, and stays unused.
+/// An [`EntityRestore`]. The reply is an optional [`Listing`]. The value is arbitrary, but must never change. The value
+/// with the suffix `0009` belongs to a request of a released version, and stays unused.
 pub const RESTORE_ONE: MessageId = MessageId(0x656e_7469_7479_0090);
 
 /// Length of the longest message whose parameters are listed, in bytes.
@@ -43,19 +45,20 @@ pub struct EntityRestore {
 /// A step of the restore.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Step {
-    /// Waits for its turn in the entity's mailbox, and then lets no handler begin. Lists the letters.
+    /// Waits for its turn in the entity's mailbox, and then pauses the entity, so that no handler begins. Lists the
+    /// messages.
     Hold {
-        /// Identity of this hold.
+        /// Identifies this pause.
         token: u64,
-        /// Time after which the entity continues without a release.
+        /// Time after which the entity resumes automatically.
         within: Duration,
     },
     /// Lists the letters.
     Search,
-    /// Replaces the state and the idempotency keys in one log entry, and lists the letters. The reply is `None` if the hold has
-    /// not lasted, and then nothing has changed.
+    /// Replaces the state and the idempotency keys in one log entry, and lists the messages. If the pause was
+    /// interrupted, the reply is `None` and nothing has changed.
     Replace {
-        /// Token of the hold. `None`: the request waits for its own turn.
+        /// Token of the pause. With `None`, the request waits for its own turn.
         hold: Option<u64>,
         /// The record and its items, as [`ExportPart`](super::ExportPart)s.
         parts: Vec<Bytes>,
@@ -64,7 +67,7 @@ pub enum Step {
     },
     /// Drops the rolled-back letters in these places, and lists those that it has dropped.
     Drop(Vec<(Tray, Number)>),
-    /// Ends the hold with this token. The reply is `None`.
+    /// Resumes the entity that was paused with this token. The reply is `None`.
     Release(u64),
 }
 
@@ -75,7 +78,8 @@ pub struct InBackup {
     pub entity: String,
     /// The identities of its letters.
     pub ids: BTreeSet<u128>,
-    /// The receivers of those that it has sent without an identity. Any letter for them may be one of those.
+    /// The receivers of the messages that the entity has sent without an id. Any message for these receivers may be one
+    /// of those.
     pub receivers_without_id: BTreeSet<String>,
     /// True if a client's message waits for the entity.
     pub has_posted: bool,
@@ -103,19 +107,20 @@ pub struct Listing {
 pub struct Found {
     /// Index of its partition. `None`: it was found in the backup.
     pub partition: Option<u32>,
-    /// Its tray.
+    /// The message's location.
     pub tray: Tray,
-    /// Its number there.
+    /// The message's number in that location.
     pub number: Number,
-    /// What becomes of it.
+    /// What happens to the message.
     pub fate: Fate,
-    /// Its identity in every tray, and in backups. `None`: an older version has sent or stored it.
+    /// The message's id, which is the same in every location and in backups. `None` if an older version has sent or
+    /// stored it.
     pub id: Option<u128>,
     /// The entity whose change has caused it. Empty for a client's message.
     pub sender: String,
     /// The entity to which it was first sent. Empty for an effect and its result.
     pub receiver: String,
-    /// The letter, without long texts and parameters.
+    /// The encoded message, without its trace and error texts, and without its parameters if they are long.
     pub letter: Bytes,
 }
 
@@ -129,13 +134,13 @@ pub enum Fate {
     Kept,
     /// It is delivered unless it is dropped, although the restore rolls back the change that produced it.
     RolledBack,
-    /// The same, but it is too late to drop it.
+    /// Like `RolledBack`, but it is too late to drop the message.
     InFlight,
     /// It was dropped.
     Dropped,
     /// It is an effect that was dropped after an attempt had begun, or the result of one.
     DroppedAfterAttempt,
-    /// Its partition has not confirmed the order to drop it.
+    /// Its partition has not confirmed the command to drop it.
     MaybeDropped,
     /// Nothing proves whether the cluster and the backup both have it. It is left alone.
     Unknown,
@@ -171,7 +176,8 @@ impl Found {
         })
     }
 
-    /// Returns whether it is only the row that an outbox keeps until its receipt. `marks` are those of its target partition.
+    /// Returns whether the receiver has already accepted the message, and this is only the row that an outbox keeps
+    /// until the receipt. `marks` are those of the target partition.
     pub fn is_accepted(&self, marks: &BTreeMap<u32, Number>) -> bool {
         self.partition.and_then(|source| marks.get(&source)).is_some_and(|mark| self.number <= *mark)
     }
@@ -199,7 +205,7 @@ impl InBackup {
         }
     }
 
-    /// Decides about a letter that waits in the cluster. `is_taken`: a handler has it.
+    /// Decides about a message that waits in the cluster. `is_taken` is true if a handler has it.
     pub fn judge(&self, found: &Found, is_taken: bool) -> Fate {
         if found.sender != self.entity || self.has(found) {
             return Fate::Kept;
@@ -211,7 +217,8 @@ impl InBackup {
         if is_taken || matches!(found.tray, Tray::Outbox(_)) { Fate::InFlight } else { Fate::RolledBack }
     }
 
-    /// Returns those of the backup's `letters` that are not among the `waiting` ones. `has_all`: no others wait.
+    /// Returns those of the backup's `letters` that are not among the `waiting` ones. `has_all` is true if no other
+    /// messages wait.
     pub fn missing_from(&self, letters: &[Found], waiting: &[Found], has_all: bool) -> Vec<Found> {
         let ids: BTreeSet<u128> = waiting.iter().filter_map(|it| it.id).collect();
         let unmatched: BTreeSet<_> =
@@ -219,7 +226,7 @@ impl InBackup {
 
         let mut missing = Vec::new();
         for letter in letters.iter().filter(|it| !it.id.is_some_and(|id| ids.contains(&id))) {
-            // Two letters between the same entities may be one, unless both have an identity.
+            // Two messages between the same entities may be the same message, unless both have an id.
             let may_wait = unmatched.contains(&(letter.route(), false))
                 || (letter.id.is_none() && unmatched.contains(&(letter.route(), true)));
             let fate = if may_wait || !has_all { Fate::Unknown } else { Fate::NotSentAgain };

@@ -1,5 +1,5 @@
-//! A cancellation is a small letter among the effects, so one log entry can cancel any number of them. It applies to the
-//! earlier effects of its sender, and stays until they have ended.
+//! A cancellation is a small message among the effects, so one log entry can cancel any number of them. It applies to
+//! the earlier effects of its sender, and stays until they have finished.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::partitions::request::MessageId;
 pub(super) const CANCEL: &str = "tumen.cancel";
 pub(super) const DISCARD: &str = "tumen.discard";
 
-/// An entity's order to begin no further attempts.
+/// An entity's command to begin no further attempts.
 #[derive(Clone, Copy, Debug)]
 pub struct Cancellation<'a> {
     /// Id of the entity.

@@ -1,9 +1,9 @@
-//! Shares the runs and the room of one kind of effect among a partition's entities.
+//! Shares the concurrency slots and the queue capacity of one kind of effect fairly among a partition's entities.
 //!
-//! An attempt can't be taken back, so taking turns is not enough: attempts that hang would soon have all places. Therefore
-//! an entity that fails, or has an attempt under way, competes only for a part of them.
+//! An attempt can't be preempted, so taking turns is not enough: attempts that hang would soon occupy all slots.
+//! Therefore an entity that fails, or has an attempt in progress, competes only for a part of the slots.
 //!
-//! Each tenant has its own line of entities, so that none waits behind a tenant that can get no permit.
+//! Each tenant has its own queue of entities, so that none waits behind a tenant that can get no permit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -16,10 +16,10 @@ use crate::overload::Tenant;
 
 /// Number of waiting effects that the entities share.
 const COUNT_MAX: usize = 8 * FULL_COUNT;
-/// The same in bytes.
+/// Total length of the waiting effects that the entities share, in bytes.
 const LEN_MAX: usize = 8 * FULL_LEN;
 
-/// The claim of an entity's next attempt to one of its node's places.
+/// The class in which an entity's next attempt competes for its node's concurrency slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rank {
     /// The only attempt of an entity that doesn't fail.
@@ -42,7 +42,7 @@ impl Rank {
     /// All ranks, in the order of their indexes.
     pub const ALL: [Self; 4] = [Self::First, Self::Few, Self::Many, Self::Rebuild];
 
-    /// Number of a node's places that attempts of this rank may have together.
+    /// Number of a node's concurrency slots that attempts of this rank may occupy together.
     pub fn places(self, policy: &EffectPolicy) -> usize {
         let all = usize::from(policy.concurrency);
         match self {
@@ -58,7 +58,7 @@ impl Rank {
 pub(super) struct Turns {
     shares: SortedMap<Arc<str>, Share>,
     lines: [TenantQueues; Rank::ALL.len()],
-    /// `None`: all entities have the same.
+    /// `None` if all entities have the same tenant.
     pub(super) tenants: Option<Arc<dyn Tenants>>,
     last_ticket: u64,
     count: usize,
@@ -68,7 +68,7 @@ pub(super) struct Turns {
 /// The entities that may have an attempt of one rank.
 #[derive(Debug, Default)]
 struct TenantQueues {
-    /// Each tenant's, by their tickets. Only [`Turns::next`] removes a tenant.
+    /// Each tenant's entities, by their tickets. Only [`Turns::next`] removes a tenant.
     by_tenant: BTreeMap<Tenant, BTreeMap<u64, Arc<str>>>,
     /// The tenants that were added since [`Turns::take_new_tenants`].
     new: Vec<Tenant>,
@@ -84,9 +84,9 @@ struct Share {
     len: usize,
     is_failing: bool,
     is_rebuild: bool,
-    /// Set once it has been in a line.
+    /// Set once the entity has been in a queue.
     tenant: Option<Tenant>,
-    /// Its place in the lines.
+    /// The entity's position in the queues.
     ticket: u64,
 }
 
@@ -186,7 +186,7 @@ impl Turns {
         self.lines[rank as usize].new.drain(..)
     }
 
-    /// Returns a tenant's next effect of this rank. Entities without one leave its line until they change.
+    /// Returns a tenant's next effect of this rank. Entities without one leave the tenant's queue until they change.
     pub(super) fn next(&mut self, rank: Rank, tenant: &Tenant, policy: &EffectPolicy) -> Option<Number> {
         let lines = &mut self.lines[rank as usize].by_tenant;
         let line = lines.get_mut(tenant)?;
@@ -225,7 +225,7 @@ impl Turns {
         self.fits(self.shares.get(entity).unwrap_or(&Share::default()), count, len)
     }
 
-    /// Number of entities that have no room for another effect of their usual length.
+    /// Number of entities that have no capacity for another effect of their usual length.
     pub(super) fn full_count(&self) -> usize {
         self.shares.values().filter(|share| !self.fits(share, 1, share.len / share.all.len())).count()
     }

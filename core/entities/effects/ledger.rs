@@ -31,7 +31,7 @@ pub struct Ledger {
     cancelled: BTreeSet<Number>,
     /// The cancellations, each with the number of its effects.
     cancellations: BTreeMap<Number, usize>,
-    /// Those without any.
+    /// The cancellations that have no effects left.
     spent: BTreeSet<Number>,
     /// The effects that were cancelled during an attempt, which has yet to learn of it.
     cancelled_attempts: Vec<Number>,
@@ -48,7 +48,7 @@ struct Kind {
     has_long_turns: bool,
 }
 
-/// An effect that has not ended.
+/// An effect that has not finished.
 #[derive(Clone, Debug)]
 pub struct Effect {
     /// Number of its letter.
@@ -68,7 +68,7 @@ pub struct Effect {
     bytes: Bytes,
     /// Its length without later progress, which counts towards the limits.
     len: usize,
-    /// True if it is a projection, and has made a handler fail since it last advanced.
+    /// True if the effect is a projection whose backlog has made a handler fail since it last advanced.
     is_full: bool,
     since: UnixMillis,
     entity: Arc<str>,
@@ -262,7 +262,7 @@ impl Ledger {
         std::mem::take(&mut self.cancelled_attempts)
     }
 
-    /// Records the limits that this program has for the kind with this index, before its first pause ends.
+    /// Records the limits that this program has for the kind with this index, before the kind's first pause is over.
     pub fn set_policy(&mut self, kind: usize, policy: &EffectPolicy, tenants: Option<Arc<dyn Tenants>>) {
         self.kinds[kind].turns.tenants = tenants;
         self.kinds[kind].has_long_turns = policy.ordered && policy.within > EffectPolicy::DEFAULT.within;
@@ -273,7 +273,7 @@ impl Ledger {
         self.set_state(number, State::Running);
     }
 
-    /// The application's code has ended an attempt.
+    /// The application's code has finished an attempt.
     pub fn handle_attempt(&mut self, number: Number, has_failed: bool) {
         let Some(effect) = self.effects.get_mut(&number) else { return };
         effect.refused_since = None;
@@ -292,14 +292,14 @@ impl Ledger {
         self.set_state(number, if can_end { State::Ready } else { State::Paused(until) });
     }
 
-    /// Ends the pause of an effect.
+    /// Resumes a paused effect.
     pub fn resume(&mut self, number: Number) {
         if self.get(number).is_some_and(|effect| !effect.is_running()) {
             self.set_state(number, State::Ready);
         }
     }
 
-    /// Ends the pauses that are over.
+    /// Resumes the effects whose pauses are over.
     pub fn handle_time(&mut self, now: UnixMillis) {
         while let Some(&(until, number)) = self.pauses.first()
             && until <= now
@@ -336,7 +336,7 @@ impl Ledger {
         self.kinds[kind].turns.take_new_tenants(rank)
     }
 
-    /// The effect of a kind that gets a tenant's next place of this rank.
+    /// The effect of a kind that gets a tenant's next slot of this rank.
     pub fn next_turn(
         &mut self,
         kind: usize,
@@ -348,7 +348,7 @@ impl Ledger {
         self.get(number)
     }
 
-    /// A cancelled effect that can end now.
+    /// A cancelled effect that can be completed now.
     pub fn next_cancelled(&self) -> Option<&Effect> {
         self.get(*self.cancelled.first()?)
     }
@@ -358,7 +358,7 @@ impl Ledger {
         self.spent.iter().copied()
     }
 
-    /// True if one of these three functions may return something.
+    /// True if a turn, a cancelled effect or a spent cancellation may be available.
     pub fn has_work(&self) -> bool {
         !self.cancelled.is_empty()
             || !self.spent.is_empty()
@@ -396,7 +396,7 @@ impl Ledger {
         kind.map_or(0, |kind| kind.rebuilds)
     }
 
-    /// A handler was refused, because this projection has too much to read.
+    /// A handler was rejected, because this projection has too many unread events.
     pub fn set_full(&mut self, entity: &str, name: &str) {
         let number = self.first_of(entity, name).map(|effect| effect.number);
         if let Some(effect) = number.and_then(|number| self.effects.get_mut(&number)) {
@@ -404,7 +404,7 @@ impl Ledger {
         }
     }
 
-    /// Finds the effect of an attempt, unless that has ended or was replaced (O20).
+    /// Finds the effect of an attempt, unless that attempt has finished or was replaced (O20).
     pub fn running(&self, id: AttemptId) -> Option<&Effect> {
         let effect = self.get(id.number)?;
         let is_same = effect.progress.attempts == id.attempt && id_of(effect.letter().to) == Some(id.effect);
@@ -426,7 +426,8 @@ impl Ledger {
         self.find_kind(entity, name).is_none_or(|kind| self.kinds[kind].turns.has_room(entity, count, len))
     }
 
-    /// Without a failure, neither an attempt nor a place behind a long one is a wait.
+    /// Returns whether an effect counts as waiting. Unless it is failing, it doesn't while it runs or is queued behind
+    /// a long attempt.
     fn is_waiting(&self, effect: &Effect) -> bool {
         let kind = &self.kinds[effect.kind];
         let is_in_line = kind.has_long_turns && kind.turns.has_running(&effect.entity);

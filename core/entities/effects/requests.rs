@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use crate::entities::messages::Number;
 use crate::partitions::request::MessageId;
 
-/// The report of an attempt whose partition has moved. It can be repeated.
+/// The report of an attempt whose partition has moved. It can be retried.
 pub const REPORT: MessageId = MessageId(0x656e_7469_7479_0063);
 /// An [`Emission`], as the message of a call to the effect's entity.
 pub const EMIT: MessageId = MessageId(0x656e_7469_7479_0064);
-/// Refusal of an [`Emission`].
+/// Rejection of an [`Emission`].
 pub const STARTER_DELETED: &str = "the entity of this effect was deleted; nothing was emitted";
 
 /// Identity of an attempt.

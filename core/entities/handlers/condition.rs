@@ -1,7 +1,7 @@
-//! The condition that an entity exists, as a mark before the bytes of a message.
+//! The condition that an entity exists, encoded as a marker before the bytes of a message.
 //!
-//! The mark travels wherever the message does: in calls, letters and backups. No encoded value begins with it, so a primary
-//! that knows no conditions can't read such a message, and runs no handler for it.
+//! The marker travels wherever the message does: in calls, durable messages and backups. No encoded value begins with
+//! it, so a primary that knows no conditions can't read such a message, and runs no handler for it.
 
 use crate::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
 use crate::partitions::request::CallError;
@@ -11,7 +11,7 @@ const MARK: u8 = 0xfe;
 /// Whether a message may create its entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// It may.
+    /// The message may create its entity.
     Always,
     /// Only a stored entity handles it.
     IfExists,

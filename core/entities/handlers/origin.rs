@@ -1,4 +1,4 @@
-//! Gives work that repeats after a restore its former ids.
+//! Gives work that runs again after a restore the same ids as the first time.
 //!
 //! A backup has a bill that is due at noon. The original cluster charges it, and the restored one does so again. The payment
 //! provider can drop the second charge only if both have one id. So a handler that runs for stored work has an *origin*, and

@@ -1,10 +1,11 @@
-//! The condition that an entity still has the value by which a lookup found it, as a mark before the bytes of a query.
+//! The condition that an entity still has the value by which a lookup found it, encoded as a marker before the bytes of
+//! a query.
 //!
 //! ```text
 //!  mark · fingerprint (u64) · maximum length of the reply (u32) · length of the value (u16) · value · message
 //! ```
 //!
-//! No encoded value begins with the mark, so a primary that doesn't know it can't read such a query, and refuses it.
+//! No encoded value begins with the marker, so a primary that doesn't know it can't read such a query, and rejects it.
 
 use bytes::{Buf, Bytes};
 
@@ -29,7 +30,7 @@ pub enum Withheld {
     Changed = 0xf0,
     /// The reply exceeds [`FoundBy::reply_len_max`].
     TooLong = 0xf1,
-    /// The primary's program lacks the index.
+    /// The primary's program doesn't have the index.
     OtherProgram = 0xf2,
 }
 

@@ -24,7 +24,7 @@ pub struct Find {
     pub index: u64,
     /// The keys of the rows.
     pub range: RowRange,
-    /// The form of the answer.
+    /// The form of the response.
     pub wanted: Wanted,
 }
 
@@ -37,7 +37,7 @@ pub struct RowRange {
     pub end: Vec<u8>,
 }
 
-/// The form of the answer to a [`Find`].
+/// The form of the response to a [`Find`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wanted {
     /// Only whether the index is ready.
@@ -53,12 +53,12 @@ pub enum Wanted {
     Count,
 }
 
-/// The answers of one or more partitions.
+/// The responses of one or more partitions.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Findings {
     /// The keys of the rows.
     pub rows: Vec<Bytes>,
-    /// The answer to [`Wanted::Count`].
+    /// The result of [`Wanted::Count`].
     pub count: u64,
     /// Number of partitions in which the index is not ready. If there is one, rows and count are incomplete.
     pub unready: u32,
@@ -86,7 +86,7 @@ pub struct Check {
 pub enum CheckCursor {
     /// The entities up to this id have their rows.
     Entities(String),
-    /// All entities have, and the rows up to this key have their entities.
+    /// All entities have their rows, and the rows up to this key have their entities.
     Rows(Vec<u8>),
 }
 
@@ -97,7 +97,7 @@ pub struct Checked {
     pub entities: u64,
     /// The key of an entity with a missing or wrong row.
     pub wrong: Option<String>,
-    /// `None`: the comparison has ended.
+    /// `None` if the comparison is complete.
     pub next: Option<CheckCursor>,
 }
 
@@ -113,12 +113,12 @@ impl RowRange {
 }
 
 impl Findings {
-    /// The answer of a partition that can't build the index.
+    /// The response of a partition that can't build the index.
     pub fn hindered(obstacle: impl Into<String>) -> Self {
         Self { unready: 1, obstacle: Some(obstacle.into()), ..Self::default() }
     }
 
-    /// Combines the answers of different partitions.
+    /// Combines the responses of different partitions.
     pub fn merge(answers: &[Self], wanted: Wanted) -> Self {
         let mut all = Self::default();
         for answer in answers {
@@ -141,7 +141,7 @@ impl Findings {
         all
     }
 
-    /// The reason why lookups are refused, for people.
+    /// The human-readable reason why lookups are rejected.
     pub fn refusal(&self) -> Option<String> {
         let Self { unready, indexed, entities, .. } = self;
         match (self.failed.first(), &self.obstacle) {

@@ -1,5 +1,5 @@
-//! Shares a node's memory for waiting letters, as [the limits of one entity or partition](super::Fill) can't: thousands of
-//! receivers may each have a few.
+//! Shares a node's memory among waiting messages. [The limits of one entity or partition](super::Fill) aren't enough
+//! for that, because thousands of receivers may each have a few messages.
 //!
 //! ```text
 //!  alone, one sender gets 1/3 ─┤      one type of message or effect gets 1/2 ─┤      all together get the limit ─┤
@@ -15,9 +15,9 @@ pub struct BudgetUse {
     pub limit: usize,
     /// All letters.
     pub total: usize,
-    /// Those from the sender of a new letter to other entities.
+    /// The messages from the new message's sender to other entities.
     pub of_sender: usize,
-    /// Those with its name.
+    /// The messages with the same name as the new message.
     pub of_name: usize,
 }
 
@@ -27,14 +27,14 @@ impl BudgetUse {
         usize::try_from(memory / 4 / u64::from(replicas.max(1))).unwrap_or(usize::MAX)
     }
 
-    /// Returns whether the letter may be added. Those who use the most are refused first.
+    /// Returns whether the message may be added. The heaviest users are rejected first.
     pub const fn has_room(&self) -> bool {
         let free = self.limit.saturating_sub(self.total);
         self.of_name < free && self.of_sender < free / 2
     }
 
-    /// The same for a letter that the handler of another one sends. The total doesn't count, because it includes the
-    /// letters that wait for this handler.
+    /// Like `has_room`, for a message that the handler of another durable message sends. The total doesn't count,
+    /// because it includes the messages that wait for this handler.
     pub const fn has_room_to_drain(&self) -> bool {
         self.of_name < self.limit / 4 * 3 && self.of_sender < self.limit / 2
     }

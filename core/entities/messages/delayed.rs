@@ -8,9 +8,9 @@ use crate::wire::stable_hash;
 /// Lengths in bytes, by the hashes of the entities' ids.
 #[derive(Debug, Default)]
 pub struct DelayedShares {
-    /// One is negative if a letter has left before the stored ones were [counted](Self::merge).
+    /// A length is negative if a message has left before the stored messages were [counted](Self::merge).
     lens: BTreeMap<u64, isize>,
-    /// The few entities that have more than one largest message.
+    /// The few entities that use more than the maximum size of one message.
     large: BTreeSet<u64>,
 }
 
@@ -48,7 +48,8 @@ impl DelayedShares {
         self.fits(stable_hash(entity.as_bytes()), len, used)
     }
 
-    /// Number of entities that have no room for a largest message. At least one, if a new entity has none.
+    /// Number of entities that have no capacity for a message of the maximum size. At least one, if a new entity would
+    /// have none.
     pub fn full_count(&self, used: usize) -> usize {
         let is_crowded = !self.has_room("", MESSAGE_LEN_MAX, used);
         self.large

@@ -1,6 +1,7 @@
 //! The accepted letters of a partition by their receivers, and the pauses after a handler has failed.
 //!
-//! An entity takes its letters in order. One that fails steps aside with the later ones of its sender, so it delays no others.
+//! An entity handles its messages in order. A message that fails is moved aside together with the later messages of its
+//! sender, so it delays no other sender.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,9 +20,9 @@ const PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 #[derive(Debug, Default)]
 pub struct Inboxes {
     by_id: BTreeMap<Arc<str>, Inbox>,
-    /// Entities whose first letter may begin, and that no ending handler will look at.
+    /// Entities whose first message may begin, and that won't be checked anyway when a handler finishes.
     ready: VecDeque<Arc<str>>,
-    /// Ends of the pauses of one sender's letters, or of a whole inbox.
+    /// When the pauses expire, of one sender's messages or of a whole inbox.
     pauses: BTreeSet<(Moment, Arc<str>, Option<Sender>)>,
     full: BTreeMap<String, Fill>,
     count: usize,
@@ -31,7 +32,7 @@ pub struct Inboxes {
 #[derive(Debug, Default)]
 struct Inbox {
     id: Arc<str>,
-    /// The first one waits behind no failing letter.
+    /// The first of these messages waits behind no failing message.
     letters: VecDeque<(Number, Bytes)>,
     failing: BTreeMap<Sender, Failing>,
     count: usize,
@@ -40,7 +41,7 @@ struct Inbox {
     is_paused: bool,
 }
 
-/// The letters that keep their order.
+/// A group of messages that keep their order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Sender {
     /// Those of one entity. All that come from outside a handler have the empty id.
@@ -53,7 +54,7 @@ enum Sender {
 struct Failing {
     letter: (Number, Bytes),
     failure: Failure,
-    /// `None`: it is among its inbox's letters again.
+    /// `None` if the message is back in its inbox's queue.
     paused_until: Option<Moment>,
     behind: Vec<(Number, Bytes)>,
 }
@@ -158,7 +159,7 @@ impl Inboxes {
         let first = Failing { letter, failure, paused_until: None, behind: Vec::new() };
         let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
 
-        // Time in which the message waited for room doesn't count against it.
+        // Time in which the message waited for free capacity doesn't count against it.
         if failure.lacks_room && !lacks_room {
             failure.since = now;
         }
@@ -182,7 +183,7 @@ impl Inboxes {
         self.pauses.insert((until, Arc::clone(&inbox.id), None));
     }
 
-    /// Ends the pauses that are over.
+    /// Resumes the messages whose pauses are over.
     pub fn handle_time(&mut self, now: Moment) {
         while self.next_at().is_some_and(|until| until <= now)
             && let Some((_, id, sender)) = self.pauses.pop_first()
@@ -198,7 +199,7 @@ impl Inboxes {
         }
     }
 
-    /// Ends the pauses of an entity's failing letters, or `only` that of one.
+    /// Resumes an entity's failing messages, or `only` the given one.
     pub fn resume(&mut self, id: &str, only: Option<Number>) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         for (sender, failing) in &mut inbox.failing {
@@ -257,7 +258,7 @@ impl Inboxes {
 }
 
 impl Inbox {
-    /// Takes a letter out of the line, where it is usually the first, or finds it among those that pause.
+    /// Takes a message out of the queue, where it is usually the first, or finds it among the paused messages.
     fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
         match self.letters.iter().position(|(other, _)| *other == number) {
             Some(at) => self.letters.remove(at),
@@ -265,7 +266,7 @@ impl Inbox {
         }
     }
 
-    /// Moves the first letters behind the failing ones of their senders.
+    /// Moves the messages at the front of the queue behind the failing message of their sender, if it has one.
     fn step_aside(&mut self) {
         while !self.failing.is_empty()
             && let Some(first) = self.letters.front()

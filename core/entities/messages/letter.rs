@@ -6,9 +6,9 @@
 //!
 //! Numbers are little-endian. Each text follows its length (u16).
 //!
-//! A letter with an [id](Letter::id) has the format 2, and the id (u128) follows its message. That form exists in memory, in
-//! backups, and between nodes that all know it. A table has the format 1, and the id in a [row of its own](super::Tray::id_key), so a
-//! release that knows no ids still delivers the letter.
+//! A message with an [id](Letter::id) has format 2, and the id (u128) follows its body. That form exists in memory, in
+//! backups, and between nodes that all know it. A table has format 1, and the id in a [row of its
+//! own](super::Tray::id_key), so a version that knows no ids still delivers the message.
 
 use bytes::{Buf, Bytes};
 
@@ -25,7 +25,7 @@ const FORMAT_WITH_ID: u8 = 2;
 const ID_LEN: usize = 16;
 /// Length of format, type and time, in bytes.
 const HEAD_LEN: usize = 17;
-/// Length at which a text is cut, in bytes. Ids and traces are shorter.
+/// Length at which a text is truncated, in bytes. Ids and traces are shorter.
 const TEXT_LEN_MAX: usize = u16::MAX as usize;
 
 /// A message with its addresses.
@@ -49,13 +49,14 @@ pub struct Letter<'a> {
     pub cause: &'a str,
     /// The message, with field names.
     pub body: &'a [u8],
-    /// Its identity in every tray, on its way back, and in backups. It is also the [origin](crate::entities::handlers::origin) of
-    /// its handler. `None`: it is an effect, whose receiver has the id, or an older version has sent or stored it.
+    /// The message's id, which stays the same in every location, when the message is returned, and in backups. It is
+    /// also the [origin](crate::entities::handlers::origin) of its handler. `None` for an effect, whose receiver has
+    /// the id, or if an older version has sent or stored the message.
     pub id: Option<u128>,
 }
 
 impl<'a> Letter<'a> {
-    /// Encodes the letter. Reasons that are too long are cut.
+    /// Encodes the message. Reasons that are too long are truncated.
     pub fn encode(&self) -> Bytes {
         let texts = [self.to, self.from, self.name, self.trace, self.rejection, self.cause]
             .map(|text| &text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
@@ -132,7 +133,7 @@ impl<'a> Letter<'a> {
         split_id(self.to).unwrap_or_default()
     }
 
-    /// True if the letter is on its way back to its sender.
+    /// True if the message is being returned to its sender.
     pub const fn is_returned(&self) -> bool {
         !self.rejection.is_empty()
     }
@@ -154,7 +155,7 @@ impl<'a> Letter<'a> {
         failure::read(self.cause)
     }
 
-    /// The letter that brings this one back. `None`: it has no sender, or has returned once.
+    /// The message that returns this one to its sender. `None` if it has no sender, or was already returned once.
     pub fn returned(&self, now: UnixMillis, why: &'a str) -> Option<Self> {
         let rejection = if why.is_empty() { "rejected" } else { why };
         let can_return = !self.from.is_empty() && !self.is_returned();

@@ -40,16 +40,16 @@ const CONFIRMED: u8 = b'>';
 /// Upper bound of what a letter's rows add to it, in bytes.
 const ROW_OVERHEAD: usize = 112;
 
-/// The place of a letter.
+/// The location of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Tray {
-    /// It is on its way to the partition with this index.
+    /// It is being sent to the partition with this index.
     Outbox(u32),
     /// It waits for its receiver's handler.
     Inbox,
     /// It enters the outbox at this time.
     Delayed(UnixMillis),
-    /// Nobody took it.
+    /// It is a dead letter, which no handler has accepted.
     Dead,
 }
 
@@ -228,9 +228,9 @@ fn read_tally(mut bytes: &[u8]) -> Option<Tally> {
 /// What one log entry does to letters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Moves {
-    /// Letters that leave their trays.
+    /// Messages that leave their locations.
     pub removed: SmallVec<[(Tray, Number); 1]>,
-    /// Letters that enter a tray, fewer than 65,536. They get their numbers in this order.
+    /// Messages that enter a location, fewer than 65,536. They get their numbers in this order.
     pub added: Vec<(Tray, Bytes)>,
     /// Effects that keep their numbers, which are also their sequences: they have further progress, die, or are retried.
     pub rewritten: Vec<(Tray, Number, Bytes)>,

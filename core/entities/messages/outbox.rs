@@ -6,8 +6,8 @@
 //!                                        └─────────────────────────┘
 //! ```
 //!
-//! Each target partition has a *lane* with at most one batch under way. A batch always begins with the first letter that is
-//! not confirmed, so the receiver never sees a gap. A lane that fails delays no other.
+//! Each target partition has a *lane* with at most one batch in flight. A batch always begins with the first message
+//! that is not confirmed, so the receiver never sees a gap. A lane that fails delays no other.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -25,14 +25,14 @@ const BATCH_COUNT_MAX: usize = 1024;
 const BATCH_LEN: usize = 512 << 10;
 /// Pause after a batch without a receipt.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
-/// Interval at which an idle lane asks whether its full receivers have room again.
+/// Interval at which an idle lane checks whether its full receivers have capacity again.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
 /// The letters that have not been confirmed, at the end of a primary's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Outbox {
     lanes: SortedMap<u32, Lane>,
-    /// The lanes without a batch under way.
+    /// The lanes without a batch in flight.
     idle: BTreeSet<u32>,
     /// A write quorum has all letters below this number.
     replicated: Number,
@@ -43,7 +43,7 @@ struct Lane {
     letters: VecDeque<(Number, Bytes)>,
     /// Their length in bytes.
     len: usize,
-    /// Number of letters in the batch under way.
+    /// Number of messages in the batch in flight.
     sent: Option<usize>,
     /// Number of batches in a row without a receipt.
     failures: u32,
@@ -69,7 +69,7 @@ impl Outbox {
         self.replicated = self.replicated.max(before);
     }
 
-    /// Returns the batches to send, each with its target. One without letters only asks for a receipt.
+    /// Returns the batches to send, each with its target. A batch without messages only requests a receipt.
     pub fn take_batches(&mut self, now: Moment) -> Vec<(u32, Vec<(Number, Bytes)>)> {
         let mut batches = Vec::new();
         let Self { lanes, idle, replicated } = self;
@@ -82,7 +82,8 @@ impl Outbox {
 
             let mut len = 0;
             let letters = lane.letters.iter().take(BATCH_COUNT_MAX).take_while(|(number, letter)| {
-                // A letter that left before a write quorum has it could outlive its cause (O2).
+                // A message that left before a write quorum has it could survive a failover that loses the change which
+                // sent it (O2).
                 let fits = number < replicated && len < BATCH_LEN;
                 len += letter.len();
                 fits
@@ -99,7 +100,7 @@ impl Outbox {
         batches
     }
 
-    /// The batch for `target` has ended, with a receipt or without. Returns the letters whose rows may be deleted.
+    /// The batch for `target` has completed, with or without a receipt. Returns the messages whose rows may be deleted.
     pub fn handle_receipt(
         &mut self,
         now: Moment,
@@ -137,7 +138,7 @@ impl Outbox {
         idle.filter(|lane| lane.failures > 0 || !lane.full.is_empty()).map(|lane| lane.wake_at).min()
     }
 
-    /// How full the way to an entity is: the lane to its partition, and its inbox as of the last receipt.
+    /// How full the path to an entity is: the lane to its partition, and its inbox as of the last receipt.
     pub fn fill(&self, target: u32, id: &str) -> Fill {
         let fill = |lane: &Lane| {
             Fill::of(lane.letters.len(), lane.len).max(lane.full.get(id).copied().unwrap_or_default())
@@ -155,7 +156,7 @@ impl Outbox {
         self.lanes.get(&target).map_or(0, |lane| lane.letters.partition_point(|(number, _)| *number <= mark))
     }
 
-    /// Number of lanes that refuse letters.
+    /// Number of lanes that reject messages.
     pub fn full_count(&self) -> usize {
         self.lanes.values().filter(|lane| Fill::of(lane.letters.len(), lane.len) > Fill::Open).count()
     }

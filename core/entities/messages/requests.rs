@@ -22,7 +22,7 @@ pub const BACKLOG: MessageId = MessageId(0x656e_7469_7479_0012);
 pub const LIST: MessageId = MessageId(0x656e_7469_7479_0013);
 /// A [`Number`] and an [`Order`]. The reply is empty.
 pub const ORDER: MessageId = MessageId(0x656e_7469_7479_0014);
-/// The id of a cut (`u64`) and a [`CutStep`].
+/// The id of a consistent snapshot (`u64`) and a [`CutStep`].
 pub const CUT: MessageId = MessageId(0x656e_7469_7479_0015);
 /// Empty. Drops all letters during a restore. The reply is empty.
 pub const DROP_ALL: MessageId = MessageId(0x656e_7469_7479_0016);
@@ -42,14 +42,16 @@ pub const LIST_EFFECTS: MessageId = MessageId(0x656e_7469_7479_0062);
 pub struct Batch {
     /// Index of the sending partition.
     pub source: u32,
-    /// The sender's [`stamp`]. A receiver refuses a batch that was taken from an outbox before a restore emptied that.
+    /// The sender's [`stamp`]. A receiver rejects a batch that was taken from an outbox before a restore emptied that
+    /// outbox.
     pub stamp: u128,
     /// The letters with their numbers in the sender's outbox, in order.
     pub letters: Vec<(Number, Bytes)>,
 }
 
 impl Batch {
-    /// The letters that a partition with these marks has not accepted yet. `None`: it must refuse the batch.
+    /// The messages that a partition with these marks has not accepted yet. `None` if the partition must reject the
+    /// batch.
     pub fn new_for(&self, marks: &Marks) -> Option<&[(Number, Bytes)]> {
         let mark = marks.accepted.get(&self.source);
         let known = self.letters.partition_point(|(number, _)| Some(number) <= mark);
@@ -96,7 +98,7 @@ pub struct Backlog {
     pub oldest: Option<UnixMillis>,
     /// Number of letters that have failed and are tried again.
     pub failing: u64,
-    /// Number of inboxes, lanes and trays of delayed letters that refuse further ones.
+    /// Number of inboxes, lanes and queues of delayed messages that reject further messages.
     pub full: u64,
     /// Number of delayed letters.
     pub delayed: u64,
@@ -159,21 +161,21 @@ pub struct Listed {
     pub letter: Bytes,
 }
 
-/// An operator's order about a letter.
+/// An operator's command for one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
-    /// Puts a dead letter at the end of its inbox, or ends the pause of a failing one.
+    /// Puts a dead letter at the end of its inbox, or retries a failing message without its remaining pause.
     Retry,
-    /// Makes a failing letter a dead one.
+    /// Turns a failing message into a dead letter.
     Skip,
     /// Deletes a dead letter.
     Discard,
 }
 
-/// One step of a *cut*: copies of all partitions that agree about every letter.
+/// One step of a consistent snapshot: copies of all partitions that agree about every message.
 ///
-/// No partition accepts a letter from before the first copy until after the last. So each letter is in exactly one copy, once
-/// those are left out that an outbox still has although their receiver's mark covers them.
+/// No partition accepts a message from before the first copy is made until after the last. So each message is in
+/// exactly one copy, not counting those that an outbox still has although their receiver's mark covers them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum CutStep {
     /// Stops accepting letters. The reply is [`Held`].
@@ -197,14 +199,14 @@ pub enum CutStep {
     },
     /// Keeps the copy for a further time. The reply is empty.
     Keep,
-    /// Drops hold and copy. The reply is empty.
+    /// Resumes accepting messages, and drops the copy. The reply is empty.
     End,
 }
 
 /// The reply to [`CutStep::Hold`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Held {
-    /// Identity of this hold. A late repetition of the request may begin another one at the next primary.
+    /// Identifies this pause. A late duplicate of the request may begin another pause at the next primary.
     pub token: u64,
     /// [`Marks::accepted`].
     pub accepted: BTreeMap<u32, Number>,

@@ -52,8 +52,8 @@ pub struct Sent {
 }
 
 impl Tally {
-    /// The tally after `new` letters, before which the sender has counted `preceding` ones. `former` is `None` if the letters so
-    /// far were not counted.
+    /// The tally after `new` messages, before which the sender has counted `preceding` ones. `former` is `None` if the
+    /// messages so far were not counted.
     pub fn after_batch(former: Option<Self>, preceding: u64, new: u64) -> Self {
         let sent = Sent { confirmed: preceding, covered: 0 };
         let gap = former.map(|former| sent.gap_between(former, former)).unwrap_or_default();
@@ -72,7 +72,8 @@ impl Received {
 }
 
 impl Sent {
-    /// Compares it with the receiver's tally, which was read before and after it. So letters may travel meanwhile.
+    /// Compares this count with the receiver's tally, which was read both before and after it. So messages may travel
+    /// during the comparison.
     pub fn gap_between(self, before: Tally, after: Tally) -> Gap {
         if before.gap != after.gap {
             // A batch has just recorded the difference.

@@ -48,7 +48,7 @@ pub struct Cursor {
     seen_at: UnixMillis,
 }
 
-/// A change on its way to a projection.
+/// A change that a projection has yet to read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unread {
     /// Its position.
@@ -127,8 +127,8 @@ impl Cursor {
         self.range_of(attempts) + RANGE
     }
 
-    /// Number of changes that the attempt with this number may take. A repetition takes one, so that it isolates a change that
-    /// always fails.
+    /// Number of changes that the attempt with this number may take. A retry takes one, so that it isolates a change
+    /// that always fails.
     pub fn limit_of(&self, attempt: u32, batch: u32) -> u32 {
         if attempt > 1 { 1 } else { self.limit.map_or(batch, |limit| limit.min(batch)) }
     }

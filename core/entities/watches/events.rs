@@ -140,7 +140,7 @@ pub fn collection_of(record: &EntityRecord) -> Option<CollectionId> {
 pub struct Watch {
     /// Id of the entity.
     pub id: String,
-    /// The last event that the reader has. `None`: it asks only for [`EventPage::after`].
+    /// The last event that the reader has. With `None`, the reader only requests [`EventPage::after`].
     pub after: Option<EventId>,
     /// True if the primary may keep the request for a few seconds, until there is an event.
     pub waits: bool,

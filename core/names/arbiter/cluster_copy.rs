@@ -24,7 +24,7 @@ use crate::reserved::ConfigKey;
 pub struct ClusterCopy {
     /// The generation whose positions these are.
     pub holder: Lineage,
-    /// True if the cluster has stopped in good order, and the copy has all that it acknowledged.
+    /// True if the cluster has shut down gracefully, and the copy has everything that the cluster acknowledged.
     pub is_final: bool,
     /// Version of the configuration from which the values come. `None`: they don't come from the holder.
     config_version: Option<ConfigVersion>,
@@ -84,7 +84,8 @@ impl ClusterCopy {
         is_news
     }
 
-    /// Does the same with the holder's configuration. Each [reserved key](ConfigKey) says whether it outlives a cluster.
+    /// Takes the holder's configuration, if it is newer. Each [reserved key](ConfigKey) declares whether it outlives a
+    /// cluster.
     pub fn update_configuration(&mut self, configuration: &Configuration) -> bool {
         let version = Some(configuration.version());
         if version <= self.config_version {
@@ -152,7 +153,8 @@ impl ClusterCopy {
         !self.holder.is_succeeded_by(&survivor)
     }
 
-    /// Returns the configuration with which a founder or a survivor continues, unless its `local` is as new.
+    /// Returns the configuration with which a new cluster or a survivor continues, unless its `local` configuration is
+    /// as new.
     pub fn configuration_after(
         &self,
         survivor: Option<Lineage>,

@@ -1,11 +1,13 @@
-//! The contents of a directory that outlive its cluster in [the arbiter's copy](super::cluster_copy::ClusterCopy), and their way back.
+//! The contents of a directory that outlive its cluster in [the arbiter's copy](super::cluster_copy::ClusterCopy), and
+//! how they are restored.
 //!
 //! ```text
 //!  empty ─ Part 0 ─▶ has the mark ─ Part 1 ─ ·· ─ last Part ─▶ serves
 //!    └─────────────────────┴─ refuses all other requests
 //! ```
 //!
-//! The mark is metadata, so the next primary continues a restore. The parts add no kind of log entry.
+//! The mark of an unfinished restore is metadata, so the next primary continues the restore. The parts add no kind of
+//! log entry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +45,7 @@ struct KeptChild {
     /// False during its first start, whose failure frees the name.
     has_run: bool,
     handed: Bytes,
-    /// Empty if it has none. As metadata it would repeat the name twice.
+    /// The child's saved state, or empty if it has none. Stored as metadata, it would repeat the name twice.
     saved: Bytes,
 }
 
@@ -134,7 +136,7 @@ impl KeptChild {
     }
 }
 
-/// Returns a value of the metadata as another cluster can use it. `None`: that has its own.
+/// Returns a value of the metadata as another cluster can use it. `None` if the other cluster has its own value.
 fn portable(key: &Name, value: Bytes) -> Option<Bytes> {
     if !MetaKey::carriers_of(key.as_bytes()).copy {
         return None;
@@ -143,7 +145,7 @@ fn portable(key: &Name, value: Bytes) -> Option<Bytes> {
         return Some(Saved::brought(saved.name, saved.state).encode());
     }
     match tree::Record::decode(key, &value) {
-        // The instance that was to fail has ended with its node.
+        // The instance that was to fail has been lost with its node.
         Some(record) if matches!(record.phase, Phase::Failing(_)) => {
             Some(tree::Record { phase: Phase::Active, ..record }.encode())
         }
@@ -157,7 +159,7 @@ impl Part {
         // An earlier generation may have begun with another copy.
         let mark: Option<(Lineage, usize)> = records::decode(directory.meta(&self.key));
         let next = mark.filter(|(lineage, _)| *lineage == self.lineage).map_or(0, |(_, next)| next);
-        // A copy that has vanished meanwhile has fewer parts, and must not block the directory for good.
+        // A copy that has since vanished has fewer parts, and must not block the directory forever.
         self.index == next || (self.is_last && self.index < next)
     }
 
@@ -184,7 +186,7 @@ impl Part {
             let spec = Arc::clone(&child.spec);
             changes.push(Change::ChildAdded { name: name.clone(), spec, value: child.value.clone() });
             last += 1;
-            // The next start is then a restart, which no failure and no missing kind gives up.
+            // The next start then counts as a restart, so neither a failure nor a missing kind abandons the child.
             if child.has_run {
                 let node = self.from.clone();
                 changes.push(Change::Assigned { name: name.clone(), number: FencingToken(last), node });

@@ -1,4 +1,4 @@
-//! Commands from a directory's primary to the nodes, repeated until the running children match the directory.
+//! Commands from a directory's primary to the nodes. They are resent until the running children match the directory.
 //!
 //! ```text
 //!   state, held by W replicas      sent to the node          report                    logged change
@@ -11,12 +11,12 @@
 //!   on a node that was removed  ────────────────────────────────────────────────────▶ NodeRemoved
 //! ```
 //!
-//! The input is the directory as its write quorum (W replicas) holds it, never the uncommitted state of the primary's
-//! worker. A new primary might otherwise assign a number that a node has already received. The rest of this state may
-//! be lost with the primary.
+//! The input is the directory as its write quorum (W replicas) has it, never the uncommitted state of the primary's
+//! worker. A new primary might otherwise assign a fencing token that a node has already received. The rest of this
+//! state may be lost with the primary.
 //!
-//! A start may take minutes, and a node may have many thousands of them. So the pauses between the copies of a command grow,
-//! and a node gets no further copies until it has confirmed the last ones: see `audits`.
+//! A start may take minutes, and a node may have many thousands of them. So a command is resent with a growing backoff,
+//! and a node gets no further retries until it has confirmed the last ones: see `audits`.
 
 mod audits;
 mod given_up_children;
@@ -59,7 +59,7 @@ use crate::time::Moment;
 pub struct Config {
     /// Times without a report after which a command is sent again. Default 200 ms to 5 s.
     pub command_pauses: Backoff,
-    /// Times without an answer after which an audit is sent again. Default 200 ms to 1 s.
+    /// Backoff after which an audit without a response is sent again. Default 200 ms to 1 s.
     pub audit_pauses: Backoff,
     /// Pause after a change could not be logged. Default 20 ms. The log may reject changes immediately and repeatedly
     /// while the primary waits for its lease.
@@ -144,7 +144,7 @@ struct Task {
     due: Moment,
     /// Number of times that the command of this stage was sent.
     sent_count: u32,
-    /// True while a change is on its way to the log.
+    /// True while a change is being logged.
     has_pending_change: bool,
     /// True if no node could be selected. The next attempt follows when the task is due, or when the members change.
     is_unplaced: bool,
@@ -163,10 +163,11 @@ pub struct StartCommands {
     tasks: SortedMap<Name, Task>,
     /// The tasks, ordered by due time.
     due: BTreeSet<(Moment, Name)>,
-    /// Numbers of the claims with a change on its way to the log. No further change is logged for them meanwhile.
+    /// The fencing tokens of the claims that have a change being logged. No further change is logged for them until
+    /// that completes.
     pending_changes: SortedMap<Name, FencingToken>,
     histories: SortedMap<Name, History>,
-    /// The next nodes of the children that move by an order.
+    /// The target nodes of the children that a mover is moving.
     targets: SortedMap<Name, NodeBoot>,
     /// Pauses of the kinds, as their nodes have reported them.
     policies: SortedMap<Kind, Supervision>,
@@ -174,7 +175,7 @@ pub struct StartCommands {
     sets: SortedMap<Name, SetState>,
     changed_troubles: BTreeSet<Name>,
     audits: SortedMap<NodeBoot, Audit>,
-    /// Nodes whose removal is on its way to the log.
+    /// Nodes whose removal is being logged.
     removing: BTreeSet<NodeBoot>,
     /// Removals and moves pause until this time, after a change could not be logged.
     paused_until: Moment,
@@ -238,7 +239,7 @@ impl StartCommands {
             return Vec::new();
         }
         if version > self.snapshot_version.next() {
-            // A skipped snapshot may have removed a member that has since returned. Such a node has ended all its
+            // A skipped snapshot may have removed a member that has since returned. Such a node has stopped all its
             // children.
             self.audit_all(now, directory);
         }
@@ -289,8 +290,8 @@ impl StartCommands {
                 }
             }
             Change::Updated { .. } | Change::Clock { .. } | Change::MetaRemoved { .. } => {}
-            // A previous instance's node learns from the number that its start is outdated, as soon as it reports
-            // something.
+            // A previous instance's node learns from the fencing token that its start is outdated, as soon as it
+            // reports something.
             Change::Transferred { transferred: brought, .. } => {
                 self.schedule_audit(now, &brought.holder.node);
                 self.pending_changes.remove(&brought.name);
@@ -321,13 +322,13 @@ impl StartCommands {
         }
     }
 
-    /// Processes the order of a mover, which repeats it until the child has its next node.
+    /// Processes a mover's command. The mover resends it until the child has its next node.
     pub fn handle_move(&mut self, directory: &Directory, order: MoveOrder) -> Vec<Effect> {
         let MoveOrder { name, number, to } = order;
         let Some(claim) = directory.get(&name).filter(|claim| claim.number == number) else {
             return Vec::new();
         };
-        // This primary or the mover may lack the newest snapshot.
+        // This primary or the mover may not have the newest snapshot.
         if let Some(to) = to {
             if !self.members.iter().any(|member| member.node == to && member.accepts_children) {
                 return Vec::new();
@@ -349,7 +350,8 @@ impl StartCommands {
                 self.removing.remove(node);
             }
             Change::MetaRemoved { key, .. } => self.given_up.handle_removal_failed(key),
-            // A record is repeated with its child's release. This state machine never logs the other two.
+            // A record is retried together with its child's release. This state machine never logs the other two
+            // changes.
             Change::MetaPut { .. } | Change::Clock { .. } | Change::Transferred { .. } => {}
             Change::Claimed { name, .. }
             | Change::Updated { name, .. }
@@ -417,8 +419,8 @@ impl StartCommands {
 
         let mut effects = Vec::new();
         for node in departed {
-            // `NodeRemoved` keeps handed state and the records of trees, and replicas of all versions must apply it alike. So
-            // children with either end first, each with a change of its own.
+            // `NodeRemoved` keeps handover state and the records of trees, and replicas of all versions must apply it
+            // alike. So the exit of each child that has either is logged first, as a change of its own.
             let mut has_own_changes = false;
             for name in directory.on_node(&node) {
                 let Some(claim) = directory.get(name) else { continue };
@@ -446,8 +448,8 @@ impl StartCommands {
         effects
     }
 
-    /// Moves the children of leaving nodes that have no mover, at once, because their deadline is unknown. Each tick repeats
-    /// that, since a child can't move while another change of it is on its way to the log.
+    /// Moves the children of leaving nodes that have no mover. They move immediately, because the node's deadline is
+    /// unknown. Each tick retries this, since a child can't move while another change to it is being logged.
     fn evacuate_older_nodes(&mut self, directory: &Directory) -> Vec<Effect> {
         let leaving =
             self.members.iter().filter(|it| it.serves && !it.accepts_children && !it.moves_children);
@@ -549,7 +551,7 @@ impl StartCommands {
                 batches.entry(node.clone()).or_default().push(command);
                 next.sent_count += 1;
             }
-            // The node was removed or lacks a label, and the change that follows from it is on its way to the log.
+            // The node was removed or is missing a label, and the resulting change is being logged.
             ChildStatus::Starting { .. } | ChildStatus::Stopping { .. } => {}
             ChildStatus::Running { .. } => return self.drop_task(name),
         }
@@ -557,7 +559,7 @@ impl StartCommands {
         self.put_task(name, next);
     }
 
-    /// Drops the history of a claim that has ended.
+    /// Drops the history of a claim that no longer exists.
     fn forget(&mut self, name: &Name) {
         self.targets.remove(name);
         if self.histories.remove(name).is_some() || self.given_up.get(name).is_some() {

@@ -5,7 +5,8 @@
 //!  new name:                                                    └─▶ Inherit ┘
 //! ```
 //!
-//! The former name keeps pointing to the new one. So a program that is rolled back finds its singleton, and renames it back.
+//! The previous name keeps pointing to the new one. So a program that is rolled back finds its singleton, and renames
+//! it back.
 
 use std::sync::Arc;
 
@@ -42,9 +43,10 @@ pub struct Heir {
     pub spec: Arc<Specification>,
     /// The requesting node.
     pub from: NodeBoot,
-    /// Number of this name's record before the former names were retired. Of two opposite renames, only one finds it unchanged.
+    /// Version of this name's record before the previous names were retired. Of two opposite renames, only one finds it
+    /// unchanged.
     pub version: Option<FencingToken>,
-    /// No instance under a former name had a larger token.
+    /// No instance under a previous name had a larger fencing token.
     pub last_token: FencingToken,
     /// The record of its schedules.
     pub schedules: Option<Bytes>,
@@ -64,7 +66,7 @@ pub fn key_of(name: &Name) -> Name {
     records::key_of(KEY_PREFIX, name)
 }
 
-/// Returns whether this is the former name of a singleton.
+/// Returns whether this is the previous name of a singleton.
 pub fn is_renamed(directory: &Directory, name: &Name) -> bool {
     directory.has_meta_under(KEY_PREFIX)
         && Declaration::read(directory.meta(&key_of(name))).is_some_and(|it| it.renamed_to.is_some())
@@ -78,7 +80,7 @@ pub fn validate_declare(directory: &Directory, name: &Name) -> Vec<Change> {
     }
 }
 
-/// Ends the child under a former name. Once that `is_inherited`, removes the records that it has left.
+/// Stops the child under a previous name. Once its state `is_inherited`, removes the records that it has left.
 pub fn validate_retire(directory: &Directory, name: &Name, to: &Name, is_inherited: bool) -> Vec<Change> {
     let mut changes = vec![put(name, Some(to.clone()))];
     match directory.validate_terminate(name) {
@@ -102,7 +104,7 @@ pub fn validate_inherit(directory: &Directory, heir: &Heir) -> Result<Vec<Change
 
     let mut changes = directory.validate_keep_running(name, &heir.spec, &Bytes::new(), &heir.from)?;
     changes.push(put(name, None));
-    // A former name has only what an unfinished rename has left.
+    // A previous name has only what an unfinished rename has left.
     if heir.state.is_some() && !is_renamed(directory, name) {
         changes.extend(ending::end(directory, name, Cause::Replaced));
     }

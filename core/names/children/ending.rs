@@ -1,5 +1,5 @@
-//! The one rule for the end of a child's saved state and schedules: users and operators delete them, and tumen only
-//! suspends them. [`end`] applies it.
+//! Decides what happens to a child's saved state and schedules when the child is gone. There is one rule: users and
+//! operators delete them, and tumen only suspends them. [`end`] applies it.
 //!
 //! ```text
 //!  end(cause) ─┬─ it keeps ───▶ the records stay, with a note `Suspended` ─▶ the next child of that name has them
@@ -28,7 +28,8 @@ const STATE: [&str; 2] = [saved::KEY_PREFIX, schedules::KEY_PREFIX];
 /// Maximum number of dropped states that one directory names.
 const DROPPED_MAX: usize = 256;
 
-/// Returns the changes that suspend or delete the saved state and the schedules of a child that ends, or has ended.
+/// Returns the changes that suspend or delete the saved state and the schedules of a child that is stopping or has
+/// exited.
 pub fn end(directory: &Directory, child: &Name, cause: Cause) -> Vec<Change> {
     let note = Note::of(directory, child, cause);
     let may_own = directory.tree_record(child).is_some() || Note::suspended(directory, child).is_some();
@@ -74,7 +75,8 @@ pub fn stop(directory: &Directory, name: &Name, cause: Cause) -> Vec<Change> {
     changes
 }
 
-/// Returns the changes of a request by which a user ends a child, or what it has left. `None`: it is another request.
+/// Returns the changes of a request by which a user terminates a child, or deletes what it has left. `None` for any
+/// other request.
 pub fn validate_request(directory: &Directory, request: &Request) -> Option<Vec<Change>> {
     match request {
         Request::Terminate { name }

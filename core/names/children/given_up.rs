@@ -1,4 +1,5 @@
-//! The record of a child that was given up. It stays until the name has a holder again, or an operator dismisses it.
+//! The record of a child that has failed permanently. It stays until the name has a holder again, or an operator
+//! dismisses it.
 //!
 //! It is metadata under a reserved key in the child's directory, so replicas of every version keep it.
 
@@ -20,7 +21,7 @@ pub const KEY_PREFIX: &str = MetaKey::GivenUp.name();
 /// Maximum number of records in one directory. Further children are only logged and counted.
 pub const RECORDS_MAX: usize = 256;
 
-/// A child that was given up.
+/// A child that has failed permanently.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GivenUp {
     /// Name of the child.

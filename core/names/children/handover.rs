@@ -1,4 +1,5 @@
-//! The [record](super::records) of a handover that is too large for the log, which reaches every node.
+//! The [record](super::records) of a handover that is too large for the log. The log reaches every node, so it records
+//! only where the data is.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -14,14 +15,14 @@ pub const HANDOVER_LEN_MAX: usize = 1 << 20;
 /// Prefix of the records' keys.
 pub const KEY_PREFIX: &str = MetaKey::Handover.name();
 
-/// Says where the bytes are. It exists from the end of an instance until another one has started.
+/// States where the bytes are. The record exists from the exit of an instance until another one has started.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// The node that keeps them.
     pub node: NodeBoot,
-    /// Number of the instance that has handed them over.
+    /// Fencing token of the instance that has handed the bytes over.
     pub number: FencingToken,
-    /// Their number. Above [`HANDOVER_LEN_MAX`] they were dropped.
+    /// Number of bytes. Above [`HANDOVER_LEN_MAX`] they were dropped.
     pub len: usize,
 }
 

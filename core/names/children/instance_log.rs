@@ -1,7 +1,7 @@
 //! Writes the starts and exits of instances into the records of schedules and jobs.
 //!
-//! An instance that crashes, or whose node is lost, can't store its own end. The directory's primary learns of every exit
-//! with its reason, so it stores the result in the log entry that it writes for the exit anyway.
+//! An instance that crashes, or whose node is lost, can't store its own exit. The directory's primary learns of every
+//! exit with its reason, so it stores the result in the log entry that it writes for the exit anyway.
 
 use super::job_run::{self, AttemptResult, JobRun, RunOutcome};
 use super::jobs::{self, JobForm, JobRecord};
@@ -89,7 +89,7 @@ impl InstanceLog {
 }
 
 impl InstanceEvent {
-    /// Ends the attempts that the instance has left unfinished.
+    /// Completes the attempts that the instance has left unfinished.
     fn finish_attempts(&self, directory: &Directory, now: u64) -> Option<Change> {
         let result = AttemptResult::of_exit(self.exit.as_ref()?, now);
         let key = schedules::key_of(&self.child);

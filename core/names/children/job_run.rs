@@ -75,7 +75,7 @@ pub enum RunOutcome {
     Unknown,
 }
 
-/// How an attempt or an invocation has ended.
+/// The result of an attempt or an invocation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttemptResult {
     /// The outcome.
@@ -87,7 +87,7 @@ pub struct AttemptResult {
 }
 
 impl JobRun {
-    /// Returns the duration of the last attempt in milliseconds, if that attempt has ended.
+    /// Returns the duration of the last attempt in milliseconds, if that attempt has finished.
     pub fn duration_ms(&self) -> Option<u64> {
         Some(self.end_ms?.saturating_sub(self.start_ms?))
     }

@@ -60,7 +60,7 @@ pub struct JobRecord {
     pub invocations: Vec<JobRun>,
 }
 
-/// An order for a job. Each is idempotent.
+/// A command for a job. Each is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobOrder {
     /// Records the form and the times with which the job runs.
@@ -145,7 +145,7 @@ pub fn is_named_like(kind: &Kind, name: &Name) -> bool {
     kind.as_str().as_bytes() == name.as_bytes()
 }
 
-/// Returns the changes of an order.
+/// Returns the changes that a command causes.
 ///
 /// # Errors
 /// There is no such job, or the directory is full.
@@ -198,7 +198,7 @@ pub fn changes_for(directory: &Directory, request: &Request) -> Vec<Change> {
     }
 }
 
-/// The request for a run ends in the entry that begins its attempt, so no failover can serve it twice.
+/// The request for a run is cleared in the entry that begins its attempt, so no failover can serve it twice.
 fn take_request(directory: &Directory, job: &Name, schedules: &[u8]) -> Option<Vec<Change>> {
     let mut record = JobRecord::read(directory, job).filter(|record| record.is_run_requested)?;
     let schedules = ScheduleRecord::decode(schedules).ok()?;

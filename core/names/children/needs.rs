@@ -1,4 +1,4 @@
-//! The labels and the zone that a child asks of its node.
+//! The labels and the zone that a child requires or prefers on its node.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct Needs {
     pub prefers_zone: Option<String>,
 }
 
-/// Why the needs of a child are refused.
+/// Why the needs of a child are rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidNeeds {
     /// A label is invalid.

@@ -5,10 +5,11 @@
 //!      └── the deadline is near ─┘                                   └ it had to wait: the window shrinks
 //! ```
 //!
-//! Each kind has one such *lane* to each node. As in TCP Vegas, the delay shows a bottleneck before anything fails.
+//! Each kind has one such *lane* to each node. As in TCP Vegas, a growing delay reveals a bottleneck before anything
+//! fails.
 //!
-//! An *optional* move must do no harm. Its child stops only when it has no work under way, and otherwise stays. One child of a
-//! kind goes first, and none follows while a moved one runs nowhere.
+//! An *optional* move must do no harm. Its child stops only when it has no work in progress, and otherwise stays. One
+//! child of a kind goes first, and no other follows while a moved child isn't running anywhere.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,16 +20,17 @@ use crate::names::children::planner::{Move, MoveOrder};
 use crate::names::{ChildStatus, FencingToken, Name};
 use crate::time::Moment;
 
-/// Bounds of the number of moves that are under way in one lane.
+/// Bounds of the number of moves in progress in one lane.
 const WINDOW_MIN: usize = 4;
 const WINDOW_MAX: usize = 4096;
 /// A move is late if it takes this much longer than the fastest of its lane.
 const DELAY_MAX: Duration = Duration::from_millis(450);
-/// An order is repeated until its child has a next node, because a new primary doesn't know it.
+/// Interval at which a move command is resent until its child has a next node, because a new primary doesn't know the
+/// command.
 const REPEAT_EVERY: Duration = Duration::from_millis(100);
 /// Interval at which an optional move is offered to its child.
 pub const OFFER_EVERY: Duration = Duration::from_millis(500);
-/// Time for a directory to accept an order, and for a child to accept an offer.
+/// Time for a directory to accept a move command, and for a child to accept an offer.
 const ACCEPTED_WITHIN: Duration = Duration::from_secs(3);
 /// Time for which a child whose start has failed holds back the next one.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(5);
@@ -39,7 +41,7 @@ const FAILURES_MAX: u32 = 3;
 /// Number of consecutive busy children that close a lane. The next plan may find idle ones.
 const STAYS_MAX: u32 = 4;
 
-/// Returns the number and the stage of a child's present instance.
+/// Returns the fencing token and the stage of a child's current instance.
 pub type StatusOf<'a> = &'a dyn Fn(&Name) -> Option<(FencingToken, ChildStatus)>;
 
 /// The time that a stopping node has for its children.
@@ -47,7 +49,7 @@ pub type StatusOf<'a> = &'a dyn Fn(&Name) -> Option<(FencingToken, ChildStatus)>
 pub struct StopTime {
     /// Start of the stop.
     pub begun: Moment,
-    /// Time by which all children must have ended.
+    /// Time by which all children must have stopped.
     pub until: Moment,
 }
 
@@ -58,7 +60,7 @@ pub struct Outcome {
     pub moved: usize,
     /// Number of children that did not start on their planned nodes.
     pub failed: usize,
-    /// Number of children that stayed, because they had work under way.
+    /// Number of children that stayed, because they had work in progress.
     pub busy: usize,
     /// A child that did not run again in time.
     pub down: Option<Name>,
@@ -94,7 +96,7 @@ impl Pace {
         Self { begun: now, lanes, proven: BTreeSet::new(), outcome: Outcome::default() }
     }
 
-    /// Follows the moves that are under way, and returns the orders to send.
+    /// Follows the moves in progress, and returns the commands to send.
     pub fn handle_tick(
         &mut self,
         now: Moment,
@@ -118,7 +120,7 @@ impl Pace {
                 && !lane.queue.is_empty()
                 && now + lane.time_for_hooks().max(stop.until.since(stop.begun) / 8) >= stop.until
             {
-                // Moves that are under way still need their turn at the next node.
+                // Moves in progress still need their turn at the next node.
                 let ended = lane.ordered - lane.flights.len() as u32;
                 let left = (lane.queue.len() + lane.flights.len()) as u32;
                 let rest = now.since(self.begun) * left / ended.max(WINDOW_MIN as u32);
@@ -141,7 +143,7 @@ impl Pace {
         orders
     }
 
-    /// Ends the moves that have a result, and closes the lanes that should take no further ones.
+    /// Completes the moves that have a result, and closes the lanes that should take no further ones.
     fn follow(&mut self, now: Moment, status_of: StatusOf<'_>) {
         for ((to, kind), lane) in &mut self.lanes {
             lane.follow(now, status_of, &mut self.outcome);
@@ -186,7 +188,7 @@ impl Pace {
         self.lanes.values_mut().for_each(|lane| lane.queue.clear());
     }
 
-    /// Drops the moves of these kinds whose children may still stay, and takes them out of the last tick's orders.
+    /// Drops the moves of these kinds whose children may still stay, and takes them out of the last tick's commands.
     pub fn cancel_lossy(&mut self, kinds: &[String], orders: &mut Vec<MoveOrder>) {
         for ((_, kind), lane) in &mut self.lanes {
             if kinds.contains(&kind.to_string()) {
@@ -203,18 +205,18 @@ impl Pace {
         self.proven.len()
     }
 
-    /// Returns whether all moves are optional. Their orders then go to the children's nodes first, as offers.
+    /// Returns whether all moves are optional. Their commands then go to the children's nodes first, as offers.
     pub fn is_optional(&self) -> bool {
         self.lanes.values().all(|lane| !lane.is_forced)
     }
 
-    /// Returns whether an order may still have to be sent.
+    /// Returns whether a command may still have to be sent.
     pub fn has_orders(&self) -> bool {
         let is_open = |flight: &Flight| flight.send_at < Moment::MAX;
         self.lanes.values().any(|lane| !lane.queue.is_empty() || lane.flights.iter().any(is_open))
     }
 
-    /// Returns whether all moves have ended.
+    /// Returns whether all moves are complete.
     pub fn is_done(&self) -> bool {
         self.lanes.values().all(|lane| lane.queue.is_empty() && lane.flights.is_empty())
     }
@@ -283,7 +285,7 @@ impl Lane {
             let has_not_stopped =
                 !is_successor && matches!(status, ChildStatus::Running { .. } | ChildStatus::Starting { .. });
             if flight.is_offer && has_not_stopped {
-                // The wait for its handler says nothing about the next node.
+                // The wait for the child's handler doesn't reflect the speed of the next node.
                 flight.begun = now;
             } else if std::mem::take(&mut flight.is_offer) && !is_successor {
                 flight.send_at = now + REPEAT_EVERY;
@@ -304,7 +306,7 @@ impl Lane {
                     outcome.busy += 1;
                     self.stays += 1;
                 }
-                // Its directory has not accepted the order, which the next plan repeats.
+                // The child's directory has not accepted the command. The next plan retries it.
                 _ if is_overdue => {}
                 _ if age >= limit => {
                     outcome.down = Some(flight.order.name);
@@ -344,13 +346,14 @@ impl Lane {
         self.fastest.is_some_and(|fastest| age > fastest + DELAY_MAX)
     }
 
-    /// Time that the last children get for their stop. It is generous, because the first hooks may not have ended yet.
+    /// Time that the last children get for their stop. It is generous, because the first hooks may not have finished
+    /// yet.
     fn time_for_hooks(&self) -> Duration {
         self.stopping * 8 / self.ordered.max(1)
     }
 }
 
-/// A move that is under way.
+/// A move in progress.
 #[derive(Debug)]
 struct Flight {
     order: MoveOrder,

@@ -118,7 +118,7 @@ impl PlacementRegistry {
     }
 }
 
-/// The panic message, cut to 256 characters.
+/// The panic message, truncated to 256 characters.
 fn panic_message(panic: &(dyn Any + Send)) -> String {
     const CHARS_MAX: usize = 256;
     let text = panic

@@ -33,7 +33,7 @@ use crate::wire::stable_hash;
 pub struct ChildFacts {
     /// Its name.
     pub name: Name,
-    /// Number of its instance.
+    /// Fencing token of its instance.
     pub number: FencingToken,
     /// Its specification.
     pub spec: Arc<Specification>,
@@ -43,7 +43,7 @@ pub struct ChildFacts {
     pub cost: u32,
     /// True if it must not move just to even the nodes' totals.
     pub is_pinned: bool,
-    /// True if it has long work under way, so that others give way before it.
+    /// True if it has long work in progress, so that other children are moved first.
     pub is_busy: bool,
 }
 
@@ -70,12 +70,12 @@ pub enum Goal {
     Even,
 }
 
-/// The order to a directory to move one instance. Repeating it has no further effect.
+/// The command to a directory to move one instance. A duplicate has no further effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MoveOrder {
     /// Name of the child.
     pub name: Name,
-    /// Number of the instance that ends.
+    /// Fencing token of the instance that stops.
     pub number: FencingToken,
     /// The next node. `None`: a user's placement selects it.
     pub to: Option<NodeBoot>,
@@ -117,7 +117,7 @@ pub fn plan_around(members: &[MemberFacts], children: &[ChildFacts], goal: Goal,
         group.place_displaced(&mut loads, goal);
     }
 
-    // The moves of one group can make room for another.
+    // The moves of one group can free capacity for another.
     let mut has_changed = goal == Goal::Even;
     while std::mem::take(&mut has_changed) {
         for group in others.iter_mut() {
@@ -166,7 +166,7 @@ struct Group<'a> {
     is_set: bool,
     /// The youngest first, because a deploy restarts it last.
     hosts: Vec<usize>,
-    /// The last ones give way first.
+    /// The last of these children are moved first.
     drafts: Vec<Draft<'a>>,
 }
 
@@ -216,7 +216,7 @@ impl<'a> Group<'a> {
         sorted
     }
 
-    /// Finds a host for each child whose node leaves, or no longer is the one that it asks for.
+    /// Finds a host for each child whose node leaves, or is no longer the node that the child should have.
     fn place_displaced(&mut self, loads: &mut Loads<'_>, goal: Goal) {
         if self.hosts.is_empty() {
             return;
@@ -337,7 +337,7 @@ impl Loads<'_> {
         }
     }
 
-    /// Assigns a child only if its next host then is no fuller than its former one. So no child goes back and forth.
+    /// Assigns a child only if its next host then is no fuller than its previous one. So no child goes back and forth.
     fn assign_if_more_even(&mut self, draft: &mut Draft<'_>, to: usize) -> bool {
         let Some(from) = draft.next else { return false };
         let is_more_even = u128::from(self.costs[to] + draft.cost()) * self.weight(from)

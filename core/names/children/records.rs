@@ -23,7 +23,7 @@ pub(crate) fn removals(directory: &Directory, child: &Name, prefixes: &[&str]) -
     used.filter_map(|prefix| directory.validate_remove_meta(&key_of(prefix, child)).ok()).collect()
 }
 
-/// Refuses the write of an instance that has been replaced.
+/// Rejects the write of an instance that has been replaced.
 pub(crate) fn check_instance(
     directory: &Directory,
     child: &Name,

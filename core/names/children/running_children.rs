@@ -1,5 +1,5 @@
 //! The children that one node runs for all directories. It carries out each start once, and never starts an instance
-//! that it had to end.
+//! that it was told to stop.
 //!
 //! ```text
 //!  CommandBatch{position, ··} ─ newer than the last from this directory? ─▶ Start ─▶ Spawn ─▶ Started
@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A batch carries the directory's epoch, and a number that rises with each batch. The node therefore ignores a start
-//! that arrives after its stop, and all commands of a former primary, without a record of stopped instances.
+//! that arrives after its stop, and all commands of a previous primary, without a record of stopped instances.
 //!
 //! A batch also carries the version of its sender's snapshot. A node that was removed and is a member again with the
 //! same boot ignores commands from before its return.
@@ -57,32 +57,32 @@ pub struct CommandBatch {
     pub commands: Vec<ChildCommand>,
 }
 
-/// A command to a node, repeated until the node reports the result.
+/// A command to a node, resent until the node reports the result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChildCommand {
     /// Start this child. The node reports [`NodeReport::Started`] or [`NodeReport::NotStarted`].
     Start {
         /// The name.
         name: Name,
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
         /// Specification of the child.
         spec: Arc<Specification>,
         /// State from the previous instance.
         handed: Bytes,
     },
-    /// End this child, or never start it. The node reports [`NodeReport::Ended`].
+    /// Stop this child, or never start it. The node reports [`NodeReport::Ended`].
     Stop {
         /// The name.
         name: Name,
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
         /// True if the child is to run on another node afterwards. It may then hand over state.
         moves: bool,
     },
-    /// The directory received the node's report about this start. The node stops repeating it.
+    /// The directory received the node's report about this start. The node stops resending it.
     Acknowledge {
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
     },
     /// The directory expects these children to run on this node, and these actors to hold these names. The node reports
@@ -113,32 +113,32 @@ pub enum NodeReport {
     Started {
         /// The name.
         name: Name,
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
         /// Number of its actor.
         actor: u64,
     },
-    /// The child did not start, and never will under this number.
+    /// The child did not start, and never will under this fencing token.
     NotStarted {
         /// The name.
         name: Name,
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
         /// Reason of the failure.
         why: ChildStartError,
     },
-    /// The child no longer runs, and never will under this number.
+    /// The child no longer runs, and never will under this fencing token.
     Ended {
         /// The name.
         name: Name,
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
         /// Result of the child. `None`: this node has no record of it.
         exit: Option<Exit>,
         /// State for the next instance.
         handed: Option<Bytes>,
     },
-    /// The actor that held a name has ended.
+    /// The actor that held a name has exited.
     HolderGone {
         /// The name.
         name: Name,
@@ -147,16 +147,17 @@ pub enum NodeReport {
     },
     /// The audit is complete.
     Audited,
-    /// An operator has ended the child. It starts again at once, whatever its restart policy and limit.
+    /// An operator has stopped the child. It starts again immediately, whatever its restart policy and limit.
     Restarted {
         /// The name.
         name: Name,
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
         /// State that the instance received and has not used.
         handed: Bytes,
     },
-    /// The pauses that a kind has set. They precede the reports of failures, because a primary may lack the kind.
+    /// The restart backoff that a kind has set. It precedes the reports of failures, because a primary may not have the
+    /// kind.
     Pauses {
         /// The kind.
         kind: Kind,
@@ -165,11 +166,11 @@ pub enum NodeReport {
         /// Longest pause.
         longest: Duration,
     },
-    /// As [`Self::Ended`] with a failure that passes on a refusal of tumen. It counts against no limit of restarts.
+    /// As [`Self::Ended`], with a failure that passes on a rejection by tumen. It counts against no restart limit.
     Refused {
         /// The name.
         name: Name,
-        /// Number of the start.
+        /// Fencing token of the instance.
         number: FencingToken,
         /// Text of the failure.
         why: String,
@@ -196,7 +197,7 @@ pub enum ChildStartError {
     /// The node runs the maximum number of children.
     #[error("the node has reached its limit of running children")]
     Full,
-    /// The factory passed on a refusal of tumen that a later try may not meet. It counts against no limit.
+    /// The factory passed on a rejection by tumen that may be temporary. It counts against no limit.
     #[error("its factory failed: {0}")]
     Refused(String),
 }
@@ -216,7 +217,7 @@ pub enum Effect {
         /// State from the previous instance.
         handed: Bytes,
     },
-    /// End an instance. Report the result with [`RunningChildren::handle_ended`].
+    /// Stop an instance. Report the result with [`RunningChildren::handle_ended`].
     Stop {
         /// Id of the instance.
         instance: InstanceId,
@@ -234,12 +235,12 @@ pub enum Effect {
     },
     /// The instance `from` has the id `to` from now on. It keeps running.
     Renumber {
-        /// The former id.
+        /// The previous id.
         from: InstanceId,
         /// The new id.
         to: InstanceId,
     },
-    /// All instances ended that ran when the node ceased to be a member or left its cluster.
+    /// All instances have stopped that ran when the node ceased to be a member or left its cluster.
     AllStopped,
 }
 
@@ -248,14 +249,14 @@ pub enum Effect {
 pub struct InstanceId {
     /// The directory that commanded the start.
     pub directory: PartitionId,
-    /// Number of the start in that directory.
+    /// Fencing token of the instance in that directory.
     pub number: FencingToken,
 }
 
 /// Maximum number of instances on one node.
 pub const INSTANCES_MAX: usize = 1 << 20;
 
-/// Most ticks between two copies of a report.
+/// Maximum number of ticks before a report is resent.
 const REPORT_PAUSE_MAX: u32 = 8;
 
 #[derive(Clone, Debug)]
@@ -268,14 +269,14 @@ struct Instance {
 #[derive(Clone, Debug)]
 enum State {
     Starting {
-        /// Set if the instance is to end as soon as it runs. `Some(true)`: it moves to another node.
+        /// Set if the instance is to stop as soon as it runs. `Some(true)` if it moves to another node.
         stop: Option<bool>,
     },
     Running {
         actor: u64,
     },
     Stopping,
-    /// The instance ended. The node repeats this report until the directory acknowledges it.
+    /// The instance has exited. The node resends this report until the directory acknowledges it.
     Ended(NodeReport),
 }
 
@@ -283,13 +284,14 @@ enum State {
 #[derive(Clone, Debug, Default)]
 pub struct RunningChildren {
     instances: SortedMap<InstanceId, Instance>,
-    /// The instances that have ended, each with the number of ticks since then. A tick removes those that are acknowledged.
+    /// The instances that have exited, each with the number of ticks since then. A tick removes those that are
+    /// acknowledged.
     ended: SortedMap<InstanceId, u32>,
     /// Instances that keep running without a directory, by name.
     orphans: SortedMap<Name, Orphan>,
     last_orphan: u64,
     eras: SortedMap<PartitionId, Era>,
-    /// Instances from before a loss of their directory, which are ending.
+    /// Instances from before a loss of their directory, which are stopping.
     outdated: BTreeSet<InstanceId>,
     newest_batches: SortedMap<PartitionId, BatchPosition>,
     /// Version of the snapshot that made this boot a serving member. `None`: it is not one.
@@ -299,8 +301,9 @@ pub struct RunningChildren {
 }
 
 impl RunningChildren {
-    /// Applies the membership of this boot from a snapshot. If the boot may not serve, all its instances end and none
-    /// starts. If it may serve again, none starts until all former instances have ended: see [`Self::is_stopping_all`].
+    /// Applies the membership of this boot from a snapshot. If the boot may not serve, all its instances stop and none
+    /// starts. If it may serve again, none starts until all previous instances have stopped: see
+    /// [`Self::is_stopping_all`].
     pub fn handle_membership(&mut self, version: Version, serves: bool) -> Vec<Effect> {
         match (self.member_since, serves) {
             (None, true) if self.instances.is_empty() => self.member_since = Some(version),
@@ -314,7 +317,8 @@ impl RunningChildren {
         Vec::new()
     }
 
-    /// The node left its cluster for another one, whose directories assign numbers independently. All instances end.
+    /// The node left its cluster for another one, whose directories assign fencing tokens independently. All instances
+    /// stop.
     pub fn handle_cluster_left(&mut self) -> Vec<Effect> {
         self.newest_batches.clear();
         self.eras.clear();
@@ -322,16 +326,16 @@ impl RunningChildren {
         if self.member_since.is_some() { self.stop_all() } else { Vec::new() }
     }
 
-    /// True while instances still run that have to end because the node ceased to be a member. The node applies a
-    /// snapshot only once this is false: with the next snapshot it may receive a lease, and no instance from before may
-    /// answer under that lease. [`Effect::AllStopped`] marks the end.
+    /// True while instances still run that have to stop because the node ceased to be a member. The node applies a
+    /// snapshot only once this is false: with the next snapshot it may receive a lease, and no earlier instance may
+    /// reply under that lease. [`Effect::AllStopped`] signals that they have stopped.
     pub fn is_stopping_all(&self) -> bool {
         self.member_since.is_none() && !self.instances.is_empty()
     }
 
     fn stop_all(&mut self) -> Vec<Effect> {
         self.member_since = None;
-        // No directory asks about these instances again, because the directories remove the whole node.
+        // No directory requests a report about these instances again, because the directories remove the whole node.
         self.instances.retain(|_, instance| !matches!(instance.state, State::Ended(_)));
         let mut effects = Vec::new();
         for (id, instance) in &mut self.instances {
@@ -456,7 +460,7 @@ impl RunningChildren {
         self.end(id, report)
     }
 
-    /// An instance ended, by itself or on a command.
+    /// An instance has exited, on its own or on a command.
     pub fn handle_ended(&mut self, id: InstanceId, exit: Exit, handed: Option<Bytes>) -> Vec<Effect> {
         if id.directory == ORPHANED {
             // A later transfer of the name finds no instance here.
@@ -469,7 +473,7 @@ impl RunningChildren {
         self.end(id, report)
     }
 
-    /// An instance ended because an operator restarts it. `handed` is the state that it has not used.
+    /// An instance has exited because an operator restarts it. `handed` is the handover state that it has not used.
     pub fn handle_restarted(&mut self, id: InstanceId, handed: Bytes) -> Vec<Effect> {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Normal, None);
@@ -478,7 +482,7 @@ impl RunningChildren {
         self.end(id, report)
     }
 
-    /// An instance ended with a refusal of tumen.
+    /// An instance has exited because tumen rejected one of its requests.
     pub fn handle_refused(&mut self, id: InstanceId, why: String, handed: Bytes) -> Vec<Effect> {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Failed(why), None);
@@ -487,7 +491,7 @@ impl RunningChildren {
         self.end(id, report)
     }
 
-    /// Returns whether a directory wants an instance to end that is still starting, and if so, whether it moves.
+    /// Returns whether a directory wants to stop an instance that is still starting, and if so, whether it moves.
     pub fn pending_stop(&self, id: InstanceId) -> Option<bool> {
         match self.instances.get(&id)?.state {
             State::Starting { stop } => stop,
@@ -507,7 +511,7 @@ impl RunningChildren {
         vec![Effect::Report { directory: id.directory, report }]
     }
 
-    /// Repeats the reports that a directory has not acknowledged, with pauses that double.
+    /// Resends the reports that a directory has not acknowledged, with exponential backoff.
     pub fn handle_tick(&mut self) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.ended.retain(|id, ticks| {
@@ -521,7 +525,7 @@ impl RunningChildren {
         effects
     }
 
-    /// Ids of all instances that run, start or end.
+    /// Ids of all instances that are running, starting or stopping.
     pub fn instance_ids(&self) -> Vec<InstanceId> {
         let active_id = |(id, instance): (&InstanceId, &Instance)| {
             (!matches!(instance.state, State::Ended(_))).then_some(*id)
@@ -546,7 +550,7 @@ impl RunningChildren {
         (running().count(), running().filter(singletons).count())
     }
 
-    /// Number of instances, including those that start or end.
+    /// Number of instances, including those that are starting or stopping.
     pub fn len(&self) -> usize {
         let is_active = |instance: &&Instance| !matches!(instance.state, State::Ended(_));
         self.instances.values().filter(is_active).count()
@@ -561,7 +565,7 @@ impl RunningChildren {
 impl Instance {
     fn stop(&mut self, id: InstanceId, moves: bool, effects: &mut Vec<Effect>) {
         match &mut self.state {
-            // A command to end the child is final and overrides a move.
+            // A command to terminate the child is final and overrides a move.
             State::Starting { stop } => *stop = Some(stop.unwrap_or(true) && moves),
             State::Running { actor } => {
                 effects.push(Effect::Stop { instance: id, actor: *actor, moves });

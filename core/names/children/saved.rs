@@ -19,7 +19,7 @@ const OVERRULED: u64 = u64::MAX;
 pub struct Saved {
     /// Name of the child.
     pub name: Name,
-    /// Number of the instance that wrote it.
+    /// Fencing token of the instance that wrote the state.
     pub number: FencingToken,
     /// Rises with each save of that instance, so that a delayed one overwrites no later one.
     pub sequence: u64,
@@ -70,7 +70,7 @@ pub fn validate_save(
     holder: &ActorAddress,
 ) -> Result<Vec<Change>, Refused> {
     records::check_instance(directory, &saved.name, saved.number)?;
-    // After a loss, a successor may have the same number.
+    // After a loss, a successor may have the same fencing token.
     if let Some(claim) = directory.get(&saved.name)
         && (claim.node() != Some(&holder.node) || claim.holder().is_some_and(|present| present != holder))
     {
@@ -126,7 +126,7 @@ fn read_brought(key: &Name, value: &[u8]) -> Result<Saved, Refused> {
     }
 }
 
-/// The present instance has the former state in its memory. So it restarts, and can't save meanwhile.
+/// The current instance has the previous state in its memory. So it restarts, and can't save until then.
 fn overrule(directory: &Directory, mut saved: Saved) -> Result<Vec<Change>, Refused> {
     if let Some(claim) = directory.get(&saved.name) {
         saved.number = claim.number;

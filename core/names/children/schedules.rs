@@ -1,4 +1,5 @@
-//! The stored record of a child's schedules. Only the present instance can write it, and it [ends](super::ending) with the saved state.
+//! The stored record of a child's schedules. Only the current instance can write it, and it is [deleted](super::ending)
+//! together with the saved state.
 //!
 //! It is metadata under a reserved key in the child's directory, so replicas and backups of every version keep it.
 
@@ -73,7 +74,7 @@ pub fn is_key(key: &Name) -> bool {
     key.as_bytes().starts_with(KEY_PREFIX.as_bytes())
 }
 
-/// Checks a write of the instance with this number.
+/// Checks a write of the instance with this fencing token.
 ///
 /// # Errors
 /// [`Refused::NotFound`]: that instance has been replaced. Otherwise as for metadata.

@@ -99,7 +99,7 @@ impl Record {
         self.count > 0 && self.count == self.wanted && self.wanted_layout() == layout
     }
 
-    /// Returns whether a shard with this specification has to end, and may not start.
+    /// Returns whether a shard with this specification has to stop, and may not start.
     pub fn bars(&self, index: u32, spec: &Specification) -> bool {
         self.is_resizing() || index >= self.count || !is_same_child(spec, &self.spec)
     }

@@ -20,7 +20,7 @@ pub struct Specification {
     pub kind: Kind,
     /// [`Arguments`] for the factory.
     pub args: Bytes,
-    /// Restart policy after the child ended.
+    /// Restart policy after the child has exited.
     pub restart: Restart,
     /// The limit that the user has set. [`Self::restart_limit`] returns the one in force.
     pub limit: Option<RestartLimit>,
@@ -31,7 +31,7 @@ pub struct Specification {
     pub(crate) needs: Option<Box<Needs>>,
 }
 
-/// A child that needs more than `restarts_max` restarts within `window` is given up.
+/// A child that needs more than `restarts_max` restarts within `window` fails permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RestartLimit {
     /// Maximum number of restarts, on all nodes together.
@@ -64,7 +64,7 @@ impl Specification {
         self.as_stored()
     }
 
-    /// The labels and the zone that the child asks of its node.
+    /// The labels and the zone that the child requires or prefers on its node.
     pub fn needs(&self) -> &Needs {
         static NONE: Needs = Needs::NONE;
         self.needs.as_deref().unwrap_or(&NONE)
@@ -75,7 +75,7 @@ impl Specification {
         &self.strategy
     }
 
-    /// The limit in force. `None`: the child is never given up.
+    /// The limit in force. `None` if the child is restarted without limit.
     pub fn restart_limit(&self) -> Option<RestartLimit> {
         self.limit.filter(|limit| limit.restarts_max < u32::MAX)
     }

@@ -1,4 +1,5 @@
-//! Children that own children. Each child of a tree has a [`Record`] in its own directory.
+//! Supervision trees: children that are parents of other children. Each child of a tree has a [`Record`] in its own
+//! directory.
 //!
 //! ```text
 //!  Active ─ it failed ─▶ Failed ─ all siblings have ended ─▶ Held ─ no sibling is Failed ─▶ Active
@@ -7,8 +8,8 @@
 //!     └──── lost for good ─▶ GivenUp or Escalated, without a claim
 //! ```
 //!
-//! A record is metadata under a reserved key, so replicas of every version keep it. It changes in one log entry with its
-//! claim. An owner and its children are in different directories, so the [`Forest`] compares their records.
+//! A record is metadata under a reserved key, so replicas of every version keep it. It changes in one log entry with
+//! its claim. A parent and its children are in different directories, so the [`Forest`] compares their records.
 
 mod forest;
 
@@ -39,20 +40,20 @@ pub struct Record {
     pub name: Name,
     /// Random number by which its children tell it from other holders of the name. It outlasts restarts and moves.
     pub id: u64,
-    /// Its owner. `None`: it is a root.
+    /// The link to its parent. `None` for a root.
     pub link: Option<Link>,
     /// Its part in a restart.
     pub phase: Phase,
 }
 
-/// The link from a child to its owner.
+/// The link from a child to its parent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Link {
     /// Name of the owner.
     pub owner: Name,
-    /// The owner's [`Record::id`]. `None`: the child that has the name when the present restore ends.
+    /// The parent's [`Record::id`]. `None` stands for the child that has the name when the current restore completes.
     pub owner_id: Option<u64>,
-    /// Number of owners above the child.
+    /// Number of ancestors of the child.
     pub depth: u32,
     /// Effects of the child's failures.
     pub rules: Rules,
@@ -72,15 +73,15 @@ pub struct Rules {
 pub enum Phase {
     /// It runs and restarts like any child.
     Active,
-    /// It has failed, and waits until its siblings have ended.
+    /// It has failed, and waits until its siblings have stopped.
     Failed,
-    /// It ends, and waits until all siblings have.
+    /// It is stopped for a restart with its siblings, and waits until all of them have stopped.
     Held,
-    /// It ends with this failure of one of its children.
+    /// It is stopping with this failure of one of its children.
     Failing(String),
-    /// It was given up. An operator can start it again while its owner exists.
+    /// It has failed permanently. An operator can start it again while its parent exists.
     GivenUp,
-    /// It has ended for good, and its owner is to fail with this text.
+    /// It has exited permanently, and its parent is to fail with this text.
     Escalated(String),
 }
 
@@ -89,7 +90,8 @@ pub enum Phase {
 pub struct Order {
     /// Name of the child.
     pub name: Name,
-    /// Number of its record or note, or for [`Action::Enrol`] of its claim. With another number the order has no effect.
+    /// Version of the child's record or note, or for [`Action::Enrol`] the fencing token of its claim. If that has
+    /// changed, the command has no effect.
     pub version: FencingToken,
     /// The change.
     pub action: Action,
@@ -104,11 +106,11 @@ pub enum Action {
     Bind(Option<u64>),
     /// Terminates the child, or removes the records that it has left.
     End,
-    /// Ends the instance, and delays the next one.
+    /// Stops the instance, and delays the next one.
     Hold,
     /// Allows the next instance.
     Resume,
-    /// Ends the running instance with this failure, and with it all children.
+    /// Stops the running instance with this failure, and with it all its children.
     Fail(String),
     /// As `Fail`, but the children keep their state. This and the following need `Feature::KeptState`.
     FailKeepingState(String),
@@ -159,7 +161,7 @@ impl Phase {
         matches!(self, Self::GivenUp | Self::Escalated(_))
     }
 
-    /// The failure with which a stopping instance ends. `None`: it moves or was terminated.
+    /// The failure with which a stopping instance exits. `None` if it moves or was terminated.
     pub fn into_failure(self) -> Option<String> {
         match self {
             Self::Held => Some(Blameless::SiblingFailed.to_string()),

@@ -1,8 +1,8 @@
 //! Audits ask a node which of its names and children it still has, a limited number at a time.
 //!
-//! A node handles commands in order, so its answer also shows that all earlier commands are handled or lost. Repeated commands
-//! therefore end with an audit, an empty one if none is due, and further repetitions wait for its answer. So a node that is slow
-//! or unreachable gets one small message a second, however many of its children wait.
+//! A node handles commands in order, so its response to an audit also shows that all earlier commands are handled or
+//! lost. Resent commands are therefore followed by an audit, an empty one if none is due, and further retries wait for
+//! its response. So a slow or unreachable node gets one small message per second, however many of its children wait.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -21,19 +21,19 @@ use crate::time::Moment;
 pub(super) struct Audit {
     /// Time from which the next names are to be audited.
     due: Moment,
-    /// Last name that the node has answered.
+    /// Last name for which the node has responded.
     audited_through: Option<Name>,
     unanswered: Option<Request>,
-    /// True if this tick repeats a command.
+    /// True if this tick resends a command.
     needs_request: bool,
-    /// The children whose repetitions wait for the answer.
+    /// The children whose retries wait for the response.
     held: BTreeSet<Name>,
 }
 
 /// An audit that was sent.
 #[derive(Clone, Debug)]
 struct Request {
-    /// False if it is an empty one, which says nothing about the names.
+    /// False for an empty audit, which proves nothing about the names.
     has_names: bool,
     last_name: Option<Name>,
     sent_count: u32,
@@ -79,7 +79,7 @@ impl Audit {
 }
 
 impl StartCommands {
-    /// Returns whether a child's command may be sent again now. Otherwise its task is due when the node has answered.
+    /// Returns whether a child's command may be sent again now. Otherwise its task is due when the node has responded.
     pub(super) fn admit_repetition(&mut self, now: Moment, node: &NodeBoot, name: &Name) -> bool {
         let audit = self.schedule_audit(now, node);
         if audit.unanswered.is_some() {
@@ -90,7 +90,7 @@ impl StartCommands {
         true
     }
 
-    /// Ends the commands for each node with an audit, if one is due or they repeat others.
+    /// Appends an audit to the commands for each node, if one is due or any command is a retry.
     pub(super) fn audit(
         &mut self,
         now: Moment,
@@ -103,7 +103,7 @@ impl StartCommands {
 
         for node in due {
             let Some(audit) = self.audits.get_mut(&node) else { continue };
-            // A repetition keeps its sort, because the answer doesn't say which request it belongs to.
+            // A resent audit stays empty or non-empty, because the response doesn't identify its request.
             let former = audit.unanswered.take();
             let has_names = former.as_ref().map_or(audit.due <= now, |request| request.has_names);
             let limit = if has_names { self.config.batch_commands_max.max(1) } else { 0 };
@@ -117,7 +117,7 @@ impl StartCommands {
         }
     }
 
-    /// A node has answered. The audit continues with the next names, or pauses after the last one.
+    /// A node has responded. The audit continues with the next names, or pauses after the last one.
     pub(super) fn handle_audited(&mut self, now: Moment, directory: &Directory, node: &NodeBoot) {
         let Some(audit) = self.audits.get_mut(node) else { return };
         let Some(request) = audit.unanswered.take() else { return };

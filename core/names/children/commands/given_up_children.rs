@@ -1,4 +1,5 @@
-//! The [records of given-up children](crate::names::children::given_up) in one directory, as its primary keeps them.
+//! The [records of permanently failed children](crate::names::children::given_up) in one directory, as its primary
+//! keeps them.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +12,7 @@ use crate::names::registry::directory::{Change, Directory};
 pub(super) struct GivenUpChildren {
     /// The committed records, by the name of the child.
     records: SortedMap<Name, GivenUp>,
-    /// Names of the children by key, also for records on their way to the log.
+    /// Names of the children by key, also for records that are still being logged.
     names: SortedMap<Name, Name>,
     /// Keys of the records whose names have a holder again.
     obsolete: BTreeSet<Name>,
@@ -30,7 +31,7 @@ impl GivenUpChildren {
         all
     }
 
-    /// Returns the change that records a child, if there is room for it.
+    /// Returns the change that records a child, if the directory has capacity for it.
     pub(super) fn record(&mut self, child: &GivenUp) -> Option<Change> {
         let key = key_of(&child.name);
         if self.names.len() >= RECORDS_MAX && !self.names.contains_key(&key) {

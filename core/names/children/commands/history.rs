@@ -1,4 +1,4 @@
-//! The past instances of one child. They decide when and where it starts next, and whether it is given up.
+//! The past instances of one child. They decide when and where it starts next, and whether it has failed permanently.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub(super) struct Failure {
     pub(super) node: NodeBoot,
     /// True if the instance never ran.
     pub(super) is_start: bool,
-    /// True if tumen refused something that the child needed, for the time being.
+    /// True if tumen temporarily rejected a request that the child needed.
     pub(super) is_refusal: bool,
     pub(super) why: String,
 }

@@ -48,7 +48,8 @@ pub fn fitting_hosts<'a>(members: &'a [MemberFacts], spec: &Specification) -> Ve
     hosts
 }
 
-/// Says for people which node a child waits for, if it requires labels and no member accepts it.
+/// Returns a human-readable description of the node that a child waits for, if it requires labels and no member accepts
+/// it.
 pub fn missing_labels(members: &[MemberFacts], spec: &Specification) -> Option<String> {
     let required = &spec.needs().requires;
     if required.is_empty() || !allowed_hosts(members, spec).is_empty() {
@@ -241,7 +242,7 @@ impl StartCommands {
         }
     }
 
-    /// True if this member lacks a label that the child requires.
+    /// True if this member is missing a label that the child requires.
     pub(super) fn lacks_labels(&self, node: &NodeBoot, spec: &Specification) -> bool {
         let needs = spec.needs();
         !needs.requires.is_empty()

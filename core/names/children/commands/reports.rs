@@ -73,7 +73,8 @@ impl StartCommands {
         actor: u64,
     ) -> Vec<Effect> {
         let Some(child) = self.current_child(directory, from, &name, number) else {
-            // The start is outdated. The command refers to this number only, and leaves later starts on the node alone.
+            // The start is outdated. The command refers to this fencing token only, and leaves later starts on the node
+            // alone.
             let command = ChildCommand::Stop { name, number, moves: false };
             return self.send_batches([(from.clone(), vec![command])].into());
         };
@@ -87,7 +88,7 @@ impl StartCommands {
         }
     }
 
-    /// The child that a node's report refers to, if the directory still has it under this number on this node.
+    /// The child that a node's report refers to, if the directory still has it under this fencing token on this node.
     fn current_child<'a>(
         &self,
         directory: &'a Directory,
@@ -151,7 +152,7 @@ impl StartCommands {
         let change = match (&child.status, end) {
             (ChildStatus::Stopping { moves: false, .. }, _) => released(Reason::Normal),
             (_, End::NotStarted(ChildStartError::Ignored)) => released(Reason::Ignored),
-            // As the loss of its node, this has no pause and counts against no limit.
+            // Like the loss of the child's node, this has no backoff and counts against no limit.
             (ChildStatus::Starting { .. } | ChildStatus::Running { .. }, end)
                 if end.is_lease_lost() && child.spec.restart != Restart::Temporary =>
             {
@@ -169,7 +170,7 @@ impl StartCommands {
             (_, End::NotStarted(why)) if is_first => {
                 self.change_after_first_start(now, directory, &name, failure(why.to_string()))
             }
-            // Only an instance that has ended in good order has moved. Another start would be a restart.
+            // Only an instance that has stopped gracefully has moved. Any other start would be a restart.
             (ChildStatus::Stopping { .. }, End::Exited { exit: Some(Exit::Failed(why)), .. })
                 if child.spec.restart == Restart::Temporary =>
             {
@@ -209,7 +210,7 @@ impl StartCommands {
                             failure(exit.to_string()),
                             handed.clone(),
                         ) {
-                            // The restart pauses and counts as after a crash, but monitors see none.
+                            // The restart has a backoff and counts as after a crash, but monitors see no crash.
                             Change::Unassigned { .. } if exit == Exit::Normal => unassigned(Reason::Normal),
                             change => change,
                         }
@@ -218,13 +219,13 @@ impl StartCommands {
             }
         };
 
-        // The record comes first, so that no failover leaves a child given up without one.
+        // The record comes first, so that no failover leaves a permanently failed child without a record.
         let record = self.record_given_up(directory, &change).map(Effect::Commit);
         record.into_iter().chain(self.commit_change(name, number, change)).collect()
     }
 }
 
-/// The way in which an instance ended.
+/// How an instance exited.
 enum End {
     NotStarted(ChildStartError),
     Exited { exit: Option<Exit>, handed: Option<Bytes>, is_refusal: bool },

@@ -23,10 +23,10 @@ use crate::supervision::{Supervision, Trouble};
 use crate::time::Moment;
 use crate::wire::{StableHasher, stable_hash};
 
-/// Time in which further nodes try a first start that failed. Its caller waits meanwhile.
+/// Time in which further nodes try a first start that failed. Its caller waits during that time.
 const FIRST_START_RETRIES_FOR: Duration = Duration::from_secs(5);
-/// The longest pause is at least this for each child of the directory that does not run. A long outage then costs it at most
-/// 500 starts a second.
+/// The longest backoff is at least this long for each child of the directory that does not run. A long outage then
+/// costs the directory at most 500 starts per second.
 const PAUSE_PER_CHILD: Duration = Duration::from_millis(4);
 /// Number of consecutive crashes from which a child is reported.
 const REPORT_FROM_FAILURES: u32 = 3;
@@ -45,7 +45,7 @@ pub struct ChildTrouble {
 }
 
 impl StartCommands {
-    /// An operator wants a child to start now that pauses or was given up.
+    /// An operator requests the immediate start of a child that is in its backoff or has failed permanently.
     pub fn handle_restart(&mut self, now: Moment, directory: &Directory, name: &Name) -> Vec<Effect> {
         let Some(claim) = directory.get(name) else {
             let record = self.given_up.get(name).filter(|record| record.is_complete);
@@ -79,7 +79,7 @@ impl StartCommands {
         let spec = Arc::clone(&child.spec);
         let is_unplaced = self.tasks.get(name)?.is_unplaced;
         if is_unplaced && let Some(detail) = missing_labels(&self.members, &spec) {
-            // An older node drops a whole report if it doesn't know one of its troubles.
+            // An older node drops a whole report if it doesn't know one of the problems in it.
             let has_older = self.members.iter().any(|member| member.traits.is_older);
             let trouble = if has_older { Trouble::LacksKind } else { Trouble::WaitsForNode };
             let detail = match shards::parse(name) {
@@ -109,7 +109,7 @@ impl StartCommands {
         child.restarts == 0 || self.histories.get(name).is_some_and(|it| it.first_start_failed_at.is_some())
     }
 
-    /// Decides about a first start that failed. Another node may have what this one lacks.
+    /// Decides about a first start that failed. Another node may have what this one is missing.
     pub(super) fn change_after_first_start(
         &mut self,
         now: Moment,
@@ -132,7 +132,8 @@ impl StartCommands {
         }
     }
 
-    /// Decides about a child that ended and has to keep running. It starts again, unless it is over its limit.
+    /// Decides about a child that has exited and has to keep running. It starts again, unless it is over its restart
+    /// limit.
     pub(super) fn change_after_failure(
         &mut self,
         now: Moment,
@@ -163,13 +164,14 @@ impl StartCommands {
         Change::Unassigned { name: name.clone(), number, reason: Reason::Crashed(why), handed }
     }
 
-    /// True if a child has not run since it was moved from a node that still accepts children. Such a move must not end it for good.
+    /// True if a child has not run since it was moved from a node that still accepts children. Such a move must not
+    /// make it fail permanently.
     fn could_have_stayed(&self, name: &Name) -> bool {
         let from = self.histories.get(name).and_then(|history| history.moved_from.as_ref());
         self.members.iter().any(|member| Some(&member.node) == from && member.accepts_children)
     }
 
-    /// Returns the change that records a child which `release` gives up.
+    /// Returns the change that records a child which `release` abandons.
     pub(super) fn record_given_up(&mut self, directory: &Directory, release: &Change) -> Option<Change> {
         let Change::Released { name, reason: Reason::GivenUp(why), .. } = release else { return None };
         let claim = directory.get(name)?;
@@ -189,7 +191,7 @@ impl StartCommands {
     }
 }
 
-/// Returns the end of an advice. A shard can't be dismissed, because its keys need an owner.
+/// Returns the last part of the advice in an error. A shard can't be dismissed, because its keys need an owner.
 fn way_to_dismiss(name: &Name) -> String {
     if shards::parse(name).is_some() {
         return String::new();

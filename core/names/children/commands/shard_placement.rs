@@ -184,7 +184,8 @@ impl StartCommands {
         let weights: Vec<u32> = hosts.iter().map(|(_, weight)| *weight).collect();
         let targets = spread(&weights, &present);
 
-        // The new numbers keep the order of the shards that stay. Of the others, the one that has moved last gets the lowest.
+        // The new fencing tokens keep the order of the shards that stay. Of the others, the one that has moved last
+        // gets the lowest.
         let staying = (0..all.len()).filter(|at| present[*at] == Some(targets[*at]));
         let moving = (0..all.len()).rev().filter(|at| present[*at] != Some(targets[*at]));
         let mut effects = Vec::new();

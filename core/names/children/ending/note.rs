@@ -1,4 +1,5 @@
-//! The causes of a child's end, and the [records](crate::names::children::records) that remember one.
+//! The causes for which a child is gone, and the [records](crate::names::children::records), called *notes*, that
+//! remember the cause.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,12 +11,12 @@ use crate::names::{Directory, Name};
 use crate::reserved::MetaKey;
 use crate::{UnixMillis, encoding};
 
-/// The reason why a child ends. It decides whether its saved state and schedules stay.
+/// The reason why a child is gone. It decides whether its saved state and schedules are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
     /// The user's code or an operator has terminated, dismissed or purged it.
     Terminated,
-    /// Its specification asks for no restart, or its `start` has declined.
+    /// Its specification requires no restart, or its `start` has declined.
     Finished,
     /// Its owner starts over, after the failure of a child with `escalate()`.
     Escalated,
@@ -29,14 +30,14 @@ pub enum Cause {
     StartFailed,
     /// Its set was paused or shrunk, or waits for an upgrade.
     ShardRemoved,
-    /// It has left its former name, and the new one doesn't have its state yet.
+    /// It has left its previous name, and the new name doesn't have its state yet.
     Renamed,
-    /// Its owner has failed, is suspended or missing, or starts it anew.
+    /// Its parent has failed, is suspended or missing, or starts it anew.
     Suspended,
 }
 
 impl Cause {
-    /// Returns whether the state stays, which it does unless a user has asked for its end.
+    /// Returns whether the state is kept, which it is unless a user has requested its deletion.
     pub const fn keeps(self) -> bool {
         match self {
             Self::Terminated | Self::Finished | Self::Escalated | Self::Replaced | Self::Inherited => false,
@@ -69,9 +70,9 @@ impl Cause {
 /// A list of notes. Each has at most one for a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Register {
-    /// Children whose state is kept, or that are stopping. Beside any other child a note is outdated, and has no effect.
+    /// Children whose state is kept, or that are stopping. For any other child a note is outdated, and has no effect.
     Suspended,
-    /// Owners whose end has not reached all their children yet. Until then that name starts no children.
+    /// Parents whose exit has not reached all their children yet. Until then that name starts no children.
     Ended,
     /// Deleted states that health names until an operator dismisses them.
     Dropped,
@@ -103,22 +104,22 @@ impl Register {
     }
 }
 
-/// The end of one child.
+/// The record of one child's exit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Note {
     /// Name of the child.
     pub child: Name,
     /// Its kind, unless an older version has freed its name.
     pub kind: Option<Kind>,
-    /// Name of its last owner.
+    /// Name of its last parent.
     pub owner: Option<Name>,
-    /// The reason of its end.
+    /// The reason for its exit.
     pub cause: Cause,
     /// True if it had saved state or schedules.
     pub has_state: bool,
     /// True if its specification keeps those through an escalation.
     pub outlasts_escalation: bool,
-    /// Time at which it ended. `None`: an older version has logged that, or the child ended with all nodes.
+    /// Time at which it exited. `None` if an older version has logged the exit, or the child was lost with all nodes.
     #[serde(default)]
     pub ended_at: Option<UnixMillis>,
 }

@@ -1,4 +1,5 @@
-//! Tells a lasting imbalance from that of children that come and go. Their numbers differ by chance, and they end by themselves.
+//! Tells a persistent imbalance from one that short-lived children cause. Their numbers differ by chance, and they exit
+//! on their own.
 //!
 //! A child *lasts* if it existed at the last change of members, or has existed for a minute. An automatic rebalance plans with
 //! these alone, and keeps the moves that the numbers of all children [confirm](confirmed_by).
@@ -30,7 +31,7 @@ impl Ages {
         ages
     }
 
-    /// Notes the children that are new, and forgets those that have ended.
+    /// Notes the children that are new, and forgets those that have exited.
     pub fn handle_check(&mut self, now: Moment, children: &[ChildFacts]) {
         self.replace(children, now + LASTS_FROM);
     }

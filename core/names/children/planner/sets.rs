@@ -25,7 +25,7 @@ pub fn plan_swap(
         let draft = Draft { child, present, next: Some(host), is_pinned: true };
         let Some(first) = draft.to_move(members) else { continue };
 
-        // The lowest number gives way last.
+        // The shard with the lowest fencing token is moved last.
         let mut after = shards.to_vec();
         let node = first.order.to.clone();
         after[at] = ChildFacts { node, number: FencingToken(0), is_pinned: true, ..child.clone() };

@@ -9,8 +9,9 @@ use crate::sorting::SharedSort;
 /// `weights` has at least one host, the youngest first, and no zero. `present` has each shard's present host, in the order in
 /// which the shards were placed.
 ///
-/// The shards that were placed last give way first, and go to the youngest hosts. So a node that returns in a rolling deploy
-/// takes the shards that it gave away, and one that stays behind next goes to a node that won't restart again.
+/// The shards that were placed last are moved first, and go to the youngest hosts. So a node that returns in a rolling
+/// deploy takes the shards that it gave away, and a shard that has to move next goes to a node that won't restart
+/// again.
 pub(crate) fn spread(weights: &[u32], present: &[Option<usize>]) -> Vec<usize> {
     let count = present.len() as u64;
     let total: u64 = weights.iter().copied().map(u64::from).sum();

@@ -1,5 +1,5 @@
-//! The instances from before a [loss of their directory](crate::names::registry::era). They end without a report, because the directory
-//! may assign their numbers again.
+//! The instances from before a [loss of their directory](crate::names::registry::era). They stop without a report,
+//! because the directory may assign their fencing tokens again.
 
 use super::{BatchPosition, Effect, InstanceId, RunningChildren, State};
 use crate::ids::{Epoch, PartitionId};
@@ -27,8 +27,9 @@ impl RunningChildren {
         effects
     }
 
-    /// The primary of this epoch asks whether the node is free of its directory's instances. `None`: some from before this era
-    /// may still run. `Some(false)`: a primary of an older version has started some in this era.
+    /// The primary of this epoch checks whether the node is free of its directory's instances. Returns `None` if some
+    /// from before this era may still run, and `Some(false)` if a primary of an older version has started some in this
+    /// era.
     pub fn handle_roll_call(&mut self, directory: PartitionId, era: Era, epoch: Epoch) -> Option<bool> {
         if *self.eras.get(&directory)? < era || self.outdated().any(|id| id.directory == directory) {
             return None;
@@ -37,7 +38,7 @@ impl RunningChildren {
         Some(self.instances.keys().all(|id| id.directory != directory))
     }
 
-    /// The instances from before a loss that have not ended yet.
+    /// The instances from before a loss that have not stopped yet.
     pub fn outdated(&self) -> impl Iterator<Item = InstanceId> {
         self.outdated.iter().copied()
     }

@@ -66,7 +66,7 @@ impl RunningChildren {
         id.directory == ORPHANED
     }
 
-    /// A directory has recorded the kept instance under this name, with this number from now on.
+    /// A directory has recorded the kept instance under this name, with this fencing token from now on.
     pub fn handle_adopted(
         &mut self,
         name: &Name,
@@ -81,7 +81,7 @@ impl RunningChildren {
         Some(Effect::Renumber { from, to })
     }
 
-    /// Another claim has the name of a kept instance here, so the instance ends.
+    /// Another claim has the name of a kept instance here, so the instance stops.
     pub fn handle_orphan_rejected(&mut self, name: &Name) -> Option<Effect> {
         let Orphan { id: instance, actor, .. } = self.orphans.remove(name)?;
         Some(Effect::Stop { instance, actor, moves: false })
@@ -95,7 +95,7 @@ impl RunningChildren {
         })
     }
 
-    /// The directory has a later start under this name, so this instance ends.
+    /// The directory has a later start under this name, so this instance stops.
     pub fn handle_superseded(&mut self, id: InstanceId) -> Vec<Effect> {
         let mut effects = Vec::new();
         if let Some(instance) = self.instances.get_mut(&id) {

@@ -28,7 +28,7 @@ pub trait Times {
     fn after(&self, phase: u64, time: u64) -> u64;
     /// No attempt begins later than this after its run was due.
     fn lateness_max(&self) -> Duration;
-    /// A run is given up after this many attempts, even if no later run is due.
+    /// A run is abandoned after this many attempts, even if no later run is due.
     fn attempts_max(&self) -> u32 {
         u32::MAX
     }
@@ -38,14 +38,14 @@ pub trait Times {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     times: String,
-    /// Due time of the last run that has ended, or the time at which the schedule was first set.
+    /// Due time of the last run that has finished, or the time at which the schedule was first set.
     last_ms: u64,
     /// Due time of the next run. It is final once that has begun, so it identifies the run.
     next_ms: u64,
     /// Number of times that this run has begun.
     attempts: u32,
     attempted_ms: u64,
-    /// How the attempts have ended.
+    /// The results of the attempts.
     #[serde(default, skip_serializing_if = "ScheduleResults::is_empty")]
     pub results: ScheduleResults,
 }
@@ -121,7 +121,7 @@ impl Progress {
     }
 
     /// Decides which run serves an operator's request, while the next turn is still ahead. A run that has failed is
-    /// repeated with its due time, so that its work isn't done twice under two ids. Any other run is an extra one.
+    /// retried with its due time, so that its work isn't done twice under two ids. Any other run is an extra one.
     pub fn take_manual_turn(&mut self, now: u64) -> Turn {
         self.finish_unreported_attempt(now);
         if self.attempts > 0 {
@@ -145,7 +145,8 @@ impl Progress {
         });
     }
 
-    /// An attempt of the run with this due time has ended. The record may have been restored since the attempt began.
+    /// An attempt of the run with this due time has finished. The record may have been restored since the attempt
+    /// began.
     pub fn handle_result(&mut self, times: &impl Times, due_ms: u64, result: &AttemptResult) {
         if self.results.running.as_ref().is_some_and(|run| run.due_ms == Some(due_ms)) {
             self.finish_attempt(result);
@@ -155,7 +156,7 @@ impl Progress {
         }
     }
 
-    /// Ends the attempt in progress, if there is one.
+    /// Completes the attempt in progress, if there is one.
     pub(crate) fn finish_attempt(&mut self, result: &AttemptResult) {
         let Some(run) = self.results.finish_attempt(result) else { return };
         // Only the next run of the schedule is retried, and not an extra run.
@@ -167,13 +168,13 @@ impl Progress {
         }
     }
 
-    /// Ends an attempt whose result will never arrive.
+    /// Completes an attempt whose result will never arrive.
     pub fn finish_unreported_attempt(&mut self, now: u64) {
         let detail = "the attempt ended without a result, as in a crash";
         self.finish_attempt(&AttemptResult::new(RunOutcome::Failed, Some(detail), now));
     }
 
-    /// The run with this due time has ended. No effect if it isn't the next one.
+    /// The run with this due time has finished. No effect if it isn't the next run.
     pub fn handle_ended(&mut self, times: &impl Times, due_ms: u64) {
         if due_ms == self.next_ms {
             self.wait_from(times, due_ms);
@@ -191,7 +192,7 @@ impl Progress {
         self.next_attempt_ms()
     }
 
-    /// Due time of the oldest run that hasn't ended. `u64::MAX`: there will be no further run.
+    /// Due time of the oldest run that hasn't finished, or `u64::MAX` if there will be no further run.
     pub const fn due_ms(&self) -> u64 {
         self.next_ms
     }

@@ -40,7 +40,7 @@ pub struct ScheduleFailures {
     pub error: String,
     /// The node on which the attempts failed, unless they failed on several nodes.
     pub node: Option<String>,
-    /// The due time and the number of attempts of the last run that was given up. An operator can repeat that run.
+    /// The due time and the number of attempts of the last run that was abandoned. An operator can retry that run.
     pub given_up: Option<(u64, u32)>,
 }
 
@@ -79,7 +79,7 @@ impl ScheduleResults {
         running.or_else(|| self.job.as_ref()?.manual.as_ref())
     }
 
-    /// Ends the attempt in progress, and returns that attempt.
+    /// Completes the attempt in progress, and returns that attempt.
     pub(super) fn finish_attempt(&mut self, result: &AttemptResult) -> Option<JobRun> {
         let mut run = self.running.take()?;
         run.finish(result);

@@ -56,7 +56,7 @@ impl fmt::Display for Mapping {
 }
 
 impl Target {
-    /// Returns the index of the shard. The layout may lack it.
+    /// Returns the index of the shard. The layout may not have that shard.
     #[inline]
     pub fn index(self, layout: Layout) -> u32 {
         match (self, layout.mapping) {

@@ -19,10 +19,10 @@ use crate::sorting::SharedSort;
 
 /// Approximate number of bytes after which one log entry takes no further shard.
 const ENTRY_LEN_MAX: usize = 512 << 10;
-/// Bytes that a shard takes in the log, apart from its arguments and its handed state.
+/// Bytes that a shard takes in the log, apart from its arguments and its handover state.
 const SHARD_LEN: usize = 1024;
 
-/// An order for a set. Each is idempotent, and is followed by the set's [next steps](next_steps).
+/// A command for a set. Each is idempotent, and is followed by the set's [next steps](next_steps).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Order {
     /// Only takes those steps.
@@ -64,7 +64,7 @@ pub enum Step {
     Replace(Name, Arc<Specification>),
 }
 
-/// Returns the changes of an order. `awaits_upgrade` becomes that field of the record.
+/// Returns the changes that a command causes. `awaits_upgrade` becomes that field of the record.
 ///
 /// # Errors
 /// There is no such set, its name is taken, or the directory is full.
@@ -87,14 +87,14 @@ pub fn validate_order(
     match order {
         Order::Declare { spec, count, is_agreed: true } => {
             let is_new = record.declared != *count || !is_same_child(&record.spec, spec);
-            // A command holds until a deploy changes the count.
+            // An operator's resize stays in force until a deploy changes the declared count.
             if record.declared != *count {
                 record.declared = *count;
                 record.want(*count);
             }
             record.spec = Arc::clone(spec);
             if is_new {
-                // The shards that were given up may start with this declaration.
+                // The shards that have failed permanently may be able to start with this declaration.
                 let keys =
                     (0..record.count.max(record.wanted)).map(|index| given_up::key_of(&name_of(set, index)));
                 let mut changes = put(directory, &record)?;
@@ -119,7 +119,7 @@ pub fn validate_order(
 pub fn validate_request(directory: &Directory, request: &Request) -> Option<Result<Vec<Change>, Refused>> {
     match request {
         Request::PutMeta { key, value } if is_key(key) => Some(validate_restore(directory, key, value)),
-        // The shards need their record, so this only takes a command back.
+        // The shards need their record, so this only reverts an operator's command.
         Request::RemoveMeta { key } => {
             let record = Record::decode(key, &directory.meta(key)?.value)?;
             Some(put(directory, &Record { wanted: record.declared, ..record }))
@@ -149,7 +149,7 @@ pub fn validate_request(directory: &Directory, request: &Request) -> Option<Resu
 /// Returns the steps that are possible now, as many as fit into one log entry.
 pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
     let mut shards = shards_in(directory, &record.name);
-    // The order of their numbers tells which shards have moved last, so new specifications keep it.
+    // The order of their fencing tokens tells which shards have moved last, so new specifications keep that order.
     shards.shared_sort_by_key(|(_, _, claim)| claim.number);
     let is_barred = |index: u32, child: Option<&Child>| child.is_some_and(|it| record.bars(index, &it.spec));
 
@@ -200,7 +200,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
     steps
 }
 
-/// A set begins with the count 0, so any instances from another cluster end first.
+/// A set begins with the count 0, so any instances from another cluster stop first.
 fn new_record(
     directory: &Directory,
     set: &Name,
@@ -262,7 +262,8 @@ pub(in crate::names::children) fn purge_from(directory: &Directory, set: &Name, 
 /// Takes the next step to remove a set, and keeps the saved state of its shards.
 pub(in crate::names::children) fn retire(directory: &Directory, set: Record) -> Result<Vec<Change>, Refused> {
     if set.wanted > 0 || set.count > 0 || !shards_in(directory, &set.name).is_empty() {
-        // A node that joins meanwhile and declares the set finds another declared count, and so starts the shards again.
+        // A node that joins during the removal and declares the set finds another declared count, and so starts the
+        // shards again.
         return put(directory, &Record { declared: 0, wanted: 0, paused_from: None, ..set });
     }
 

@@ -1,6 +1,6 @@
-//! All trees as one node knows them, and the orders that they need.
+//! All trees as one node knows them, and the commands that they need.
 //!
-//! Orders follow from the records alone, so any node can continue the work of one that died.
+//! The commands follow from the records alone, so any node can continue the work of a node that has crashed.
 
 mod notes;
 
@@ -15,7 +15,7 @@ use crate::names::children::shards;
 use crate::names::{Child, ChildStatus, FencingToken, Name, directory_of};
 use crate::{SortedMap, UnixMillis};
 
-/// Maximum number of orders in one plan. The next plan has the following ones.
+/// Maximum number of commands in one plan. The next plan has the following ones.
 const ORDERS_MAX: usize = 1024;
 
 /// Stage of a child's claim.
@@ -53,14 +53,14 @@ impl Stage {
 pub struct Entry {
     /// Its record.
     pub record: Record,
-    /// Number of that record.
+    /// Version of that record.
     pub version: FencingToken,
     /// Stage of its claim.
     pub stage: Stage,
 }
 
 impl Entry {
-    /// Returns an order that applies only while the record is unchanged.
+    /// Returns a command that applies only while the record is unchanged.
     pub fn order(&self, action: Action) -> Order {
         Order { name: self.record.name.clone(), version: self.version, action }
     }
@@ -74,14 +74,14 @@ impl Entry {
     }
 }
 
-/// Orders for the children of one owner.
+/// Commands for the children of one parent.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// The owner, if the orders depend on its absence or bind children to it.
+    /// The parent, if the commands depend on its absence or bind children to it.
     pub missing_owner: Option<Name>,
-    /// True if the children come from a backup, and any child with the owner's name is to adopt them.
+    /// True if the children come from a backup, and any child with the parent's name is to adopt them.
     pub is_restored: bool,
-    /// The orders are right only if this node is not behind in these directories.
+    /// The commands are right only if this node is not behind in these directories.
     pub reads: BTreeSet<PartitionId>,
     /// The orders.
     pub orders: Vec<Order>,
@@ -93,11 +93,11 @@ struct FamilyId {
     id: Option<u64>,
 }
 
-/// The children of one owner.
+/// The children of one parent.
 #[derive(Debug, Default)]
 struct Family {
     members: SortedMap<PartitionId, BTreeSet<Name>>,
-    /// Members that are failed, held or escalated.
+    /// Members in the phase `Failed`, `Held` or `Escalated`, whose restart or escalation is still in progress.
     unsettled: BTreeSet<Name>,
 }
 
@@ -212,12 +212,12 @@ impl Forest {
         }
     }
 
-    /// Returns whether the end of an owner with this name has not reached all its children yet.
+    /// Returns whether the exit of a parent with this name has not reached all its children yet.
     pub fn is_clearing(&self, owner: &Name) -> bool {
         self.notes.ended().contains_key(owner)
     }
 
-    /// Returns the owners whose ends have not reached all their children yet.
+    /// Returns the parents whose exits have not reached all their children yet.
     pub fn clearing(&self) -> Vec<Name> {
         self.notes.ended().keys().cloned().collect()
     }
@@ -227,8 +227,8 @@ impl Forest {
         self.notes.suspended(name).is_some()
     }
 
-    /// Returns the orders that delete the kept states of one kind, with those below them. With `ended_by`, a child must be known
-    /// to have ended by then. A state that waits for its set of shards or for a rename stays.
+    /// Returns the commands that delete the kept states of one kind, with those below them. With `ended_by`, a child
+    /// must be known to have exited by then. A state that waits for its set of shards or for a rename stays.
     pub fn plan_deletion(&self, kind: &Kind, ended_by: Option<UnixMillis>) -> Vec<Order> {
         let is_old = |note: &Note| ended_by.is_none_or(|by| note.ended_at.is_some_and(|at| at <= by));
         let is_awaited = |entry: &NoteEntry| {
@@ -245,7 +245,7 @@ impl Forest {
         due.map(|entry| entry.order(Action::Stop(Cause::Terminated))).collect()
     }
 
-    /// Returns all names below an owner, also the suspended ones. Those that have a child come with its id.
+    /// Returns all names below a parent, also the suspended ones. Those that have a child come with its id.
     pub fn all_below(&self, owner: &Name) -> SortedMap<Name, Option<u64>> {
         let mut found = SortedMap::new();
         let mut next = vec![owner];
@@ -274,14 +274,14 @@ impl Forest {
         children
     }
 
-    /// Returns the children that own others, in order.
+    /// Returns the children that are parents of others, in order.
     pub fn owners(&self) -> Vec<Name> {
         let mut owners: Vec<Name> = self.families.keys().map(|id| id.owner.clone()).collect();
         owners.dedup();
         owners
     }
 
-    /// Returns whether a child is about to end, because one of the owners above it has.
+    /// Returns whether a child is about to stop, because one of its ancestors has exited.
     pub fn is_orphan(&self, name: &Name) -> bool {
         let family_of = |name: &Name| self.get(name)?.family();
         let above = std::iter::successors(family_of(name), |id| family_of(&id.owner));
