@@ -1,6 +1,6 @@
-//! Decides which calls wait, and which are refused so that the others are answered in time.
+//! Load shedding: decides which calls wait, and which are shed so that the others complete in time.
 //!
-//! A call passes up to three queues. Each refuses it only for a wait that it can see:
+//! A call passes through up to three queues. Each queue sheds it only for a wait that this queue can see:
 //!
 //! ```text
 //!  mailbox of its actor ─▶ concurrency limit, if one is declared ─▶ threads, if they are full ─▶ handler
@@ -33,13 +33,13 @@ pub const SLOW_FROM: Duration = Duration::from_micros(250);
 /// Time within which an actor with slow casts reports again on those that wait.
 const CASTS_REPORTED_WITHIN: Duration = Duration::from_millis(50);
 
-/// What the refusal of a call would cost.
+/// What shedding a call would cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Work {
-    /// Nothing has changed for it yet.
+    /// Nothing has been changed for the call yet.
     #[default]
     New,
-    /// A handler that waits for it may have changed something, as a transfer has after its debit.
+    /// A handler that waits for the call may have changed something, as a transfer has after its debit.
     Begun,
 }
 
@@ -50,7 +50,7 @@ struct Depths {
     counts: Vec<u32>,
 }
 
-/// Returns the wait after which a call with this time is *overdue*: it has no fifth of its time to spare.
+/// Returns the wait after which a call with this timeout is *overdue*: less than a fifth of its timeout is left.
 pub fn overdue_after(within: Duration) -> Duration {
     within - spare(within)
 }

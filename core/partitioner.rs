@@ -254,7 +254,7 @@ impl Partitioner {
     pub fn range(&self, index: u32, partitions: u32) -> (u64, u64) {
         let Self::Range { low, high } = *self else { return (0, u64::MAX) };
         // Range starts are rounded down from equal steps. The sizes therefore differ by at most one, and the last range
-        // ends at `high`.
+        // reaches up to `high`.
         let start = |index: u128| u128::from(low) + index * span(low, high) / u128::from(partitions.max(1));
         let last = start(u128::from(index) + 1).saturating_sub(1).min(u128::from(high));
         let first = start(u128::from(index)).min(u128::from(high));

@@ -10,8 +10,8 @@
 //! are counted and reported as [`Event::Missed`] before the next message. A new subscriber receives the current values
 //! that nodes retain.
 //!
-//! The announcements of a peer are valid for one session. The next session announces everything again. A batch from an
-//! ended session or from an abandoned stream has no effect.
+//! The announcements of a peer are valid for one session. The next session announces everything again. A batch from a
+//! closed session or from an abandoned stream has no effect.
 
 mod announcing;
 mod members;
@@ -350,7 +350,7 @@ impl Exchange {
         effects
     }
 
-    /// Moves owed values and positions into the node's queue, as far as there is room.
+    /// Moves pending values and positions into the node's queue, as far as it has capacity.
     fn queue_unsent_topics(&mut self, node: &NodeName) {
         let Some(Peer { queue, .. }) = self.peers.get_mut(node) else { return };
         while queue.len() < self.config.wait_at
@@ -364,8 +364,8 @@ impl Exchange {
         }
     }
 
-    /// Latest time until which a publisher on `topic` has to wait. The wait ends when the queues of all subscribing
-    /// nodes have room again. A node that has not answered for `stalled_after` does not delay publishers.
+    /// Latest time until which a publisher on `topic` has to wait. The wait is over when the queues of all subscribing
+    /// nodes have capacity again. A node that has not responded for `stalled_after` does not delay publishers.
     pub fn congested_until(&self, topic: &Topic) -> Option<Moment> {
         let nodes = self.topics.get(topic)?.remote_subscribers.keys();
         let queues = nodes.filter_map(|node| self.peers.get(node)).map(|peer| &peer.queue);
@@ -376,7 +376,7 @@ impl Exchange {
             .map(|since| since + self.config.stalled_after)
     }
 
-    /// Returns whether a batch is on its way to a node that is not stalled. Further messages may wait behind it.
+    /// Returns whether a batch is in flight to a node that is not stalled. Further messages may wait behind it.
     pub fn is_sending(&self, now: Moment) -> bool {
         let mut times = self.peers.values().filter_map(|peer| peer.queue.in_flight_since());
         times.any(|since| now < since + self.config.stalled_after)

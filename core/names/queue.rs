@@ -11,9 +11,9 @@
 //! Each message receives a number on arrival. Unsent messages leave in that order, and once a message waits, all later
 //! ones wait too.
 //!
-//! A returned message that changed nothing goes back to its place. The exception is a later message that was carried
-//! out meanwhile, or may be carried out by another instance: a repetition would then change the order, so the sender
-//! receives an error. While no message waits, a message costs two additions here.
+//! A returned message that changed nothing goes back to its place. The exception is that a later message has since been
+//! carried out, or may be carried out by another instance. A retry would then change the order, so the sender receives
+//! an error. While no message waits, a message costs two additions here.
 
 mod numbered;
 pub mod outbox;
@@ -63,7 +63,7 @@ pub enum EnqueueError {
     Full,
     /// A later message was carried out, or was sent to the next instance.
     Overtaken,
-    /// No actor will answer under the name any longer.
+    /// No actor will run under the name any longer.
     Closed,
 }
 
@@ -78,7 +78,7 @@ pub enum NextAction<T> {
     Wait,
     /// No message waits. Messages leave directly from now on, and the queue needs no task.
     Idle,
-    /// No actor will answer under the name any longer. [`MessageQueue::close_and_drain`] returns the messages whose
+    /// No actor will run under the name any longer. [`MessageQueue::close_and_drain`] returns the messages whose
     /// senders need an error.
     Closed,
 }
@@ -101,7 +101,7 @@ pub struct MessageQueue<T> {
     instance: FencingToken,
     /// Highest number that was sent to that instance. Zero: none yet.
     sent_to_instance: u64,
-    /// Highest number that was sent since the last time that no message was under way.
+    /// Highest number that was sent since the last time that no message was in flight.
     highest_in_flight: u64,
     /// Highest number that was carried out, or may have been.
     last_executed: u64,
@@ -140,7 +140,8 @@ impl<T> Default for MessageQueue<T> {
 }
 
 impl<T> MessageQueue<T> {
-    /// A message arrives while `instance` answers. `None`: it has to wait, see [`Self::enqueue`].
+    /// A message arrives while `instance` has the name. `None` means that the message has to wait, see
+    /// [`Self::enqueue`].
     pub fn try_send(&mut self, instance: FencingToken) -> Option<SendPermit> {
         let former_in_flight = instance != self.instance && self.in_flight > 0;
         if self.has_task || self.is_closed || former_in_flight || instance < self.instance {
@@ -242,7 +243,7 @@ impl<T> MessageQueue<T> {
         self.has_task
     }
 
-    /// The next action while `instance` answers.
+    /// The next action while `instance` has the name.
     pub fn next_action(&mut self, instance: FencingToken, policy: WaitPolicy) -> NextAction<T> {
         if self.is_closed {
             return NextAction::Closed;
@@ -261,7 +262,7 @@ impl<T> MessageQueue<T> {
             if policy.waits_for_in_flight {
                 return NextAction::Wait;
             }
-            // The outcome of the messages under way is unknown, so no earlier message may follow them.
+            // The outcome of the messages in flight is unknown, so no earlier message may follow them.
             self.last_executed = self.last_executed.max(self.highest_in_flight);
             self.rejected_by = None;
         }
@@ -275,14 +276,14 @@ impl<T> MessageQueue<T> {
         NextAction::Send(self.send_now(number, instance), item)
     }
 
-    /// Ends the queue's task. Messages leave directly from now on.
+    /// Stops the queue's task. Messages leave directly from now on.
     fn stop_task(&mut self) -> NextAction<T> {
         self.has_task = false;
         self.rejected_by = None;
         NextAction::Idle
     }
 
-    /// Ends the queue's task if no message waits, while no actor answers.
+    /// Stops the queue's task if no message waits, while no actor has the name.
     pub fn stop_task_if_empty(&mut self) -> bool {
         self.waiting.is_empty() && matches!(self.stop_task(), NextAction::Idle)
     }
@@ -318,7 +319,7 @@ impl<T> MessageQueue<T> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 
-    /// No actor will answer under the name any longer, so no further message waits. [`Self::close_and_drain`] returns
+    /// No actor will run under the name any longer, so no further message waits. [`Self::close_and_drain`] returns
     /// those that still do.
     pub const fn close(&mut self) {
         self.is_closed = true;

@@ -1,9 +1,9 @@
 //! The registry: which actor has each name. It is divided into 16 replicated name directories.
 //!
-//! The way of a registration:
+//! A registration takes these steps:
 //!
 //! 1. A node sends a [`request`] to the primary of the name's directory.
-//! 2. The [`directory`] checks the request, and logs a [`claim`]. Cluster-wide [`meta`]data takes the same way.
+//! 2. The [`directory`] checks the request, and logs a [`claim`]. Cluster-wide [`meta`]data is written in the same way.
 //! 3. The claim's number becomes the actor's fencing token. [`fences`] keeps the tokens rising even if a directory is lost and a
 //!    new [`era`] begins.
 //!

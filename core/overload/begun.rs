@@ -1,7 +1,7 @@
-//! Refuses the new calls of a method whose handlers wait for full threads after an `.await`.
+//! Sheds the new calls of a method whose handlers wait for saturated threads after an `.await`.
 //!
-//! A handler that has begun can't be refused, and may wait many times. But its *work*, the time for which its later steps keep
-//! a thread, is measured. So Little's law gives the time that a new handler would need:
+//! A handler that has begun can't be shed, and may wait many times. But its *work*, the time for which its later steps
+//! occupy a thread, is measured. So Little's law gives the time that a new handler would need:
 //!
 //! ```text
 //!  handlers that have begun × work of a handler ÷ threads that the method gets
@@ -18,7 +18,7 @@ const PERIOD: Duration = Duration::from_millis(50);
 /// Number of periods that count.
 const PERIODS: usize = 32;
 
-/// The handlers of one method that have begun on full threads, and have not ended.
+/// The handlers of one method that have begun on saturated threads, and have not finished.
 #[derive(Debug, Default)]
 pub struct Begun {
     handlers: u32,
@@ -53,9 +53,9 @@ struct Ended {
 /// What the waits have shown since the threads have last caught up.
 #[derive(Debug, Default)]
 struct Evidence {
-    /// That of one step, or of all steps of a call that has waited for most of its time.
+    /// The longest wait of one step, or of all steps of a call that has waited for most of its timeout.
     longest_wait: Duration,
-    /// The most time that a call had which would have timed out.
+    /// The longest timeout among the calls that would have timed out.
     too_short: Duration,
     sheds_until: Moment,
     share: Share,
@@ -76,14 +76,14 @@ struct Period {
 }
 
 impl Begun {
-    /// Returns whether a call with this time is refused. That begins when a handler has waited for most of that time, and
-    /// the call would time out.
+    /// Returns whether a call with this timeout is shed. Shedding begins when a handler has waited for most of that
+    /// timeout, and the call would time out.
     pub fn refuses(&mut self, now: Moment, within: Duration) -> bool {
         if self.longest_wait(now) <= within / 2 {
             return false;
         }
 
-        // Handlers with many steps take turns, so in a peak none of them may end.
+        // Handlers with many steps take turns, so during a peak none of them may finish.
         let work = (self.ended.work.usual() * self.handlers).max(self.work);
         let evidence = &mut self.evidence;
         let needed = evidence.share.time_for(work);
@@ -140,7 +140,7 @@ impl Begun {
         handler.waited += wait;
         self.waiting -= 1;
 
-        // The many short waits of a long job say nothing about a short call.
+        // The many short waits of a long job prove nothing about a short call.
         let is_delayed = handler.within.is_some_and(|within| handler.waited > within / 2);
         let counted = if is_delayed { handler.waited } else { wait };
         self.evidence.longest_wait = self.evidence.longest_wait.max(counted);
@@ -169,7 +169,7 @@ impl Begun {
         self.ended.work_of_step.usual()
     }
 
-    /// An empty queue alone proves nothing soon after a refusal, because all handlers may be at their awaits.
+    /// Soon after a call was shed, an empty queue alone proves nothing, because all handlers may be at their awaits.
     fn has_caught_up(&self, now: Moment) -> bool {
         self.waiting == 0 && now >= self.evidence.sheds_until + self.evidence.too_short
     }
@@ -187,7 +187,7 @@ impl Share {
         }
     }
 
-    /// The longest period doesn't count, because one pause of the process says nothing about later calls.
+    /// The longest period doesn't count, because one stall of the process proves nothing about later calls.
     fn time_for(&self, work: Duration) -> Duration {
         let Some(longest) = self.periods.iter().max_by_key(|it| it.length) else { return Duration::ZERO };
         let length = self.periods.iter().map(|it| it.length).sum::<Duration>() - longest.length;

@@ -1,4 +1,4 @@
-//! What the casts in a queue cost, so that a call behind too many of them can be refused.
+//! Estimates the cost of the casts in a queue, so that a call behind too many of them can be shed.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use crate::ids::MessageId;
 /// Number of slow casts in a row from which a method has a cost.
 const STREAK_MIN: u32 = 8;
 
-/// The methods whose last casts were all slow. Thousands of casts multiply an error, so a method costs as much as the quickest
-/// of those, and nothing after one quick cast.
+/// The methods whose last casts were all slow. Thousands of casts multiply any error, so a method's cost is that of the
+/// fastest of those casts, and zero after one fast cast.
 #[derive(Debug, Default)]
 pub struct CastPace {
     streaks: Vec<Streak>,

@@ -8,7 +8,7 @@ use super::spare;
 /// Number of handlers that are remembered.
 pub(super) const SAMPLES: usize = 64;
 
-/// Fewer handlers are no evidence for the next one: two long polls would get a quick call refused.
+/// Fewer handlers are no evidence for the next one: two long polls would get a fast call shed.
 const SAMPLES_MIN: usize = 4;
 
 /// The durations of the last handlers.
@@ -27,7 +27,7 @@ impl Durations {
         self.micros.push_back(u32::try_from(took.as_micros()).unwrap_or(u32::MAX));
     }
 
-    /// Their mean without the longest, which may be a stall. Zero until a few have ended.
+    /// The mean duration without the longest, which may be a stall. Zero until a few handlers have finished.
     pub fn usual(&self) -> Duration {
         if self.micros.len() < SAMPLES_MIN {
             return Duration::ZERO;
@@ -36,16 +36,16 @@ impl Durations {
         (sum - self.longest()) / (self.micros.len() - 1) as u32
     }
 
-    /// Returns the wait after which a call with this time would be answered too late. It is at least a fifth of that time,
-    /// so that a method that has turned quick is measured again.
+    /// Returns the wait after which a call with this timeout would get its reply too late. It is at least a fifth of
+    /// the timeout, so that a method that has become fast is measured again.
     pub fn longest_wait(&self, within: Duration) -> Duration {
         self.longest_wait_of(Duration::ZERO, within)
     }
 
-    /// The same for a tenant whose own handlers usually take `own`. That may be the time of its other methods, so it counts
-    /// only as far as one of these has taken as long.
+    /// Like `longest_wait`, for a tenant whose own handlers usually take `own`. That may be the time of its other
+    /// methods, so it counts only as far as one of the recorded handlers has taken as long.
     pub fn longest_wait_of(&self, own: Duration, within: Duration) -> Duration {
-        // A quarter is added for the way of the reply.
+        // A quarter is added for the delivery of the reply.
         let usual = self.usual().max(own.min(self.longest())) * 5 / 4;
         let longest = self.longest() * 5 / 4;
 

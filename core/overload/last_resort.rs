@@ -1,5 +1,6 @@
-//! Limits a method whose handlers keep ending long after their deadlines, while none ends in time. They probably wait for a
-//! pool that the application has not declared, and by itself that pool would never catch up.
+//! Limits the concurrency of a method whose handlers keep finishing long after their deadlines, while none finishes in
+//! time. They probably wait for a pool that the application has not declared, and that pool would never catch up
+//! without help.
 //!
 //! The limit begins small. Like TCP's window it then grows with each success, and shrinks with each timeout:
 //!
@@ -35,11 +36,11 @@ impl LastResort {
         late_by > spare(took)
     }
 
-    /// A handler has ended after `took`, and `late_by` after its deadline.
+    /// A handler has finished after `took`, and `late_by` after its deadline.
     pub fn handle_ended(&mut self, now: Moment, took: Duration, late_by: Duration, had_permit: bool) {
-        // Handlers that began before the limit say nothing about its size.
+        // Handlers that began before the limit prove nothing about its size.
         if had_permit && let Some(size) = &mut self.size {
-            // If even a small limit has timeouts, it doesn't help and must end.
+            // If even a small limit has timeouts, it doesn't help and must be lifted.
             if !late_by.is_zero() && *size > FIRST_SIZE {
                 self.until = now + LIMITED_FOR;
             }
@@ -53,7 +54,8 @@ impl LastResort {
         }
     }
 
-    /// The size of the limit, once it has begun. A tenant gets half, so the one that has filled a pool leaves room for others.
+    /// The size of the limit, once it has begun. A tenant gets half, so the tenant that has filled a pool leaves
+    /// capacity for others.
     pub fn size(&self) -> Option<Size> {
         self.size.map(|size| Size { concurrent: size as u32, per_tenant: Some(size as u32 / 2) })
     }

@@ -5,9 +5,10 @@
 //! 3. the tenant that holds the fewest permits;
 //! 4. the tenant that has waited longest for its turn.
 //!
-//! A permit can't be taken back, so taking turns is not enough: attempts that hang would soon have all. Therefore effects leave a
-//! part to calls, and rebuilds a part to other effects. Handlers and effects wait in two *lines*, so that one can pass the other.
-//! Rules 3 and 4 count each line by itself, because a tenant's steady calls would otherwise take all turns of its effects.
+//! A permit can't be preempted, so taking turns is not enough: attempts that hang would soon hold all permits.
+//! Therefore effects leave some permits to calls, and rebuilds leave some to other effects. Handlers and effects wait
+//! in two separate queues (*lines*), so that one can pass the other. Rules 3 and 4 apply to each queue separately,
+//! because a tenant's steady calls would otherwise take all turns of its effects.
 //!
 //! All holders may be waiting for nested calls that need a permit too, on any node and of any limit. So a nested call also
 //! gets a permit beyond the size if no call of its depth holds one. The deepest waiting call therefore never waits for ever.
@@ -30,7 +31,7 @@ pub struct Limit<T> {
     permits: Permits,
     /// Only tenants that hold a permit or wait for one.
     tenants: BTreeMap<Tenant, Share<T>>,
-    /// For each line, the tenants that wait and may hold a further permit, the next one first.
+    /// For each of the two queues, the tenants that wait and may hold a further permit, the next one first.
     turns: [BTreeMap<Turn, Tenant>; 2],
     /// True if effects have to leave permits to calls.
     has_calls: bool,
@@ -55,20 +56,21 @@ pub struct Size {
 pub enum Tenant {
     /// An identity, or what the application derives from a key.
     Named(Arc<str>),
-    /// All calls without one.
+    /// All calls without an identity or a derived tenant.
     Anonymous,
-    /// All casts, timers, sent messages and effects without one. They are never refused, so calls must not wait behind them.
+    /// All casts, timers, sent messages and effects without a tenant. They are never shed, so calls must not wait
+    /// behind them.
     Background,
 }
 
 /// A request for one permit.
 #[derive(Clone, Debug)]
 pub struct Request {
-    /// Whose it is.
+    /// The request's tenant.
     pub tenant: Tenant,
     /// Number of handlers that hold a permit and wait for this one.
     pub depth: u8,
-    /// What its refusal would cost.
+    /// What shedding the request would cost.
     pub work: Work,
     /// What needs the permit.
     pub sort: Sort,
@@ -101,7 +103,7 @@ pub struct Totals {
     pub granted: u64,
     /// Time for which their requests have waited.
     pub waited: Duration,
-    /// Number of calls that it has refused.
+    /// Number of calls that it has shed.
     pub refused: u64,
     /// The integral of its utilisation: a second in which half of the permits are held adds half a second.
     pub busy: Duration,
@@ -134,7 +136,7 @@ struct Turn {
     first: Ticket,
 }
 
-/// The permits that all tenants hold, or one.
+/// The permits that all tenants hold, or that one tenant holds.
 #[derive(Debug, Default)]
 struct Permits {
     running: u32,
@@ -149,9 +151,9 @@ struct Permits {
 #[derive(Debug)]
 struct Share<T> {
     permits: Permits,
-    /// For each line, the requests with the times at which they were made.
+    /// For each of the two queues, the requests with the times at which they were made.
     queues: [BTreeMap<Ticket, (T, Moment)>; 2],
-    /// For each line, the limit's number at the tenant's last turn.
+    /// For each of the two queues, the limit's number at the tenant's last turn.
     served_at: [u64; 2],
     /// Its keys among the turns.
     turns: [Option<Turn>; 2],
@@ -267,7 +269,7 @@ impl<T> Limit<T> {
         let own = own_held * (share.queues[HANDLERS].len() as u32).saturating_sub(1);
         let others = held * (self.turns[HANDLERS].len() as u32 - u32::from(share.turns[HANDLERS].is_some()));
 
-        // The present holders may be about to end, and the requests ahead then begin together.
+        // The current holders may be about to finish, and the requests ahead then begin together.
         let among_all = ((own + others) / self.size.concurrent.max(1)).saturating_sub(held);
         let among_own = (own / self.size.of_tenant().max(1)).saturating_sub(own_held);
         among_all.max(among_own)
@@ -378,7 +380,7 @@ impl Permits {
         self.effects -= u32::from(request.sort != Sort::Handler);
         self.rebuilds -= u32::from(request.sort == Sort::Rebuild);
         self.depths.remove(request.depth);
-        // An attempt that has hung says nothing about the wait of a call, which doesn't need its permit.
+        // An attempt that has hung proves nothing about the wait of a call, which doesn't need its permit.
         if request.sort == Sort::Handler {
             self.held.add(held);
         }

@@ -1,7 +1,8 @@
 //! Load shedding in the mailbox of one actor.
 //!
-//! It refuses no call of a method until the method is *behind*: one of its calls has waited for four fifths of its time, or has
-//! timed out after a wait. From then until it has caught up, it refuses the calls that would be late:
+//! The mailbox sheds no call of a method until the method is *behind*: one of its calls has waited for four fifths of
+//! its timeout, or has timed out after a wait. From then until the method has caught up, the mailbox sheds the calls
+//! that would be late:
 //!
 //! ```text
 //!  arrival ─ do the work ahead and its handler fit into its time? ─▶ queue ─ does its handler still fit? ─▶ handler
@@ -42,7 +43,7 @@ pub struct Call {
     pub arrived_at: Moment,
     /// Its caller waits no longer than this.
     pub deadline: Moment,
-    /// What its refusal would cost.
+    /// What shedding the call would cost.
     pub work: Work,
     /// See [`super::Request::depth`].
     pub depth: u8,
@@ -65,10 +66,11 @@ struct Method {
     last_deadline: Moment,
     /// One of the waiting calls. Behind a long queue, its turn would show too late that it is overdue.
     watched: Option<Call>,
-    /// The time that its last overdue call has used. That says nothing about calls with much more time.
+    /// The time that the method's last overdue call has used. That proves nothing about calls with much longer
+    /// timeouts.
     overdue: Duration,
     behind_until: Moment,
-    /// True if a call was refused since its last handler ended.
+    /// True if a call was shed since the method's last handler finished.
     has_refused: bool,
 }
 
@@ -111,7 +113,7 @@ impl Admission {
         true
     }
 
-    /// A call that has arrived waits no longer, because it is next or has ended.
+    /// A call that has arrived waits no longer, because it is next or has completed.
     pub fn handle_left(&mut self, now: Moment, call: Call) {
         self.begun -= u32::from(call.work == Work::Begun);
         self.holders.remove(call.depth);
@@ -139,7 +141,7 @@ impl Admission {
         true
     }
 
-    /// The turn that began at `begun_at` is over. `is_refused`: a later queue had no time left for the call.
+    /// The turn that began at `begun_at` is over. `is_refused` is true if a later queue has shed the call.
     pub fn handle_ended(&mut self, now: Moment, call: Call, begun_at: Moment, is_refused: bool) {
         self.running_until = now;
         let method = self.method(call.method);
@@ -149,7 +151,8 @@ impl Admission {
         if has_waited && (is_refused || now > call.deadline) {
             method.fall_behind(now, call.within());
         }
-        // Refusals keep calls from becoming overdue. They count only while handlers run, which corrects a wrong estimate.
+        // Shedding keeps calls from becoming overdue, so a shed call counts as a sign of overload. It does so only
+        // while handlers run, which corrects a wrong estimate.
         if std::mem::take(&mut method.has_refused) {
             method.fall_behind(now, method.overdue);
         }
@@ -164,7 +167,7 @@ impl Admission {
         }
     }
 
-    /// A slow cast has ended after `took`, and those that wait need `work` in all.
+    /// A slow cast has finished after `took`, and the waiting casts need `work` in total.
     pub fn handle_waiting_casts(&mut self, now: Moment, took: Duration, work: Duration) {
         let casts = WaitingCasts { end_at: now + work, forgotten_at: now + 2 * took + CASTS_REPORTED_WITHIN };
         self.casts = (!work.is_zero()).then_some(casts);
@@ -179,7 +182,8 @@ impl Admission {
         let longest = method.durations.longest_wait(call.within());
 
         match call.work {
-            // A method fills only four fifths of its time, which leaves room for begun work and for other methods.
+            // A method fills only four fifths of a call's timeout, which leaves time for begun work and for other
+            // methods.
             Work::New => wait > longest.min(call.within().saturating_sub(method.backlog(now) / 4)),
             // New work yields, so only other begun work can crowd this call out.
             Work::Begun => busy + method.durations.usual() * begun.min(method.waiting) > longest,

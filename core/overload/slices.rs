@@ -1,5 +1,5 @@
-//! Shares full threads between the methods that compute, in slices of a few milliseconds. Between two slices a thread serves
-//! its sockets and timers, so the node passes its probes and reads each call when it arrives.
+//! Shares saturated threads between the CPU-bound methods, in time slices of a few milliseconds. Between two slices a
+//! thread serves its sockets and timers, so the node passes its probes and reads each call when it arrives.
 //!
 //! This is start-time fair queueing: the method that has used the least time is next, and one that is within a slice of it
 //! doesn't wait at all.
@@ -20,7 +20,7 @@ const SLICE_MAX: Duration = Duration::from_millis(50);
 pub struct Slices<T> {
     /// One for each method that has a waiting step, or has used more time than the others.
     lines: Vec<RunQueue<T>>,
-    /// The time that the line of the last step had used before it. No line saves up time below this.
+    /// The time that the queue of the last step had used before that step. No queue saves up time below this.
     used: Duration,
 }
 
@@ -29,7 +29,7 @@ struct RunQueue<T> {
     method: usize,
     used: Duration,
     steps: VecDeque<Step<T>>,
-    /// The longest wait of an overdue call since the line was last empty.
+    /// The longest wait of an overdue call since the queue was last empty.
     overdue: Duration,
 }
 
@@ -37,7 +37,7 @@ struct RunQueue<T> {
 struct Step<T> {
     item: T,
     since: Moment,
-    /// The time that its call had left. `None`: it is never refused.
+    /// The time that the step's call had left. `None` if the step is never shed.
     within: Option<Duration>,
 }
 
@@ -59,8 +59,8 @@ impl<T> Slices<T> {
         has_spare
     }
 
-    /// Returns whether a call with this time is refused. Once a call of its method was overdue, and until the line is empty,
-    /// it may wait only for half of its time: its later steps and its reply need the threads too.
+    /// Returns whether a call with this timeout is shed. Once a call of its method was overdue, and until the queue is
+    /// empty, a call may wait only for half of its timeout: its later steps and its reply need the threads too.
     pub fn refuses(
         &self,
         method: usize,
@@ -104,8 +104,8 @@ impl<T> Slices<T> {
         (steps, filled.max(length))
     }
 
-    /// Removes the first steps of each line that are overdue, or have left. If they used their line's share, a long line
-    /// would never reach a step that is in time.
+    /// Removes the first steps of each queue that are overdue, or have left. If they used their queue's share, a long
+    /// queue would never reach a step that is in time.
     pub fn remove_void(&mut self, now: Moment, has_left: impl Fn(&T) -> bool) {
         for line in &mut self.lines {
             while let Some(step) = line.steps.front() {

@@ -1,4 +1,4 @@
-//! The content of a message with an idempotency key. It decides whether a second message repeats the first.
+//! The content of a message with an idempotency key. It decides whether a second message is a retry of the first.
 //!
 //! ```text
 //!  message ─ serde ─▶ Content ─┬─ digest ─▶ one hash for each field: compared with the digest that is stored with the key

@@ -15,11 +15,11 @@ pub struct RowsPage {
     pub cells: bytes::Bytes,
     /// The parts of the range that may have further rows.
     pub missing: Vec<KeyRange>,
-    /// True if the disk has refused reads, so that these may become readable.
+    /// True if reads from the disk have failed, so that these parts may become readable.
     pub has_read_errors: bool,
 }
 
-/// A node's answer to a request for rows.
+/// A node's response to a request for rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RowsReply {
     /// The node has no replica of the partition.
@@ -35,7 +35,7 @@ pub enum RowsReply {
     },
 }
 
-/// A damaged replica's answer to an operator who accepts a loss.
+/// A damaged replica's response to an operator who accepts a loss.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostRows {
     /// The last entry that it has applied.
@@ -44,13 +44,13 @@ pub struct LostRows {
     pub ranges: Result<Vec<String>, RowsNotGivenUp>,
 }
 
-/// Reason why damaged rows were not given up.
+/// Reason why damaged rows were not abandoned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RowsNotGivenUp {
     /// They may still be readable somewhere. Nothing changed.
     #[error("its damaged rows were not given up: {0}")]
     Refused(String),
-    /// Some or all of them may be given up.
+    /// Some or all of them may have been abandoned.
     #[error("its damaged rows may have been given up: {0}; repeat the command")]
     Unfinished(String),
 }

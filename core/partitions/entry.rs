@@ -25,7 +25,7 @@ pub const CHANGES_MAX: usize = 1 << 16;
 /// Maximum total length of the changes in one entry, in bytes.
 pub const CHANGES_LEN_MAX: usize = 8 << 20;
 
-/// Maximum number of sessions that one entry ends, and of sessions whose replies it removes.
+/// Maximum number of sessions that one entry closes, and of sessions whose replies it removes.
 pub const EXPIRED_MAX: usize = 1 << 10;
 
 /// Maximum length of an encoded entry in bytes: the largest changes, the largest reply, their headers, the name of
@@ -62,7 +62,7 @@ impl Changes {
     /// Adds a change that was written without field names.
     ///
     /// # Errors
-    /// The entry has no room for the change.
+    /// The entry has no capacity for the change.
     pub fn push(&mut self, kind: impl Into<KindId>, bytes: Bytes) -> Result<(), TooManyChanges> {
         self.push_payload(kind.into(), Payload::Encoded(bytes))
     }
@@ -89,7 +89,7 @@ impl Changes {
     /// Adds a change.
     ///
     /// # Errors
-    /// The entry has no room for the change.
+    /// The entry has no capacity for the change.
     #[inline]
     pub fn push_change(&mut self, change: Change) -> Result<(), TooManyChanges> {
         let len = change.payload.encoded_len();
@@ -101,7 +101,7 @@ impl Changes {
         Ok(())
     }
 
-    /// True if the entry has room for another change of this length.
+    /// True if the entry has capacity for another change of this length.
     #[inline]
     pub fn has_room(&self, len: usize) -> bool {
         self.list.len() < CHANGES_MAX && len <= CHANGES_LEN_MAX - self.bytes_len
@@ -138,7 +138,7 @@ impl<'a> IntoIterator for &'a Changes {
 /// same.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Expiry {
-    /// Sessions to end. At most [`EXPIRED_MAX`].
+    /// Sessions to close. At most [`EXPIRED_MAX`].
     pub sessions: Vec<SessionId>,
     /// Sessions, each with the number below which all requests are answered. At most [`EXPIRED_MAX`].
     pub answered: Vec<(SessionId, u64)>,

@@ -1,4 +1,5 @@
-//! What a handler or the runtime says about a failed request. It travels as [tagged fields](crate::fields), so it can grow.
+//! The details of a failed request, from its handler or from the runtime. They travel as [tagged
+//! fields](crate::fields), so they can be extended.
 
 use std::fmt;
 
@@ -10,7 +11,7 @@ use crate::fields::{self, Field, FieldError, Unknown};
 use crate::ids::MessageId;
 
 const CAUSE: Field = Field::optional(1);
-/// The message type or fingerprint of a refusal.
+/// The message type or fingerprint that a rejection refers to.
 const SUBJECT: Field = Field::optional(2);
 const TEXT: Field = Field::optional(3);
 const MAYBE_CHANGED: Field = Field::optional(4);
@@ -23,11 +24,12 @@ const MAYBE_UNSEEN: Field = Field::optional(7);
 pub struct Failure {
     /// What happened.
     pub cause: Cause,
-    /// The same for people, or a typed error's JSON. It may repeat a client's input, so it decides nothing.
+    /// The human-readable reason, or a typed error's JSON. It may quote a client's input, so no decision depends on it.
     pub text: String,
     /// True if the request may have changed something although it was rejected, such as another actor.
     pub maybe_changed: bool,
-    /// True if a refusal has ended a handler that may have done things which tumen can't see. The refusal keeps its code.
+    /// True if the runtime's rejection has aborted a handler that may have had external effects, which tumen can't see.
+    /// The rejection keeps its code.
     pub maybe_unseen: bool,
     /// Set if the handler has passed on an error of tumen.
     pub source: Option<Source>,
@@ -40,13 +42,13 @@ pub struct Failure {
 /// The kind of a [`Failure`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A final answer that has only its text, such as the application's.
+    /// A final error that has only its text, such as the application's.
     Plain,
     /// An error of the application's own type.
     Typed,
     /// The request ran before, and a deletion has erased its reply.
     ReplyErased,
-    /// The runtime refused the request, or something that its handler needed.
+    /// The runtime rejected the request, or something that its handler needed.
     Refused(Refusal),
 }
 
@@ -86,12 +88,12 @@ impl Failure {
         })
     }
 
-    /// The runtime's refusal, if that is the cause.
+    /// The runtime's reason for the rejection, if that is the cause.
     pub const fn refusal(&self) -> Option<Refusal> {
         if let Cause::Refused(refusal) = self.cause { Some(refusal) } else { None }
     }
 
-    /// True if a refusal that clients repeat has followed a change. They must not see its code.
+    /// True if a rejection that clients would retry has followed a change. Clients must not see its code.
     pub const fn has_failed_halfway(&self) -> bool {
         use Refusal::{BacklogFull, NodeFull, NotRunning, Unavailable};
         self.maybe_changed
@@ -103,7 +105,7 @@ impl Failure {
         self.maybe_changed || self.maybe_unseen
     }
 
-    /// The text for a quotation. It omits a refusal's advice, which holds only for the refused step.
+    /// The text for a quotation. It omits a rejection's advice, which applies only to the rejected step.
     pub fn reason(&self) -> &str {
         if self.refusal().is_some() { without_advice(&self.text) } else { &self.text }
     }
@@ -156,12 +158,12 @@ impl Failure {
     }
 }
 
-/// Returns a text of the runtime without its end, which says that nothing changed and what to do.
+/// Returns a text of the runtime without its last part, which states that nothing changed and what to do.
 pub fn without_advice(refusal: &str) -> &str {
     refusal.rsplit_once("; nothing ").map_or(refusal, |(reason, _)| reason)
 }
 
-/// Returns the text of a refusal that has ended a handler which may have changed something.
+/// Returns the text of a rejection that has aborted a handler which may have changed something.
 pub fn in_doubt(reason: &str) -> String {
     format!("the handler may have changed something before it failed: {reason}")
 }
@@ -171,7 +173,7 @@ pub fn with_details(text: &str, details: Option<&str>) -> String {
     details.map_or_else(|| text.to_owned(), |details| format!("{text}: {details}"))
 }
 
-/// All causes by their numbers. A new one goes to the end, and a node that lacks it reads [`Refusal::Other`].
+/// All causes by their numbers. Add a new cause at the end. A node that doesn't know it reads [`Refusal::Other`].
 fn causes(subject: u64) -> impl Iterator<Item = Cause> {
     let refusals = [
         Refusal::Other,

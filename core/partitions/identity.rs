@@ -1,4 +1,4 @@
-//! Ids by which a repeated request is recognised.
+//! Ids by which a retried request is recognised.
 //!
 //! ```text
 //! numbered   session 7 of node-1, request 42, lowest unanswered 40      tumen's own clients: forgotten once answered
@@ -16,7 +16,7 @@ use crate::ids::MessageId;
 /// Id of a client session: one client's session with one partition. It is the position of the entry that opened the
 /// session.
 ///
-/// The id includes the epoch. In `async` mode a new primary may cut off an opening entry whose session is already in
+/// The id includes the epoch. In `async` mode a new primary may truncate an opening entry whose session is already in
 /// use, and write another opening entry with the same sequence number. Without the epoch, the two clients would receive
 /// each other's replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -107,7 +107,7 @@ impl Keyed {
     }
 }
 
-/// Id by which a repeated request is recognised.
+/// Id by which a retried request is recognised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum RequestIdentity {
     /// Number in a client session.

@@ -51,7 +51,7 @@ pub enum Invariant {
     CopiesAsWanted,
     /// A partition at rest has its replicas in as many zones as possible.
     ZonesApart,
-    /// No request was lost, and none ended twice.
+    /// No request was lost, and none completed twice.
     LedgerBalanced,
     /// Without any callers, no request is open.
     LedgerClosed,

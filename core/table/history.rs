@@ -25,8 +25,8 @@ impl History {
         self.0.push(first);
     }
 
-    /// Returns whether the table was at `position` on its way to `applied`. Two logs with the same position are the same up to
-    /// there. A sequence number alone proves nothing after an accepted loss.
+    /// Returns whether the table passed through `position` before it reached `applied`. Two logs with the same position
+    /// are the same up to there. A sequence number alone proves nothing after an accepted loss.
     pub fn contains(&self, position: LogPosition, applied: LogPosition) -> bool {
         let first = self.0.iter().rfind(|first| first.sequence <= position.sequence);
         position.sequence <= applied.sequence && first.is_some_and(|first| first.epoch == position.epoch)

@@ -27,11 +27,12 @@ pub struct RunSize {
 /// How much garbage is worth a merge of all runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleaning {
-    /// None, because the oldest runs aren't among them.
+    /// Never merge all runs, because the oldest runs aren't among the candidates.
     Never,
-    /// Half of their bytes. The newest run stays apart, so that a replica that is a little behind needs only that one.
+    /// Half of the runs' bytes. The newest run stays apart, so that a replica that is a little behind needs only that
+    /// run.
     Usual,
-    /// A sixteenth: the table is idle, or its disk is short of room.
+    /// A sixteenth of the runs' bytes, because the table is idle or its disk is short of space.
     Eager,
 }
 

@@ -1,7 +1,7 @@
 //! Announcements of this node's subscribers and members.
 //!
-//! Most changes wait for the next batch. A new subscription or member gets an *express batch* instead, which is sent while
-//! another is still under way. So it is on the connection before any call that the application makes next.
+//! Most changes wait for the next batch. A new subscription or member gets an *express batch* instead, which is sent
+//! while another batch is still in flight. So it is on the connection before any call that the application makes next.
 //!
 //! A *barrier* is a number that stays on this node. A peer has passed it once it has accepted all earlier announcements.
 
@@ -83,7 +83,7 @@ impl Exchange {
         }
     }
 
-    /// Announces a change without waiting for the batches that are under way.
+    /// Announces a change without waiting for the batches in flight.
     pub(super) fn announce_at_once(&mut self, key: &AnnouncementKey, effects: &mut Vec<Effect>) {
         self.announce(key, effects);
 
@@ -95,8 +95,8 @@ impl Exchange {
         }
     }
 
-    /// A call may overtake a new subscription that has no room for an express batch. Nobody knows which messages that
-    /// loses, so all that the peer publishes until it knows the subscription count as missed.
+    /// If a new subscription can't get an express batch, a call may overtake it. It is unknown which messages are lost
+    /// that way, so everything that the peer publishes until it knows the subscription counts as missed.
     pub(super) fn count_from_start_if_late(&mut self, topic: &Topic) {
         let Some(state) = self.topics.get_mut(topic) else { return };
         let key = AnnouncementKey::Topic(topic.clone());

@@ -40,7 +40,7 @@ pub enum ChangeKind {
     Joined,
     /// It has another value.
     Updated,
-    /// It has left, or the session with its node has ended.
+    /// It has left, or the session with its node was closed.
     Left,
 }
 

@@ -116,7 +116,7 @@ pub struct Config {
     pub full_at: usize,
     /// Approximate size of a batch in bytes. Default 256 KiB.
     pub batch_len: usize,
-    /// Time without an answer after which a node no longer delays publishers. Default 200 ms.
+    /// Time without a response after which a node no longer delays publishers. Default 200 ms.
     pub stalled_after: Duration,
     /// Delay before a batch that a node did not accept is sent again. Default 10 ms.
     pub retry_after: Duration,

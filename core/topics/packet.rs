@@ -310,7 +310,7 @@ mod tests {
         let position = Entry::Position { topic: "prices".into(), retains: true, series: 1, number: 4 };
         assert_eq!(entries[3], position);
         for len in 1..batch.len() {
-            // A batch that is cut between two entries is valid and has fewer entries.
+            // A batch that is truncated between two entries is valid and has fewer entries.
             let cut = all(batch.slice(..len));
             assert!(cut.as_ref().is_err_and(|why| *why == CUT_OFF) || cut.is_ok_and(|all| all.len() < 4));
         }

@@ -24,7 +24,7 @@ impl Exchange {
         let mut effects = self.end_session(&peer.node);
         let is_other = |received: &ReceivedPosition| received.publisher != *peer;
         for state in self.topics.values_mut() {
-            // A new boot of the node does not know the values that the former one retained.
+            // A new boot of the node does not know the values that the previous boot retained.
             if state.last_received.get(&peer.node).is_some_and(is_other) {
                 state.last_received.remove(&peer.node);
             }
@@ -52,16 +52,16 @@ impl Exchange {
         effects
     }
 
-    /// A session ended. The peer's subscribers and group members are removed with it. Its retained values stay current
-    /// until [`Self::handle_view`] reports the node as gone.
+    /// A session was closed. The peer's subscribers and group members are removed with it. Its retained values stay
+    /// current until [`Self::handle_view`] reports the node as gone.
     pub fn handle_session_down(&mut self, peer: &NodeBoot, session: u64) -> Vec<Effect> {
         let is_current = self.peers.get(&peer.node).is_some_and(|it| it.session == session && it.id == *peer);
         if is_current { self.end_session(&peer.node) } else { Vec::new() }
     }
 
-    /// The view of the other nodes has changed, or a session ended. The current values of a node without a session are
-    /// removed once it no longer counts as alive. The position of its latest message is removed only once its boot is
-    /// unknown.
+    /// The view of the other nodes has changed, or a session was closed. The current values of a node without a session
+    /// are removed once it no longer counts as alive. The position of its latest message is removed only once its boot
+    /// is unknown.
     pub fn handle_view(&mut self, presence: impl Fn(&NodeBoot) -> Presence) {
         let peers = &self.peers;
         let presence = |id: &NodeBoot| {
@@ -103,7 +103,7 @@ impl Exchange {
         }
     }
 
-    /// Takes the next batch for a node, if there is one and no other is under way. The caller sends it and reports the
+    /// Takes the next batch for a node, if there is one and no other is in flight. The caller sends it and reports the
     /// result with [`Self::handle_reply`] or [`Self::handle_failed`].
     pub fn take_batch(&mut self, now: Moment, to: &NodeName) -> Option<Arc<Batch>> {
         self.queue_unsent_topics(to);
@@ -174,7 +174,7 @@ impl Exchange {
         effects.push(Effect::RetryAfter(to.clone(), self.config.retry_after));
     }
 
-    /// Processes a batch from a node, and returns the answer to it.
+    /// Processes a batch from a node, and returns the response.
     ///
     /// # Errors
     /// The batch is malformed. Entries before the error took effect, and the sender starts a new stream.

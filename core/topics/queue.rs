@@ -95,7 +95,7 @@ pub(super) enum Rejection {
     WaitsForRetry,
     /// It was an express batch, whose announcement now waits for the next batch.
     TakenBack,
-    /// A later batch is under way, so the stream must start again.
+    /// A later batch is in flight, so the stream must start again.
     LeavesGap,
 }
 
@@ -196,7 +196,7 @@ impl MessageQueue {
         {
             put(&key, &mut head);
         }
-        // The node accepts batches only in order, so its answer also covers the express batches before this one.
+        // The node accepts batches only in order, so its response also covers the express batches before this one.
         let barrier = if self.announcements.is_empty() { self.last_barrier } else { self.passed_barrier };
 
         let mut len = head.len();
@@ -215,7 +215,7 @@ impl MessageQueue {
         Some(batch)
     }
 
-    /// Takes a batch with only this announcement, if it would otherwise wait for the batch that is under way.
+    /// Takes a batch with only this announcement, if it would otherwise wait for the batch in flight.
     pub(super) fn take_express(
         &mut self,
         key: &AnnouncementKey,
@@ -268,7 +268,7 @@ impl MessageQueue {
         Some(batch.count_requests().collect())
     }
 
-    /// The node did not accept a batch that was under way.
+    /// The node did not accept a batch that was in flight.
     pub(super) fn handle_rejected(&mut self, id: BatchId) -> Rejection {
         if id.number + 1 != self.number {
             return Rejection::LeavesGap;
@@ -291,7 +291,7 @@ impl MessageQueue {
         self.in_flight.as_ref().map(|sent| Arc::clone(&sent.batch))
     }
 
-    /// The result of the batch is unknown. After a delay a new stream announces everything again, and repeats the
+    /// The result of the batch is unknown. After a delay a new stream announces everything again, and resends the
     /// messages of the batch. Receivers detect duplicates by their numbers.
     pub(super) fn restart_stream(&mut self, stream: u64, announcements: BTreeSet<AnnouncementKey>) {
         self.waits_for_retry = true;
@@ -310,7 +310,7 @@ impl MessageQueue {
         self.announcements = announcements;
     }
 
-    /// True if this batch is under way.
+    /// True if this batch is in flight.
     pub(super) fn is_in_flight(&self, id: BatchId) -> bool {
         let is_express = id.stream == self.stream && self.express.contains_key(&id.number);
         is_express || self.in_flight.as_ref().is_some_and(|sent| sent.batch.id() == id)

@@ -1,4 +1,4 @@
-//! One node's casts to the actors of one other node, from their acceptance until they have ended there.
+//! One node's casts to the actors of one other node, from their acceptance until they have completed there.
 //!
 //! ```text
 //!  push ─▶ line of its actor ─ next_batch ─▶ offered ─┬─ in the mailbox ─▶ end
@@ -6,8 +6,9 @@
 //!                 └──── refused: the line pauses ◀────┘
 //! ```
 //!
-//! One batch is offered at a time, and a receiver that refuses a cast refuses the rest of that actor's messages in the batch.
-//! So messages keep their order, and a full mailbox delays no other actor. A call joins a line only to stay behind casts.
+//! One batch is offered at a time, and a receiver that rejects a cast also rejects the rest of that actor's messages in
+//! the batch. So messages keep their order, and a full mailbox delays no other actor. A call joins an actor's queue
+//! only to stay behind casts.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,13 +18,13 @@ use crate::time::Moment;
 
 /// Number of messages that can wait in the mailbox of a child or a hosted actor.
 pub const MAILBOX_LEN_MAX: usize = 16_384;
-/// Limit of the messages to one actor that have not ended.
+/// Limit of the incomplete messages to one actor.
 const ACTOR_MAX: Usage = Usage { messages: MAILBOX_LEN_MAX, bytes: 32 << 20 };
-/// The same for all actors of the node.
+/// Limit of the incomplete messages to all actors of the node.
 const NODE_MAX: Usage = Usage { messages: 16 * MAILBOX_LEN_MAX, bytes: 256 << 20 };
-/// A batch ends with the message that reaches this.
+/// The message that reaches this limit is the last of its batch.
 const BATCH_MAX: Usage = Usage { messages: 4096, bytes: 1 << 20 };
-/// Pause of a line after a refusal.
+/// Pause of an actor's queue after a rejection.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(25);
 
 /// A message to an actor of the other node.
@@ -39,7 +40,7 @@ pub struct Outgoing<T> {
     pub item: T,
 }
 
-/// A message that had not ended when its outbox was closed.
+/// A message that had not completed when its outbox was closed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Unfinished<T> {
     /// True if it may have reached its mailbox.
@@ -48,7 +49,7 @@ pub struct Unfinished<T> {
     pub item: T,
 }
 
-/// The messages to one node that have not ended. Each has a number, which rises.
+/// The messages to one node that have not completed. Each has a number, which rises.
 #[derive(Debug)]
 pub struct Outbox<T> {
     messages: Numbered<Outgoing<T>>,
@@ -107,7 +108,8 @@ impl<T> Outbox<T> {
             && self.usage_by_actor.get(&actor).is_none_or(|usage| !usage.reaches(ACTOR_MAX))
     }
 
-    /// Adds a message for which there is [room](Self::has_room). Returns true if no other to its actor waits for a batch.
+    /// Adds a message for which there is [capacity](Self::has_room). Returns true if no other message to its actor
+    /// waits for a batch.
     #[inline]
     pub fn add(&mut self, message: Outgoing<T>) -> bool {
         self.usage.add(message.bytes);
@@ -142,7 +144,8 @@ impl<T> Outbox<T> {
         batch
     }
 
-    /// The batch is on its way. Only casts can return, so a line that offered only calls needs no answer to end.
+    /// The batch is in flight. Only casts can be returned, so a queue that offered only calls can be dropped without a
+    /// response.
     pub fn handle_sent(&mut self) {
         self.lines.retain(|_, line| line.has_offered_casts || !line.unsent.is_empty());
     }
@@ -162,7 +165,7 @@ impl<T> Outbox<T> {
         });
     }
 
-    /// Removes a message that has ended on the other node.
+    /// Removes a message that has completed on the other node.
     pub fn end(&mut self, number: u64) -> Option<T> {
         let message = self.messages.remove(number)?;
         self.usage.remove(message.bytes);
@@ -188,7 +191,7 @@ impl<T> Outbox<T> {
         messages.into_items().map(unfinished).collect()
     }
 
-    /// Returns a message that has not ended.
+    /// Returns a message that has not completed.
     pub fn message(&self, number: u64) -> Option<&Outgoing<T>> {
         self.messages.get(number)
     }
@@ -203,7 +206,7 @@ impl<T> Outbox<T> {
         self.lines.values().map(|line| line.paused_until).min()
     }
 
-    /// Returns whether all messages have ended.
+    /// Returns whether all messages have completed.
     pub const fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }

@@ -98,8 +98,8 @@ pub struct Child {
     pub status: ChildStatus,
     /// Number of starts after the first one.
     pub restarts: u32,
-    /// State that the previous instance handed over at a planned move. It is cleared when an instance ends that
-    /// started with it.
+    /// State that the previous instance handed over at a planned move. It is cleared when an instance that started with
+    /// it exits.
     pub handed: Bytes,
 }
 
@@ -129,7 +129,7 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// The actor that answers under the name, if there is one.
+    /// The actor that runs under the name, if there is one.
     pub const fn holder(&self) -> Option<&ActorAddress> {
         match &self.owner {
             Owner::Actor(holder) => Some(holder),
@@ -159,12 +159,12 @@ impl Claim {
     }
 }
 
-/// An end for which the actor is not at fault. It converts to a [`Reason`].
+/// An exit for which the actor is not at fault. It converts to a [`Reason`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Blameless {
     /// An operator restarted the instance.
     Restarted,
-    /// Its node dropped it without a lease.
+    /// The actor's node dropped it after losing its lease.
     LeaseLost,
     /// It restarts together with a sibling that failed.
     SiblingFailed,
@@ -178,7 +178,7 @@ pub enum Blameless {
 pub enum Reason {
     /// The holder exited normally, or released the name.
     Normal,
-    /// The holder failed.
+    /// The holder crashed.
     Crashed(String),
     /// The holder's node is no longer a member.
     NodeDown,

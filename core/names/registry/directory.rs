@@ -67,7 +67,7 @@ pub enum Change {
     Released {
         /// The name.
         name: Name,
-        /// Number of the former claim.
+        /// Number of the released claim.
         number: FencingToken,
         /// Reason of the release.
         reason: Reason,
@@ -99,7 +99,7 @@ pub enum Change {
         /// Number of the child's actor on that node.
         actor: u64,
     },
-    /// A child is to end, or to move to another node.
+    /// A child is to stop, or to move to another node.
     Stopping {
         /// The name.
         name: Name,
@@ -112,9 +112,9 @@ pub enum Change {
     Unassigned {
         /// The name.
         name: Name,
-        /// Number of the start that ended.
+        /// Number of the instance that exited.
         number: FencingToken,
-        /// Reason of the end.
+        /// Reason for the exit.
         reason: Reason,
         /// State for the next instance. `None` if this one never ran: the next instance then receives the same state.
         handed: Option<Bytes>,
@@ -156,7 +156,7 @@ pub enum Change {
 /// Effect of a change, as listeners receive it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DirectoryEvent {
-    /// An actor now answers under a name.
+    /// An actor now runs under a name.
     Registered {
         /// The name.
         name: Name,
@@ -174,17 +174,17 @@ pub enum DirectoryEvent {
         /// Number of its claim.
         number: FencingToken,
     },
-    /// An actor no longer answers under a name.
+    /// An actor no longer runs under a name.
     Unregistered {
         /// The name.
         name: Name,
         /// Number of its claim.
         number: FencingToken,
-        /// The former holder, if one had answered.
+        /// The previous holder, if one was running.
         holder: Option<ActorAddress>,
         /// Kind, if the holder was a child.
         kind: Option<Kind>,
-        /// Reason of the end.
+        /// Why the actor no longer has the name.
         reason: Reason,
         /// True if the child is to start again. False if the name has no child any longer.
         will_restart: bool,
@@ -360,7 +360,7 @@ impl Directory {
                 mark!("directory: a child is to stop before its start is reported");
                 (None, node.clone())
             }
-            // A command to end the child is final and overrides a move.
+            // A command to terminate the child is final and overrides a move.
             ChildStatus::Stopping { moves: false, .. } => return Vec::new(),
             ChildStatus::Stopping { node, .. } => {
                 mark!("directory: a child that moves is to stop again");
@@ -482,7 +482,8 @@ impl Directory {
     }
 }
 
-/// True if a child starts again after its node was removed. A temporary child does not, nor does one that was to end.
+/// True if a child starts again after its node was removed. A temporary child does not, nor does one that was being
+/// terminated.
 pub fn restarts_without_node(child: &Child) -> bool {
     let ends = matches!(child.status, ChildStatus::Stopping { moves: false, .. });
     child.spec.restart != crate::supervision::Restart::Temporary && !ends
@@ -528,12 +529,12 @@ impl Directory {
         self.meta.iter()
     }
 
-    /// The metadata behind this key, in order.
+    /// The metadata after this key, in order.
     pub fn meta_after(&self, key: &[u8]) -> impl Iterator<Item = (&Name, &Meta)> {
         self.meta.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded))
     }
 
-    /// The claims behind this name, in order.
+    /// The claims after this name, in order.
     pub fn claims_after(&self, name: &[u8]) -> impl Iterator<Item = (&Name, &Claim)> {
         self.names.range::<[u8], _>((Bound::Excluded(name), Bound::Unbounded))
     }

@@ -1,4 +1,5 @@
-//! The time between two losses of a directory. After a loss it may not know all instances that run.
+//! An *era* is the time between two data losses of a directory. After a loss the directory may not know all instances
+//! that run, so it starts no child until the nodes have stopped their old instances.
 //!
 //! ```text
 //!  recovery or accepted loss ─▶ each node ends its instances ─▶ the primary has asked all ─▶ Reopen ─▶ children start

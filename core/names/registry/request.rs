@@ -46,7 +46,7 @@ pub enum Request {
         /// Value that the actor publishes.
         value: Bytes,
     },
-    /// An actor releases its name, or has ended. No effect if it does not hold the name.
+    /// An actor releases its name, or has exited. No effect if it does not hold the name.
     Release {
         /// The name.
         name: Name,
@@ -73,7 +73,7 @@ pub enum Request {
         /// Value that is published for the child.
         value: Bytes,
     },
-    /// A child is to end, and its name becomes free.
+    /// A child is to be terminated, and its name becomes free.
     Terminate {
         /// The name.
         name: Name,
@@ -105,7 +105,7 @@ pub enum Request {
         /// The key.
         key: Name,
     },
-    /// As `Start`, for a child that nobody waits for: a failed first start is repeated like any later one. Needs
+    /// As `Start`, for a child that nobody waits for: a failed first start is retried like any later one. Needs
     /// `Feature::Supervision`.
     KeepRunning {
         /// The name.
@@ -143,7 +143,7 @@ pub enum Request {
         /// The instance.
         holder: ActorAddress,
     },
-    /// A child restarts in good order with another specification. A failover may lose the request.
+    /// A child restarts gracefully with another specification. A failover may lose the request.
     Respecify {
         /// The name.
         name: Name,
@@ -157,9 +157,9 @@ pub enum Request {
         /// The name.
         name: Name,
     },
-    /// A singleton leaves its former name.
+    /// A singleton leaves its previous name.
     Retire {
-        /// The former name.
+        /// The previous name.
         name: Name,
         /// The new name.
         to: Name,
@@ -168,7 +168,7 @@ pub enum Request {
     },
     /// A singleton continues under a new name.
     Inherit(Box<Heir>),
-    /// The instances from before a loss have ended. The request is repeated until the directory has recorded the era.
+    /// The instances from before a loss have stopped. The request is resent until the directory has recorded the era.
     Reopen {
         /// Key of that record.
         key: Name,

@@ -53,8 +53,9 @@ impl Digest {
         Self { source: XxHash3_64::oneshot_with_seed(self.root, text), ..self }
     }
 
-    /// Returns whether both belong to the same message. Fields that only one version of the type has don't count. If each
-    /// has fields that the other lacks, those of one must be renamed fields of the other, with the same values.
+    /// Returns whether both belong to the same message. Fields that only one version of the type has don't count. If
+    /// each version has fields that the other doesn't, those of one must be renamed fields of the other, with the same
+    /// values.
     pub fn matches(&self, other: &Self) -> bool {
         if self.source != 0 && self.source == other.source {
             return true;

@@ -53,7 +53,8 @@ impl Reminder {
         UnixMillis(self.due.0.saturating_sub(offset_ms))
     }
 
-    /// Time from the regular time of a repeating reminder to its retry with this number. The last retry ends the period.
+    /// Time from the regular time of a repeating reminder to its retry with this number. The last retry is at the end
+    /// of the period.
     fn retry_offset_ms(&self, retry: u8) -> u64 {
         // The phase of a stored retry is computed from these delays, so changing one shifts that reminder.
         let doubling = retry.min(DOUBLING_RETRIES);
@@ -131,7 +132,7 @@ impl Reminders {
         if repeats && delay.is_zero() {
             return Err(ReminderError::Period);
         }
-        // The former one goes first, so that an entity at the limit can still replace a reminder.
+        // The existing reminder is removed first, so that an entity at the limit can still replace a reminder.
         if self.take(name).is_none() && self.0.len() >= REMINDERS_MAX {
             return Err(ReminderError::TooMany);
         }

@@ -288,7 +288,7 @@ impl Forest {
         above.take(super::DEPTH_MAX as usize).any(|id| self.has_lost_owner(&id))
     }
 
-    /// True if no tree needs an order.
+    /// True if no tree needs a command.
     pub fn is_settled(&self) -> bool {
         self.unsettled.is_empty()
             && self.strays.is_empty()
@@ -296,10 +296,10 @@ impl Forest {
             && self.notes.ended().is_empty()
     }
 
-    /// Returns the orders that the primary of the directories `led` is to send. While `has_older_members`, some primaries
-    /// may accept no orders, so siblings restart alone and failures are not passed up yet.
+    /// Returns the commands that the primary of the directories `led` is to send. While `has_older_members`, some
+    /// primaries may accept no commands, so siblings restart alone and failures are not escalated yet.
     ///
-    /// Unless `all_keep_state`, an owner may have been terminated without a note.
+    /// Unless `all_keep_state`, a parent may have been terminated without a note.
     pub fn plan(
         &self,
         led: &BTreeSet<PartitionId>,
@@ -332,7 +332,7 @@ impl Forest {
         plans
     }
 
-    /// Passes the cause of an owner's end to its children, and then forgets it.
+    /// Passes the cause of a parent's exit to its children, and then forgets it.
     fn plan_after_end(&self, owner: &NoteEntry, led: &BTreeSet<PartitionId>) -> Plan {
         let name = &owner.note.child;
         let cause = owner.note.cause;

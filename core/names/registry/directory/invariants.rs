@@ -1,4 +1,4 @@
-//! How the fields of a [`Directory`] relate after each change.
+//! The invariants between the fields of a [`Directory`], which must be true after each change.
 
 use super::Directory;
 use crate::self_checks::{Validity, require};

@@ -64,7 +64,7 @@ impl Directory {
             {
                 Ok(TransferCheck::Accepted(vec![transferred_change(transferred, Some(claim.number))]))
             }
-            // The child here is to end, which is final.
+            // The child here is being terminated, which is final.
             Owner::Child(child) if matches!(child.status, ChildStatus::Stopping { moves: false, .. }) => {
                 Err(already_registered(name, claim))
             }

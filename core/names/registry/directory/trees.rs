@@ -19,7 +19,7 @@ impl Directory {
         Record::decode(&key, &self.meta(&key)?.value).filter(|record| record.name == *name)
     }
 
-    /// Returns the failure with which its tree ends a stopping child.
+    /// Returns the failure with which a child's tree stops the child.
     pub fn tree_failure(&self, name: &Name) -> Option<String> {
         self.tree_record(name)?.phase.into_failure()
     }
@@ -27,7 +27,7 @@ impl Directory {
     /// Adds a record to the `changes` of a request for its child.
     ///
     /// # Errors
-    /// The child exists, and doesn't belong to this owner. Or there is no room for the record.
+    /// The child exists, and doesn't belong to this parent. Or the directory has no capacity for the record.
     pub fn validate_in_tree(
         &self,
         record: &Record,
@@ -47,10 +47,10 @@ impl Directory {
         Ok(changes)
     }
 
-    /// Returns the changes of an order. An outdated one has none.
+    /// Returns the changes that a command causes. An outdated command causes none.
     ///
     /// # Errors
-    /// There is no room for a new record.
+    /// The directory has no capacity for a new record.
     pub fn validate_order(&self, Order { name, version, action }: &Order) -> Result<Vec<Change>, Refused> {
         let record = self.tree_record(name);
         if let Action::Enrol(id) = action {
@@ -83,7 +83,7 @@ impl Directory {
                 changes.extend(self.validate_move(name));
             }
             Action::Fail(why) | Action::FailKeepingState(why) if stage == Stage::Running => {
-                // With another id it has no children. So they end, and their failure is passed up only once.
+                // With another id the child has no children. So they stop, and their failure is escalated only once.
                 record.id = record.id.wrapping_add(1);
                 record.phase = Phase::Failing(why.clone());
                 changes.extend(self.validate_move(name));
@@ -114,7 +114,7 @@ impl Directory {
         }
     }
 
-    /// Returns the changes that take an ended child out of its tree, and out of those that were given up.
+    /// Returns the changes that take an exited child out of its tree, and out of the permanently failed children.
     pub(crate) fn leftovers(&self, name: &Name) -> Vec<Change> {
         let keys = [tree::key_of(name), given_up::key_of(name)];
         keys.iter().filter_map(|key| self.validate_remove_meta(key).ok()).collect()
@@ -163,7 +163,8 @@ impl Directory {
                 if !is_own {
                     return self.removal(&record);
                 }
-                // An operator starts a child that was given up. It keeps its owner, but not its former children.
+                // An operator starts a child that has failed permanently. It keeps its parent, but not its previous
+                // children.
                 Some(put(&Record::new(record.name, record.id.wrapping_add(1), record.link)))
             }
             Change::Transferred { transferred, .. } => self.removal(&self.tree_record(&transferred.name)?),

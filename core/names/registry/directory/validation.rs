@@ -102,7 +102,7 @@ impl Directory {
         }
     }
 
-    /// Releases a name because its holder requested it or ended. `None`: the actor does not hold the name.
+    /// Releases a name because its holder requested that or has exited. `None` if the actor does not hold the name.
     pub fn validate_release(&self, name: &Name, holder: &ActorAddress, reason: &Reason) -> Option<Change> {
         let claim =
             self.get(name).filter(|claim| matches!(&claim.owner, Owner::Actor(there) if there == holder))?;
@@ -160,8 +160,8 @@ impl Directory {
         }
     }
 
-    /// As [`Self::validate_start`], but the child begins as one that has ended on the node `from`. Its next start is then a
-    /// restart, for primaries of every version.
+    /// As [`Self::validate_start`], but the child begins as one that has exited on the node `from`. Its next start is
+    /// then a restart, for primaries of every version.
     ///
     /// # Errors
     /// As [`Self::validate_start`].
@@ -217,7 +217,7 @@ impl Directory {
         }
     }
 
-    /// Checks a request to end a child. `None`: the child is already ending.
+    /// Checks a request to terminate a child. `None` if the child is already being terminated.
     ///
     /// # Errors
     /// The name has no child.

@@ -1,4 +1,4 @@
-//! The [notes about ended children](crate::names::children::ending) of all directories, indexed by owner.
+//! The [notes about exited children](crate::names::children::ending) of all directories, indexed by parent.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,14 @@ use crate::names::{FencingToken, Name};
 pub struct NoteEntry {
     /// The note.
     pub note: Note,
-    /// Number of its record.
+    /// Version of the note's record.
     pub version: FencingToken,
     /// Stage of the claim under its name.
     pub stage: Stage,
 }
 
 impl NoteEntry {
-    /// Returns an order that applies only while the note is unchanged.
+    /// Returns a command that applies only while the note is unchanged.
     pub(super) fn order(&self, action: Action) -> Order {
         Order { name: self.note.child.clone(), version: self.version, action }
     }
@@ -54,7 +54,7 @@ impl Notes {
         }
     }
 
-    /// Removes a note. Returns the owner, if that was its last suspended child.
+    /// Removes a note. Returns the parent, if that was its last suspended child.
     pub(super) fn remove(&mut self, register: Register, name: &Name) -> Option<Name> {
         if register == Register::Ended {
             self.ended.remove(name);
