@@ -1,11 +1,11 @@
-//! Asks the processor for memory ahead of its use. Among thousands of entities or calls, each one's memory leaves the caches
-//! while it waits. Its code would then wait for one line after the other.
+//! Prefetches memory into the CPU caches. Among thousands of entities or calls, each one's memory is evicted while it
+//! waits. Without prefetching, its code would then stall on one cache line after the other.
 
 const LINE_LEN: usize = 64;
-/// The processor follows longer reads by itself.
+/// Maximum number of bytes to prefetch. The processor prefetches longer sequential reads automatically.
 const LEN_MAX: usize = 8 * LINE_LEN;
 
-/// Begins to load a value into the caches, and returns at once.
+/// Begins to load a value into the caches, and returns immediately.
 #[inline]
 pub fn will_use<T: ?Sized>(value: &T) {
     let start = std::ptr::from_ref(value).cast::<i8>();

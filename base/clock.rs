@@ -48,7 +48,7 @@ struct Simulated {
     standstills: Option<Omitted>,
 }
 
-/// The standstills that a clock leaves out.
+/// The periods that a simulated clock omits, because its maintenance timers were frozen.
 #[derive(Clone, Copy, Debug)]
 struct Omitted {
     all: &'static Standstills,
@@ -73,8 +73,8 @@ impl Clock {
         Self { source: Source::Tokio(tokio::time::Instant::now()) }
     }
 
-    /// tokio's clock, also for the wall-clock time. All nodes of a simulation must share one such clock.
-    /// [`Self::now`] stands still with this thread's [upkeep](crate::upkeep), and the wall clock doesn't.
+    /// tokio's clock, also for the wall-clock time. All nodes of a simulation must share one such clock. [`Self::now`]
+    /// stands still while this thread's [maintenance timers](crate::upkeep) are frozen, and the wall clock doesn't.
     pub fn simulated() -> Self {
         let standstills = Standstills::of_thread();
         let standstills = Some(Omitted { all: standstills, before: standstills.total() });
@@ -153,8 +153,8 @@ pub fn random_u128() -> u128 {
     u128::from(random_u64()) << 64 | u128::from(random_u64())
 }
 
-/// Makes the results of [`random_u64`] on this thread follow from a seed, for a simulation. `None` ends that. Secrets never
-/// come from these numbers.
+/// Makes the results of [`random_u64`] on this thread follow from a seed, for a simulation. `None` restores real
+/// randomness. Secrets never come from these numbers.
 pub fn seed_thread(seed: Option<u64>) {
     SEEDED.set(seed.map(SmallRng::seed_from_u64));
 }

@@ -1,4 +1,4 @@
-//! Time, chance, tasks, encodings and system calls, as tumen's storage and actors use them.
+//! Time, randomness, tasks, encodings and system calls, as tumen's storage and actors use them.
 //!
 //! A simulated run follows from its seed as long as its code takes these from here.
 //!

@@ -1,7 +1,7 @@
 //! Keeps large types out of the debug information of code that only holds a pointer to them.
 //!
 //! The compiler describes every type that a function's variables can reach, again in each of a crate's up to 256 object
-//! files. A handle to a node reaches nearly all types of tumen. A trait object ends that chain.
+//! files. A handle to a node reaches nearly all types of tumen. A trait object breaks that chain.
 
 use std::ops::Deref;
 

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | clock of leases | `CLOCK_BOOTTIME` | `CLOCK_MONOTONIC` |
 //! | id of the machine's boot | `/proc` | `sysctl` |
-//! | proof of a crash | a refused dial on loopback | none, so the lease has to expire |
+//! | proof of a crash | a rejected connection on loopback | none, so the lease has to expire |
 //! | limit of memory | control group, process, machine | machine |
 //! | limit of CPU | control group | none |
 //! | the scrub of tables reads | the disk | through the page cache |
@@ -49,7 +49,7 @@ pub struct TcpProgress {
     pub acknowledged: u64,
     /// Time since its last acknowledgement.
     pub silence: Duration,
-    /// Number of retransmissions or probes in a row without one.
+    /// Number of consecutive retransmissions or probes without an acknowledgement.
     pub unanswered: u8,
 }
 

@@ -45,7 +45,7 @@ fn write_down(finding: Finding<'_>) {
 fn append_to_file(text: &str) {
     let Some(path) = std::env::var_os("SELF_CHECKS_FILE") else { return };
 
-    // One write for the whole line, because many processes append at once.
+    // One write for the whole line, because many processes append concurrently.
     let line = format!("{}\t{text}\n", std::thread::current().name().unwrap_or("unnamed"));
     let file = File::options().create(true).append(true).open(path);
     if let Err(error) = file.and_then(|mut file| file.write_all(line.as_bytes())) {

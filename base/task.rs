@@ -51,8 +51,8 @@ pub fn spawn_on<T: Send + 'static>(
     runtime.spawn(future.boxed())
 }
 
-/// Runs a long computation as [`tokio::task::spawn_blocking`] does. A simulation runs it on its own thread, because the end of
-/// another thread would come at a different point in each run.
+/// Runs a long computation as [`tokio::task::spawn_blocking`] does. A simulation runs it on the simulation's thread,
+/// because another thread would finish at a different point in each run.
 pub fn spawn_blocking<T: Send + 'static>(job: impl FnOnce() -> T + Send + 'static) -> BlockingJob<T> {
     BlockingJob { task: spawn_any_job(Box::new(|| Box::new(job()))), output: PhantomData }
 }

@@ -1,11 +1,12 @@
-//! Timers for the work that an idle node does too: heartbeats, leases and periodic checks.
+//! Maintenance timers, for the work that an idle node does too: heartbeats, leases and periodic checks.
 //!
 //! On a real node they are tokio's timers. A simulation can stop them together with [`Clock::now`](crate::clock::Clock::now),
 //! while tokio's clock continues. The application then sees hours pass, and the protocols see no time at all.
 //!
-//! A loop that never ends must wait here. With tokio's timers it makes `TestCluster::advance` slow.
+//! An endless loop must use these timers. With tokio's timers it makes `TestCluster::advance` slow.
 //!
-//! Waking a thread costs more than most checks do. So [`Ticks`] and [`pause`] end on a beat that the process shares.
+//! Waking a thread costs more than most checks do. So [`Ticks`] and [`pause`] are aligned to a *beat* that the whole
+//! process shares.
 
 use std::cell::Cell;
 use std::pin::pin;
@@ -30,7 +31,7 @@ thread_local! {
     static SIMULATED: Cell<Option<&'static Standstills>> = const { Cell::new(None) };
 }
 
-/// The times during which the upkeep of one thread's simulated nodes stands still.
+/// The periods, called *standstills*, during which the maintenance timers of one thread's simulated nodes are frozen.
 #[derive(Debug, Default)]
 pub struct Standstills {
     times: Mutex<Times>,
@@ -39,14 +40,14 @@ pub struct Standstills {
 
 #[derive(Debug, Default)]
 struct Times {
-    /// Length of all that have ended.
+    /// Total length of all past standstills.
     ended: Duration,
-    /// Start of the present one.
+    /// Start of the current standstill.
     since: Option<Instant>,
 }
 
 impl Standstills {
-    /// Returns those of this thread. They are never freed, so that a clock stays `Copy`.
+    /// Returns the standstills of this thread. They are never freed, so that a clock stays `Copy`.
     pub fn of_thread() -> &'static Self {
         let standstills = SIMULATED.get().unwrap_or_else(|| Box::leak(Box::default()));
         SIMULATED.set(Some(standstills));
@@ -58,7 +59,7 @@ impl Standstills {
         self.times.lock().since.get_or_insert_with(Instant::now);
     }
 
-    /// Ends the standstill, if there is one.
+    /// Finishes the current standstill, if there is one.
     pub fn end(&self) {
         let mut times = self.times.lock();
         let Some(since) = times.since.take() else { return };
@@ -88,7 +89,7 @@ impl Standstills {
     }
 }
 
-/// Returns the time that has passed for the application and not for the upkeep. It is zero on a real node.
+/// Returns the time that has passed for the application and not for the maintenance timers. It is zero on a real node.
 #[inline]
 pub fn skipped() -> Duration {
     SIMULATED.get().map_or(Duration::ZERO, Standstills::total)
@@ -146,7 +147,7 @@ pub async fn timeout_at<F: Future>(at: Instant, future: F) -> Option<F::Output> 
     }
 }
 
-/// A longer wait than ten years ends early, so that the sum cannot overflow.
+/// A wait is capped at ten years, so that the sum cannot overflow.
 #[inline]
 fn after(duration: Duration) -> Instant {
     now() + duration.min(Duration::from_secs(10 * 365 * 86_400))

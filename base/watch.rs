@@ -1,7 +1,7 @@
 //! A value whose changes many tasks can wait for, with the interface of `tokio::sync::watch`.
 //!
-//! tokio's channel wakes its receivers in a random order that no seed controls. This one wakes them in the order in which
-//! they began to wait, so that a simulation repeats.
+//! tokio's channel wakes its receivers in a random order that no seed controls. This one wakes them in the order in
+//! which they began to wait, so that a simulation is reproducible.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl<T> Sender<T> {
         self.0.receivers.load(Ordering::SeqCst)
     }
 
-    /// Replaces the value, and returns the former one.
+    /// Replaces the value, and returns the previous one.
     pub fn send_replace(&self, mut value: T) -> T {
         self.send_modify(|present| std::mem::swap(present, &mut value));
         value

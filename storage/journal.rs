@@ -1,4 +1,4 @@
-//! The journal: one sequence of checksummed records with the changes of all replicas on this node.
+//! The journal: the write-ahead log that all replicas on this node share, as one sequence of checksummed records.
 //!
 //! ```text
 //!  changes ─ before anything that depends on them leaves the node ─▶ write(2) ─▶ the present file
@@ -47,8 +47,8 @@ const BUFFER_LEN_MAX: usize = 1 << 20;
 /// A replica whose changes go into the journal. The journal calls it under its own lock, so nobody may use the journal
 /// while holding a replica's lock.
 pub trait Journaled: Send + Sync + 'static {
-    /// Adds the replica's changes if it acknowledges before its disk has them. `is_saved_next`: the store receives all
-    /// changes next. Returns whether the store now lacks changes, and didn't before.
+    /// Adds the replica's changes if it acknowledges before its disk has them. `is_saved_next` is true if the store
+    /// receives all changes next. Returns whether the store is now missing changes, and wasn't before.
     fn write_to_journal(&self, journal: &mut RecordBuffer, is_saved_next: bool) -> bool;
 
     /// Adds the replica's changes to a segment. Returns the last write that the next fsync brings to the disk.
@@ -63,8 +63,8 @@ pub struct Journal<R> {
     /// Boot id of the machine. Empty if it is unknown; a killed process then counts as a power cut.
     pub machine_boot: String,
     pub(crate) writer: Mutex<JournalWriter<R>>,
-    /// Held during an fsync. It is taken before `writer`. A second caller must not return while the first one still syncs the
-    /// former segment.
+    /// Held during an fsync. It is taken before `writer`. A second caller must not return while the first one still
+    /// syncs the previous segment.
     sync_lock: Mutex<()>,
     /// Number of the last record in a segment that the disk has.
     synced: AtomicU64,
@@ -83,7 +83,7 @@ pub(crate) struct JournalWriter<R> {
     /// Number of records in all files before the present one.
     pub(crate) records_before: u64,
     buffer: RecordBuffer,
-    /// Replicas with changes that a run file has and the store lacks.
+    /// Replicas with changes that a run file has and the store doesn't.
     pub(crate) ahead_of_store: Vec<Arc<R>>,
     /// `None` before the switch of formats.
     segments: Option<Segments>,
@@ -112,7 +112,7 @@ impl<R: Journaled> Journal<R> {
         let mut writer = self.writer.lock();
         writer.add_changes(replicas, false);
         writer.write()?;
-        // The mark follows the records. Otherwise a kill in between would look like a lost tail (K5).
+        // The end mark is written after the records. Otherwise a kill in between would look like a lost tail (K5).
         let records = writer.count;
         writer.end_mark.mark_written(records);
         Ok(())

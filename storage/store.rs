@@ -94,7 +94,7 @@ struct NodeRecord {
     node: NodeName,
     store_id: Life,
     boot: Boot,
-    /// True if the boot that wrote this record ended gracefully.
+    /// True if the boot that wrote this record shut down gracefully.
     clean: bool,
 }
 
@@ -116,7 +116,7 @@ struct JournalRecord {
 
 /// Format of the records. It rises when a build can no longer read what another one wrote.
 const FORMAT: u32 = 1;
-/// Format of a file of replicas whose logs are in segments beside it.
+/// Format of a file of replicas whose logs are in separate segments.
 const SEGMENTS_FORMAT: u32 = 2;
 /// Format of a file of replicas whose states may name the files of tables.
 const TABLE_FILES_FORMAT: u32 = 3;
@@ -134,7 +134,7 @@ pub const FILE_NAME: &str = "tumen.redb";
 /// replicas, which other nodes have too, and not this node's votes; and votes do not wait behind megabytes of state.
 pub const REPLICAS_FILE_NAME: &str = "copies.redb";
 
-/// End of the previous boot.
+/// How the previous boot exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PreviousExit {
     /// There was no previous boot, or it left no data.
@@ -366,7 +366,7 @@ impl Store {
         &self.inner.node.node
     }
 
-    /// Returns how the previous boot ended.
+    /// Returns how the previous boot exited.
     pub fn previous(&self) -> PreviousExit {
         self.inner.previous
     }
@@ -391,13 +391,14 @@ impl Store {
         put_journal_position(self.boot(), journal_position, batch)
     }
 
-    /// Adds to a batch that the replicas' logs are in segments. Versions without segments refuse the file from then on.
+    /// Adds to a batch that the replicas' logs are in segments. Versions without segments reject the file from then on.
     pub fn put_segments_format(&self, batch: Batch) -> Batch {
         self.inner.format.store(SEGMENTS_FORMAT, Ordering::SeqCst);
         batch.put(Space::Node, NODE_KEY, codec::encode(&self.node_record(false)))
     }
 
-    /// Adds to a batch that states may name the files of tables. Versions without those refuse the file from then on.
+    /// Adds to a batch that states may refer to the files of tables. Versions without those reject the file from then
+    /// on.
     pub fn put_table_files_format(&self, batch: Batch) -> Batch {
         self.inner.format.store(TABLE_FILES_FORMAT, Ordering::SeqCst);
         batch.put(Space::Node, NODE_KEY, codec::encode(&self.node_record(false)))
@@ -428,8 +429,8 @@ impl Store {
         pending.done().await
     }
 
-    /// Submits a batch, and returns as soon as the queue has room for it. Batches that are submitted later take effect
-    /// later.
+    /// Submits a batch, and returns as soon as the queue has capacity for it. Batches that are submitted later take
+    /// effect later.
     pub async fn submit(&self, batch: Batch) -> PendingWrite {
         if let Some(disk) = &self.inner.simulated {
             disk.record_write();
@@ -469,7 +470,8 @@ impl Store {
         }
     }
 
-    /// Submits a write that only tests the disk, unless another one is under way. [`Self::writes`] shows its progress.
+    /// Submits a write that only tests the disk, unless another write is in progress. [`Self::writes`] shows its
+    /// progress.
     pub async fn probe(&self) {
         if !self.writes().is_waiting {
             drop(self.submit(Batch::new().put(Space::Node, PROBE_KEY, Bytes::new())).await);

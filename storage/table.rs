@@ -22,7 +22,7 @@
 //! | `reads`, `scan`, `waiting` | lookups and scans that may read files, and the threads on which they do |
 //! | `checkpoint`, `merge`, `stream` | writing files, merging them, and copying a table |
 //! | `readable`, `mending`, `rewrite` | reading around damage, filling its gaps, and replacing the damaged files |
-//! | `lost_rows` | finding what a loss has cost in the data that was set aside |
+//! | `lost_rows` | finding in quarantined data the rows that a loss has cost |
 
 mod buffer;
 mod cache;
@@ -143,7 +143,7 @@ struct Contents {
     holds: Vec<Weak<u64>>,
 }
 
-/// Writes the overlay of one epoch, which ends when this is dropped.
+/// Writes the overlay of one epoch. Dropping it discards the overlay.
 pub struct OverlayWriter(Table);
 
 impl Table {
@@ -191,7 +191,8 @@ impl Table {
         self.shared.lock().rows.history.handle_epoch(first);
     }
 
-    /// The table may lack changes up to this position, so no other replica may rely on those before it.
+    /// The table may be missing changes up to this position, so no other replica may rely on its history before that
+    /// position.
     pub fn restart_history(&self, position: LogPosition) {
         self.shared.lock().rows.history = History::starting_at(position);
     }
@@ -208,7 +209,7 @@ impl Table {
 
     /// Takes over the key-value store of a table without files. Its own files must have no values.
     pub fn replace_values(&self, other: &Self) {
-        // The other lock ends with this statement, so no thread holds those of two tables.
+        // The other lock is released at the end of this statement, so no thread holds the locks of two tables.
         let Rows { mut buffer, version, .. } = std::mem::take(&mut other.shared.lock().rows);
         let rows = &mut self.shared.lock().rows;
         Arc::make_mut(&mut rows.buffer).values = std::mem::take(&mut Arc::make_mut(&mut buffer).values);
@@ -228,7 +229,7 @@ impl Table {
         changes: impl Iterator<Item = (Part, &'a C)>,
     ) -> Result<(), TableError> {
         let Contents { rows, overlay, .. } = &mut *self.shared.lock();
-        // The rows leave the overlay and reach the buffer under one lock, or a reader could see their former values.
+        // The rows leave the overlay and reach the buffer under one lock, or a reader could see their previous values.
         if position.is_some() && overlay.first_position() == position {
             while overlay.first_position() == position {
                 overlay.pop().into_iter().for_each(|write| rows.apply(write));
@@ -306,7 +307,7 @@ impl fmt::Debug for Table {
     }
 }
 
-/// Returns whether a collection has letters and can be in files.
+/// Returns whether a collection has durable messages and can be in files.
 fn is_tray(id: CollectionId) -> bool {
     [Tray::DELAYED, Tray::DEAD].contains(&id)
 }

@@ -15,7 +15,8 @@ use super::{MemoryLimits, TcpProgress};
 /// `CLOCK_MONOTONIC` would stand still while the machine is suspended.
 pub(super) const LEASE_CLOCK: ClockId = ClockId::Boottime;
 
-/// The soft limit that a node asks for. Some programs that it may start do work for each possible file, so it is no higher.
+/// The soft limit that a node requests. It is no higher, because some programs that the node may start do work for each
+/// possible file descriptor.
 pub(super) const OPEN_FILES_WANTED: u64 = 65_536;
 pub(super) const OPEN_FILES_DIR: &str = "/proc/self/fd";
 
@@ -33,8 +34,8 @@ pub fn host_name() -> Option<String> {
     Some(fs::read_to_string("/proc/sys/kernel/hostname").ok()?.trim().to_owned())
 }
 
-/// Returns the loopback interface of this process. `None` if the system does not identify it. A refused dial of a loopback
-/// address then proves nothing, and other nodes wait until the lease has expired.
+/// Returns the loopback interface of this process. `None` if the system does not identify it. A rejected connection to
+/// a loopback address then proves nothing, and other nodes wait until the lease has expired.
 pub fn loopback() -> Option<Loopback> {
     let namespace = fs::read_link("/proc/self/ns/net").ok()?;
     Some(Loopback::new(&machine_boot()?, namespace.to_str()?))
@@ -172,7 +173,7 @@ fn parse_tcp_info(info: &[u8]) -> Option<TcpProgress> {
     let silence_ms = u32::from_ne_bytes(*info[LAST_ACK_RECV..].first_chunk()?);
     let unanswered = info[RETRANSMITS].max(info[PROBES]);
 
-    // gVisor answers, but leaves all these fields zero.
+    // gVisor supports the call, but leaves all these fields zero.
     if acknowledged == 0 && silence_ms == 0 && unanswered == 0 {
         return None;
     }

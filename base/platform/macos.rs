@@ -23,8 +23,8 @@ pub fn host_name() -> Option<String> {
     kernel_value("kern.hostname")
 }
 
-/// Always `None`, so other nodes wait until the lease has expired. Apple's `listen(2)` allows a full queue to refuse a dial,
-/// and a frozen node would then pass for a crashed one.
+/// Always `None`, so other nodes wait until the lease has expired. Apple's `listen(2)` allows a full queue to reject a
+/// connection, and a frozen node would then be mistaken for a crashed one.
 pub fn loopback() -> Option<Loopback> {
     None
 }

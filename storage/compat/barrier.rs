@@ -6,15 +6,15 @@ use tumen_core::ids::{GroupId, PartitionId};
 use crate::journal::records::{delete, replica_key};
 use crate::store::{Batch, Space};
 
-/// A partition that no cluster has. Those versions refuse to start if they can't read its record.
+/// A partition that no cluster has. Those versions fail to start if they can't read its record.
 pub(crate) const BARRIER: PartitionId = PartitionId { group: GroupId::Users, index: u32::MAX };
 
 /// Whether versions before 0.1.2 may open the store.
 #[derive(Clone, Copy, Debug)]
 pub enum OlderVersions {
-    /// They can read all of it.
+    /// Those versions can read the whole store.
     Allowed,
-    /// They would misread it.
+    /// Those versions would misread the store.
     Refused,
 }
 

@@ -74,7 +74,8 @@ impl<R: Journaled> Journal<R> {
             let records_before = writer.count;
             let machine_boot = self.machine_boot.clone();
             let header = FileHeader { format: FORMAT, run: self.run, machine_boot, records_before };
-            // Without a new file, the next run skips the records that the store has, wherever in a file they end.
+            // Without a new file, the next run skips the records that the store already has, even if they stop in the
+            // middle of a file.
             if let Some((file, len)) = unless_out_of_files(create_file(&self.dir, number, &header))? {
                 writer.file = Arc::new(file);
                 writer.len = len;
@@ -87,7 +88,7 @@ impl<R: Journaled> Journal<R> {
     }
 
     /// Waits until the journal has all changes that replicas have handed over. The store must never have a change that
-    /// the journal lacks.
+    /// is missing from the journal.
     pub fn wait_for_writer(&self) {
         drop(self.writer.lock());
     }
@@ -151,7 +152,7 @@ pub fn remove_except(dir: &DataDir, kept: Option<Boot>) {
     }
 }
 
-/// Changes that the journal has and the store lacks.
+/// Changes that the journal has and the store doesn't.
 pub type MissingWrites = BTreeMap<PartitionId, (DiskWrite<Bytes>, Option<StateRecord>)>;
 
 /// Reason why the journal of the previous run can't be trusted.
@@ -174,13 +175,13 @@ pub enum RecoverError {
     /// Writes without an fsync may be lost.
     #[error("the machine has restarted since")]
     Rebooted,
-    /// This file ends before its first record.
+    /// This file is truncated before its first record.
     #[error("{0} has no header")]
     NoHeader(String),
     /// This file has another format, or belongs to another run.
     #[error("{0} was written by another program")]
     Foreign(String),
-    /// This file ends within a record, and is not the last.
+    /// This file is truncated within a record, and is not the last.
     #[error("{0} is truncated")]
     Truncated(String),
     /// A file does not continue the records before it.
@@ -197,8 +198,8 @@ pub enum RecoverError {
     Changed(u64),
 }
 
-/// Reads the changes that the previous run wrote to its journal and that the store lacks. The error says why the
-/// journal can't be trusted. Acknowledged entries may then be missing.
+/// Reads the changes that the previous run wrote to its journal and that the store doesn't have. The error explains why
+/// the journal can't be trusted. Acknowledged entries may then be missing.
 pub fn recover(dir: &DataDir, store: &Store) -> Result<MissingWrites, RecoverError> {
     let followed = store.journal_position().ok_or(RecoverError::NotKept)?;
     let machine_boot = dir.machine_boot().ok_or(RecoverError::NoBootId)?;

@@ -1,12 +1,13 @@
-//! A small file that says how far the last segment reached. A segment that loses its end loses its last stamps too, and the
-//! manifest is up to a second old.
+//! Detects that the last segment has lost its tail. The segment itself can't show that, because its last stamps are
+//! lost with the tail, and the manifest is up to a second old. So a small separate file has two *stamps*: the numbers
+//! of the last written record and of the last fsynced record.
 //!
 //! ```text
 //!  copies.end:   stamp with the number of records on disk │ stamp with the number of written records
 //! ```
 //!
-//! A stamp is written after what it says has become true, and before anything that depends on those records leaves the node.
-//! The file gets no fsync: a stamp that is old, torn or missing only proves less.
+//! A stamp is written only after the write or fsync that it reports, and before anything that depends on those records
+//! leaves the node. The file gets no fsync: a stamp that is old, torn or missing only proves less.
 
 use std::io;
 
@@ -17,11 +18,11 @@ use crate::store::{DataDir, DataFile};
 /// Name of the file in the data directory.
 pub const FILE_NAME: &str = "copies.end";
 
-/// The numbers of the last records that a run has marked. Zero: unknown.
+/// The numbers of the last records that a run of the node has marked, or zero if they are unknown.
 pub(super) struct End {
-    /// The disk had this one, so no power cut explains its absence.
+    /// This record was fsynced, so no power failure explains its absence.
     pub(super) synced: u64,
-    /// The operating system had this one, so no kill explains its absence.
+    /// This record was written to the operating system, so no kill explains its absence.
     pub(super) written: u64,
 }
 
@@ -53,8 +54,8 @@ pub(super) struct EndMark {
 }
 
 impl EndMark {
-    /// The journal continues in the last segment of this manifest. The store must have it, because that replaces the stamps
-    /// of an earlier run.
+    /// The journal continues in the last segment of this manifest. The store must already have the manifest, because
+    /// this call replaces the stamps of an earlier run.
     pub(super) fn begin_segment(&mut self, dir: &DataDir, manifest: &Manifest) {
         self.salt = manifest.salt;
         self.segment = manifest.last;

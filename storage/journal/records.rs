@@ -48,7 +48,7 @@ const OPENING: u32 = u32::MAX;
 
 /// Key under which the store has the cluster's id.
 pub const CLUSTER_KEY: &[u8] = b"cluster";
-/// Key of the number of the last record in the segments that may belong to a former cluster.
+/// Key of the number of the last record in the segments that may belong to a previous cluster.
 pub const CLUSTER_SINCE_KEY: &[u8] = b"cluster-since";
 /// Key that exists if the store went back in time, until its replicas have new store ids.
 pub const DISTRUSTED_KEY: &[u8] = b"distrusted";
@@ -125,7 +125,7 @@ pub enum ReadError {
     Store(#[from] StoreError),
 }
 
-/// Contents of a replica in the store, or on their way there.
+/// Contents of a replica that are in the store, or are being written to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredContents {
     /// First sequence of each log record.

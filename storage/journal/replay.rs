@@ -2,14 +2,14 @@
 //!
 //! | Finding | Result |
 //! |---|---|
-//! | an invalid record after the last one that an fsync covered | a torn tail: it is cut, with all that follows |
+//! | an invalid record after the last one that an fsync covered | a torn tail: it is truncated, with all that follows |
 //! | a record without an fsync is missing, and the [end mark](super::end_mark) counts it | a torn tail, even after a kill |
 //! | a changed stamp, or one changed bit in the head of a covered record | nothing is lost |
 //! | changed contents of a covered record | its replica is damaged |
 //! | a covered record or a segment is missing, or a head is unreadable | all replicas are damaged |
 //!
-//! Reading continues at the next intact record. A damaged replica is intact again if [later records](super::versions) show that
-//! it lacks nothing.
+//! Reading continues at the next intact record. A damaged replica is intact again if [later records](super::versions)
+//! show that it is missing nothing.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -111,7 +111,7 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
         }
 
         if !follows || (number == manifest.first && found_at > Some(STAMP_LEN)) {
-            // A segment that begins as it should lacks nothing itself.
+            // A segment whose start is intact is missing nothing itself.
             found.record_gap(if start.is_some() && found_at.is_none() { number - 1 } else { number });
         }
         found.damaged.extend(found_at.map(|_| number));
@@ -241,7 +241,8 @@ impl Replayed {
                 }
                 Some(record) if number <= synced => {
                     self.damaged.insert(segment);
-                    // Changed contents change about half of the checksum's bits. If one differs, that one has changed.
+                    // Changed contents change about half of the checksum's bits. If only one bit differs, the checksum
+                    // itself has changed.
                     if (segments::contents_checksum(record) ^ checksum).is_power_of_two() {
                         self.add(partition, segment, record)?;
                     } else {
@@ -294,7 +295,7 @@ impl Replayed {
         Ok(())
     }
 
-    /// The records that this segment lacks may have changed any replica.
+    /// The records that this segment is missing may have changed any replica.
     fn record_gap(&mut self, segment: u64) {
         self.versions.values_mut().for_each(Versions::handle_loss);
         self.damaged.insert(segment);
@@ -361,7 +362,7 @@ fn last_synced(salt: u64, segment: &Segment) -> Option<u64> {
     places.find_map(|at| read_stamp(&bytes[at..], SYNCED, salt, segment.number))
 }
 
-/// Returns whether `bytes` are what a write of `len` bytes leaves if it ends early.
+/// Returns whether `bytes` are what an interrupted write of `len` bytes leaves behind.
 fn is_cut_at(bytes: &[u8], len: usize) -> bool {
     bytes.get(len - 1..).unwrap_or_default().iter().all(|byte| *byte == 0)
 }

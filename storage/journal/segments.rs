@@ -6,9 +6,9 @@
 //!  start, synced (stamps):    kind │ checksum │ number of records before this segment, or on disk
 //! ```
 //!
-//! A stamp follows each fsync, and the [`Manifest`] in `copies.redb` follows within a second. They let a reader tell a
-//! torn tail, which a power cut leaves, from damage. Small writes overwrite zeros, so that their fsync changes
-//! no metadata.
+//! After each fsync, a *stamp* in the segment records how far the journal is durable. The [`Manifest`] in `copies.redb`
+//! follows within a second. Both let a reader tell a torn tail, which a power failure leaves, from damage. Small writes
+//! overwrite preallocated zeros, so that their fsync changes no metadata.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -144,7 +144,7 @@ impl<R: Journaled> Journal<R> {
         let mut writes = Vec::with_capacity(replicas.len());
         for replica in replicas {
             writes.extend(replica.write_for_sync(&mut writer.buffer).map(|ticket| (replica, ticket)));
-            // Many replicas may write their whole logs at once, and the buffer is a second copy of those.
+            // Many replicas may write their whole logs at the same time, and the buffer is a second copy of those.
             if writer.buffer.bytes.len() > super::BUFFER_LEN_MAX {
                 writer.write()?;
             }
@@ -173,7 +173,8 @@ impl<R: Journaled> Journal<R> {
             return Ok(());
         }
         if *len - segments.synced_len < SMALL_LEN && segments.zeroed_len < *len + SMALL_LEN {
-            // The zeros are written under the lock. Otherwise they could overwrite a record that is appended meanwhile.
+            // The zeros are written under the lock. Otherwise they could overwrite a record that is appended
+            // concurrently.
             let from = segments.zeroed_len.max(*len);
             // On a full disk the write of a later record fails too.
             drop(file.write_at(&ZEROS, from));
@@ -233,7 +234,7 @@ impl<R: Journaled> Journal<R> {
 
     /// Removes the segments before this one.
     pub fn free_before(&self, first: u64) {
-        // The lock ends with this statement, so that appends don't wait for the removal of files.
+        // The lock is released at the end of this statement, so that appends don't wait for the removal of files.
         let freed = self.writer.lock().segments.as_mut().map(|segments| {
             let kept = segments.earlier.split_off(&first);
             std::mem::replace(&mut segments.earlier, kept)
@@ -241,7 +242,7 @@ impl<R: Journaled> Journal<R> {
         freed.into_iter().flat_map(BTreeMap::into_keys).for_each(|number| free(&self.dir, number));
     }
 
-    /// Copies the segments into another directory. None may be freed meanwhile.
+    /// Copies the segments into another directory. None may be freed during the copy.
     pub fn copy_segments(&self, to: &DataDir) -> io::Result<()> {
         for (number, len) in self.segment_lens() {
             let bytes = self.dir.read(&file_name(number))?;

@@ -66,7 +66,7 @@ impl Versions {
         last.drop_entries_before_start();
     }
 
-    /// Returns whether the last version lacks the beginning of its log.
+    /// Returns whether the last version is missing the beginning of its log.
     pub(super) fn lacks_entries(&self) -> bool {
         self.last.as_ref().is_some_and(Version::lacks_entries)
     }
@@ -91,7 +91,7 @@ impl Version {
             && later.truncate_after <= truncate_after + entries.len() as u64
     }
 
-    /// `None`: it lacks entries that its state does not contain.
+    /// Returns `None` if the version is missing entries that its state does not contain.
     fn into_whole(mut self) -> Option<Self> {
         if self.lacks_entries() {
             self.write.start = self.write.snapshot_position;

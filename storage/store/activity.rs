@@ -1,11 +1,11 @@
-//! Counts the writes of one writer, so that another thread can notice one that does not end.
+//! Counts the writes of one writer, so that another thread can notice a write that hangs.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tumen_core::storage::{WriteTimes, Writes};
 
-/// Numbers of begun and ended writes.
+/// Numbers of started and completed writes.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     begun: AtomicU64,
@@ -14,7 +14,7 @@ pub(crate) struct Activity {
     pub(super) times: Mutex<WriteTimes>,
 }
 
-/// A write that is under way until this is dropped.
+/// A write that is in progress until this is dropped.
 pub(crate) struct RunningWrite<'a>(&'a Activity);
 
 impl Activity {
@@ -24,7 +24,7 @@ impl Activity {
     }
 
     pub(crate) fn writes(&self) -> Writes {
-        // `ended` is read first. In the other order, later writes that end in between could hide one that hangs.
+        // `ended` is read first. In the other order, later writes that complete in between could hide one that hangs.
         let ended = self.ended.load(Ordering::SeqCst);
         Writes { ended, is_waiting: self.begun.load(Ordering::SeqCst) > ended }
     }

@@ -1,7 +1,10 @@
-//! The marks with which the last boots found a store.
+//! Remembers how far the store had progressed when each of the last boots opened it, in order to detect a restored data
+//! directory.
 //!
-//! Each boot gives the file a greater mark than any that peers remember. Without this record, a restored data directory would
-//! pass for current after one boot that didn't meet the peer that remembers more (V7).
+//! Peers remember a store's *mark*, which is the boot that wrote last and its number of writes. A mark ahead of the
+//! file proves a rollback. But each boot gives the file a greater mark than any that peers remember. Without this
+//! record, a restored data directory would look current after one boot that didn't meet the peer that remembers more
+//! (V7).
 
 use serde::{Deserialize, Serialize};
 use tumen_base::codec;
@@ -13,7 +16,8 @@ use super::{Backing, Batch, Space, Store, StoreError};
 use crate::compat::boot_mark;
 
 const KEY: &[u8] = b"boot-marks";
-/// The most marks that are kept of boots with a lease. As many are kept of the others, so a crash loop displaces none.
+/// Maximum number of marks that are kept for boots with a lease. As many are kept for the other boots, so a crash loop
+/// displaces none of the first group.
 pub(super) const MARKS_MAX: usize = 64;
 /// Largest length of the record in bytes.
 pub(crate) const LEN_MAX: usize = 16 << 10;
@@ -22,7 +26,8 @@ pub(crate) const LEN_MAX: usize = 16 << 10;
 pub(crate) struct BootMarks {
     /// The oldest comes first.
     pub(crate) marks: Vec<FoundMark>,
-    /// The last boot. An older program doesn't update the record, and may have handled a rollback, so the marks end with it.
+    /// The last boot that opened the store. An older program doesn't update this record, and may have handled a
+    /// rollback, so the marks are discarded if such a program has run since.
     pub(crate) opened: Boot,
     /// True once that boot has had a lease.
     pub(crate) has_served: bool,
@@ -32,7 +37,7 @@ pub(crate) struct BootMarks {
 pub(crate) struct FoundMark {
     pub(crate) found: StoreMark,
     pub(crate) found_by: Boot,
-    /// True once `found` includes the records of the journal beside the store.
+    /// True once `found` includes the records of the store's journal.
     pub(crate) has_records: bool,
     /// True if the boot that left the mark had a lease, or may have had one.
     pub(crate) has_served: bool,
@@ -88,7 +93,8 @@ impl Store {
         record.put(batch)
     }
 
-    /// Replaces [`Self::put_records_at_open`] for a journal that is known to lack records. They explain a newer mark at a peer.
+    /// Replaces [`Self::put_records_at_open`] for a journal that is known to be missing records. The missing records
+    /// explain a newer mark at a peer.
     pub fn put_records_unknown(&self, batch: Batch) -> Batch {
         let mut record = self.inner.boot_marks.lock();
         record.marks.retain(|mark| mark.has_records);

@@ -1,4 +1,5 @@
-//! A small file beside each redb file that names its last commit.
+//! The commit mark: a small file next to each redb file, with the number of that file's last commit. It reveals when
+//! redb silently falls back to an earlier commit.
 //!
 //! ```text
 //!  copies.redb: commit with its number ─ fsync ─▶ copies.commit: the same number ─▶ the writes are acknowledged

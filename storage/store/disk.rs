@@ -38,7 +38,7 @@ use super::{DataDir, FailedSync, NodeRecord, REPLICAS_FILE_NAME, rollback};
 
 const LOG_TARGET: &str = "tumen_actors::store::disk";
 
-/// The most batches that wait for the thread. Further callers wait for room.
+/// Maximum number of batches that wait for the thread. Further callers wait for capacity.
 const WAITING_MAX: usize = 1024;
 /// The most bytes in one transaction, unless a single batch has more.
 const TRANSACTION_SIZE_MAX: usize = 8 << 20;
@@ -199,7 +199,7 @@ impl Disk {
         let result = closed.await.unwrap_or(Err(StoreError::Closed));
         let thread = self.thread.lock().take();
         if let Some(thread) = thread {
-            // The thread has answered, and returns immediately.
+            // The thread has responded, and returns immediately.
             let _ = task::spawn_blocking_io(move || thread.join()).await;
         }
         result
@@ -269,7 +269,7 @@ impl Disk {
         let guard = self.database.read();
         let database = guard.as_ref().ok_or(StoreError::Closed)?;
         let read = without_panic(|| {
-            // No other transaction changes the file meanwhile.
+            // This keeps other transactions from changing the file during the read.
             let _writing = database.begin_write()?;
             fs::read(&self.path).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => Fault::Damaged("it is missing".into()),
@@ -376,7 +376,7 @@ impl Writer {
         let awaited = closing || jobs.iter().any(|job| matches!(job, Job::Write { done: Some(_), .. }));
         let durability = if awaited { Durability::Immediate } else { Durability::None };
         let result = self.commit(&jobs, durability);
-        // The file is closed before the answer, so that the caller can open it again at once.
+        // The file is closed before the response, so that the caller can open it again immediately.
         if closing {
             self.close();
         }
@@ -512,7 +512,7 @@ fn rewrite_after_failure(data_dir: &Path, file: &str) -> io::Result<()> {
     if failed.is_set()? {
         tracing::warn!(target: LOG_TARGET, file, "a write of the last run failed, writing the file again");
         dir.rewrite(file)?;
-        // The mark goes last, so that a start which ends in between writes the file again (K3).
+        // The mark is removed last, so that if this start is interrupted, the next one writes the file again (K3).
         failed.clear()?;
     }
     Ok(())
@@ -524,7 +524,7 @@ fn remember_failure(path: &Path) {
     }
 }
 
-/// Returns whether this is a file of replicas before the switch of formats. It can't be rebuilt, so refusing it for one
+/// Returns whether this is a file of replicas before the format switch. It can't be rebuilt, so rejecting it for one
 /// changed record would cost all replicas instead of one.
 fn has_logs(path: &Path) -> bool {
     let is_segment = |file: &PathBuf| file.extension().is_some_and(|extension| extension == "segment");

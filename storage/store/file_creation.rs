@@ -24,7 +24,7 @@ const UNFINISHED: &str = ".new";
 const BLANK_LEN: std::ops::RangeInclusive<u64> = (1 << 20) + 1..=8 << 20;
 /// The part of the file that the database writes first.
 const FIRST_PAGE_LEN: usize = 4096;
-/// Length of the mark at the start of an initialised database.
+/// Length of the magic number at the start of an initialised database.
 const MAGIC_LEN: usize = 9;
 
 /// A file without a first commit.
@@ -96,8 +96,8 @@ fn remove(file: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns true if the database began this file in place, and never committed anything to it. Such a file is empty, or lacks
-/// the mark of a database and has only zeros after its first page. An older version may have left such files.
+/// Returns true if the database began this file in place, and never committed anything to it. Such a file is empty, or
+/// has no magic number and only zeros after its first page. An older version may have left such files.
 pub(super) fn is_blank(file: &Path) -> io::Result<bool> {
     let mut open = fs::File::open(file)?;
     let len = open.metadata()?.len();

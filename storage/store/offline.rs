@@ -21,7 +21,7 @@ use super::{
 const SPACES: [Space; 6] =
     [Space::Node, Space::Raft, Space::RaftLog, Space::Replicas, Space::ReplicaLogs, Space::ReplicaStates];
 
-/// The values of each key. A damaged file can have several, and nothing says which one is the newest.
+/// The values of each key. A damaged file can have several, and nothing shows which one is the newest.
 type Records = BTreeMap<(Space, Vec<u8>), Vec<Bytes>>;
 
 /// The intact records of a file, in memory.

@@ -1,4 +1,4 @@
-//! Finds the intact records in a file that redb refuses, which it does for one changed bit.
+//! Salvages the intact records of a file that redb rejects, which it does for a single changed bit.
 //!
 //! ```text
 //!  a leaf of redb, at a multiple of 4 KiB:   1 │ unused │ count (u16) │ ends of keys (u32) │ ends of values (u32) │ keys │ values

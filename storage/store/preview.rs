@@ -24,7 +24,7 @@ pub(super) struct Preview {
 #[derive(Debug)]
 struct Changes {
     len: u64,
-    /// Length of the file's beginning that was never cut off.
+    /// Length of the prefix of the file that was never truncated.
     kept_len: u64,
     /// Each with its offset, the oldest first.
     writes: Vec<(u64, Vec<u8>)>,

@@ -14,9 +14,9 @@ use super::{
 };
 
 impl Store {
-    /// Replaces the store of this node's votes with one under a new store id. It contains the records that `records` returns
-    /// for that id, and none of the former Raft records. On disk everything changes in one transaction, so after a crash the
-    /// store is either unchanged or complete. The file must not be open anywhere.
+    /// Replaces the store of this node's votes with one under a new store id. It contains the records that `records`
+    /// returns for that id, and none of the previous Raft records. On disk everything changes in one transaction, so
+    /// after a crash the store is either unchanged or complete. The file must not be open anywhere.
     ///
     /// # Errors
     /// As [`Store::open`]. After an error nothing was changed.

@@ -61,7 +61,7 @@ pub(super) fn is_rolled_back(file: &File, path: &Path) -> io::Result<bool> {
     Ok(matches!(repaired, Some(Proof::Behind | Proof::Nothing)))
 }
 
-/// Returns `None` if redb refuses the file or panics. A failed read is no damage, and stays an error.
+/// Returns `None` if redb rejects the file or panics. A failed read is not damage, and stays an error.
 fn unless_damaged(read: impl FnOnce() -> Result<Proof, redb::Error>) -> io::Result<Option<Proof>> {
     match std::panic::catch_unwind(std::panic::AssertUnwindSafe(read)) {
         Ok(Ok(proof)) => Ok(Some(proof)),

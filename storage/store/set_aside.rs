@@ -1,10 +1,11 @@
-//! Data that a node stopped using although it had no durable replacement. Only an operator removes it.
+//! Quarantine: data that a node stopped using although it had no durable replacement. Only an operator removes it.
 //!
 //! ```text
 //!  DIR/set-aside/<kind>-<Unix time in ms>/   files as in a data directory, and why.txt
 //! ```
 //!
-//! Files that never change are hard links, so they take room only once the node has dropped its own name for them.
+//! Files that never change are hard links, so they take additional space only once the node has removed its own name
+//! for them.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -19,7 +20,7 @@ pub const DIR_NAME: &str = "set-aside";
 /// It is written last, so a directory that has it is complete.
 pub const WHY_FILE: &str = "why.txt";
 
-/// One directory or file that was set aside.
+/// One quarantined directory or file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Its name, which is unique on this node.
@@ -59,7 +60,7 @@ pub fn create(
     Ok(dir)
 }
 
-/// Moves the file with a node's votes aside, and returns its new directory.
+/// Quarantines the file with a node's votes, and returns its new directory.
 pub fn move_votes(file: &Path, why: &str) -> io::Result<PathBuf> {
     let data_dir = file.parent().unwrap_or(Path::new("."));
     let dir = create(data_dir, "votes", why, |dir| link(file, &dir.join(super::FILE_NAME)))?;
@@ -94,7 +95,7 @@ pub fn paths_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Lists what was set aside in a data directory. Blocks while the disk works.
+/// Lists what is quarantined in a data directory. Blocks while the disk works.
 ///
 /// # Errors
 /// The operating system's error.
@@ -132,7 +133,7 @@ fn paths(data_dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// A file that is removed meanwhile counts as empty.
+/// A file that is removed concurrently counts as empty.
 fn len_of(path: &Path) -> u64 {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => paths_in(path).iter().flatten().map(|path| len_of(path)).sum(),

@@ -20,7 +20,7 @@ use super::memory::Memory;
 pub struct SimulatedDisk {
     state: Arc<Mutex<State>>,
     is_stalled: watch::Sender<bool>,
-    /// Number of processes that have ended in the middle of an operation.
+    /// Number of processes that were killed in the middle of an operation.
     interruptions: watch::Sender<u64>,
     /// The process through which this handle uses the disk. `None`: any.
     process: Option<u64>,
@@ -30,7 +30,7 @@ pub struct SimulatedDisk {
 struct State {
     stores: BTreeMap<&'static str, Arc<Memory>>,
     files: Files,
-    /// Number of processes that have ended.
+    /// Number of processes that have exited.
     process: u64,
     machine_boot: u64,
     /// Number of operations on files until the process is killed.
@@ -70,13 +70,13 @@ pub struct SimulatedFile {
 }
 
 impl SimulatedDisk {
-    /// Returns a handle for the process that starts now. Its operations fail once that process has ended.
+    /// Returns a handle for the process that starts now. Its operations fail once that process has exited.
     #[must_use]
     pub fn for_process(&self) -> Self {
         Self { process: Some(self.state.lock().process), ..self.clone() }
     }
 
-    /// Starts or ends a stall, during which no write reaches the disk.
+    /// Starts or stops a stall, during which no write reaches the disk.
     pub fn set_stalled(&self, is_stalled: bool) {
         self.state.lock().stores.values().for_each(|store| store.set_stalled(is_stalled));
         self.is_stalled.send_replace(is_stalled);
@@ -92,8 +92,8 @@ impl SimulatedDisk {
         *self.is_stalled.borrow()
     }
 
-    /// Ends the process that uses the disk, and a stall. Of the writes without an fsync, a random part remains, and
-    /// nothing after a stall.
+    /// Simulates a power failure, which kills the process that uses the disk and clears a stall. Of the writes without
+    /// an fsync, a random part remains, and nothing after a stall.
     pub fn cut_power(&self) {
         let mut state = self.state.lock();
         state.end_process();
@@ -103,17 +103,18 @@ impl SimulatedDisk {
         state.files.cut_power(|| clock::random_u64() % 4 < share);
     }
 
-    /// Ends the process that uses the disk. Files keep what was written.
+    /// Kills the process that uses the disk. Files keep what was written.
     pub fn kill(&self) {
         self.state.lock().end_process();
     }
 
-    /// Ends the process in the middle of a later operation on a file.
+    /// Kills the process in the middle of a later operation on a file.
     pub fn kill_after(&self, operations: u64) {
         self.state.lock().operations_left = Some(operations);
     }
 
-    /// Ends the process in the middle of an operation on a file, this many after the next start of `work`. Returns once it has.
+    /// Kills the process in the middle of an operation on a file, this many operations after the next start of `work`.
+    /// Returns once that has happened.
     pub async fn interrupt(&self, work: TableWork, operations: u64) {
         let mut interruptions = self.interruptions.subscribe();
         let before = *interruptions.borrow();

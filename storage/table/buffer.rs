@@ -12,7 +12,8 @@ use super::kind_lens::KindLens;
 use super::reminders::ReminderIndex;
 use super::space::Space;
 
-/// Its counters don't know the rows in files that it replaces. The next checkpoint finds those.
+/// The write buffer. Its counters don't account for the rows in files that it replaces. The next checkpoint finds those
+/// rows.
 #[derive(Clone, Default)]
 pub(super) struct Buffer {
     pub(super) entities: Space<EntityRecord>,
@@ -53,7 +54,7 @@ impl Buffer {
         self.entities.stored_len() + self.collections.stored_len()
     }
 
-    /// The same for its values, whose snapshot has longer lengths than their rows.
+    /// Length of its values in a state snapshot, in bytes. The snapshot has longer length prefixes than the rows.
     pub(super) fn values_len(&self) -> usize {
         self.values.stored_len() + VALUE_OVERHEAD * self.values.len()
     }

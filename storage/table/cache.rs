@@ -20,7 +20,7 @@ const ENTRY_LEN: u64 = 128;
 const TYPICAL_LEN: u64 = 1024;
 const SHARDS: usize = 4;
 
-/// A row, or its deletion if the files lack it.
+/// A row, or its deletion if the files don't have it.
 #[derive(Clone)]
 pub(super) enum Cached {
     Entity(EntityRecord),

@@ -37,7 +37,7 @@ const DELETED: u32 = u32::MAX;
 
 pub(super) type Key = SmallVec<[u8; 64]>;
 
-/// Cells in the order of their keys, or against it. They end after an error.
+/// Cells in ascending or descending key order. The iterator stops after an error.
 pub(super) type Cells = Box<dyn Iterator<Item = Result<Cell>> + Send>;
 
 /// A key with its value, or the deletion of a key.

@@ -4,7 +4,8 @@
 //!  freeze ─▶ look up the rows that it replaces ─▶ totals, derived cells, cache ─▶ files ─▶ the run replaces the buffer
 //! ```
 //!
-//! So only this thread reads former rows, in the order of their keys. A replica applies its log without the disk.
+//! So only this thread reads the rows that writes replace, in the order of their keys. A replica applies its log
+//! without reading from disk.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
@@ -74,13 +75,13 @@ impl Table {
             frozen.buffer.values.writes().for_each(|row| below.files.cache.replace(table, row));
         }
         let Contents { rows, is_arriving, .. } = &mut *self.shared.lock();
-        // A merge may have ended meanwhile.
+        // A merge may have completed while the lock was released.
         let mut next = Stored::clone(rows.stored.as_ref().unwrap_or(below));
         next.totals = Totals { complete_after: next.totals.complete_after, ..totals };
         next.checkpoints += 1;
         match next.runs.first_mut() {
             _ if run.files.is_empty() => {}
-            // A copy arrives in the order of its keys, and so becomes one run without a merge.
+            // A transfer arrives in key order, and so becomes one run without a merge.
             Some(newest) if *is_arriving && newest.sequence == run.sequence && newest.precedes(&run) => {
                 Arc::make_mut(newest).append(run);
             }
@@ -161,7 +162,7 @@ impl<'a> Checkpoint<'a> {
         Ok((run, totals))
     }
 
-    /// Takes an unreadable row for an absent one. Otherwise one bad block would keep all further writes in memory.
+    /// Treats an unreadable row as absent. Otherwise one bad block would keep all further writes in memory.
     fn unless_damaged<T: Default>(&mut self, read: Result<T>) -> Result<T> {
         match read {
             Err(error) if error.is_damage() || error.is_fault() && self.below.has_lasting_fault() => {
@@ -277,7 +278,7 @@ impl<'a> Checkpoint<'a> {
         }
     }
 
-    /// The search begins at the former first reminder, so it passes each deletion once.
+    /// The search begins at the previous first reminder, so it passes each deletion once.
     fn find_first_due(&mut self) -> Result<()> {
         let time_of = |key: &[u8]| {
             let (time, _) = cell::time_and_id(key)?;

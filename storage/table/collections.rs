@@ -15,8 +15,8 @@ const COLLECTION_LEN: usize = 21;
 /// Memory of a collection without its items, in bytes.
 const COLLECTION_OVERHEAD: usize = 320;
 
-/// Returns whether a collection stays in memory and in the state snapshot. Letters leave these within moments, their
-/// primary has them in memory anyway, and a deletion in a file would outlast them by far.
+/// Returns whether a collection stays in memory and in the state snapshot. Messages leave such collections within
+/// moments, their primary has them in memory anyway, and a deletion in a file would outlast them by far.
 #[inline]
 pub(super) fn is_resident(id: CollectionId) -> bool {
     [Tray::OUTBOX, Tray::INBOX, MARKS].contains(&id)

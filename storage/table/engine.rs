@@ -25,7 +25,8 @@ pub(super) trait Engine: Send + Sync {
     /// Opens a file, and checks that it has this id and this length.
     fn open(&self, id: u64, len: u64) -> Result<Box<dyn SortedFile>>;
 
-    /// Reads every block of a file from the disk. `None`: it is intact. An error says nothing about the file.
+    /// Reads every block of a file from the disk. Returns `None` if the file is intact. An error proves nothing about
+    /// the file.
     fn check(&self, id: u64, len: u64) -> Result<Option<Remains>>;
 
     /// The ids of all files, whether they are complete or not.
@@ -36,7 +37,7 @@ pub(super) trait Engine: Send + Sync {
     /// Memory of the cached blocks in bytes, those of removed files included.
     fn cached_len(&self) -> u64;
 
-    /// Begins an empty cache. The former one is freed once each file is [reopened](SortedFile::reopen).
+    /// Begins an empty cache. The previous cache is freed once each file is [reopened](SortedFile::reopen).
     fn renew_cache(&self);
 }
 

@@ -13,16 +13,16 @@ pub enum TableError {
     /// The disk has changed or lost a part of a file.
     #[error("{0}")]
     Damaged(String),
-    /// The same, and no other replica provides that part.
+    /// A part of a file is damaged, and no other replica provides that part.
     #[error("stored data is damaged, and no replica provides it; see `tumen doctor`: {0}")]
     Lost(String),
     /// The disk has answered a read with an error. The bytes may be intact.
     #[error("{0}")]
     Unavailable(String),
-    /// The node lacks room, memory or file descriptors for now, or it stops.
+    /// The node is temporarily out of disk space, memory or file descriptors, or it is shutting down.
     #[error("{0}")]
     Postponed(String),
-    /// The disk refuses the operation.
+    /// The disk rejects the operation.
     #[error("{0}")]
     Failed(String),
 }
@@ -30,7 +30,7 @@ pub enum TableError {
 pub(super) type Result<T> = std::result::Result<T, TableError>;
 
 impl TableError {
-    /// Returns whether bytes are wrong or missing, so that repeating the read is useless.
+    /// Returns whether bytes are wrong or missing, so that retrying the read is useless.
     pub const fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged(_) | Self::Lost(_))
     }

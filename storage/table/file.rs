@@ -24,7 +24,7 @@ pub(super) struct File {
     /// Empty while it doesn't open.
     sorted: OnceLock<Box<dyn SortedFile>>,
     fault: Mutex<Option<Fault>>,
-    /// Spares the reads of an intact file that lock.
+    /// Lets the reads of an intact file skip the lock of the fault.
     has_fault: AtomicBool,
     any_fault: Arc<AtomicBool>,
 }
@@ -46,9 +46,9 @@ pub(super) struct Fault {
 /// What a repair has found out about a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
-    /// Errors of the disk may end in a moment.
+    /// Disk errors may be transient.
     Unknown,
-    /// Checkpoints don't wait for its end.
+    /// The fault persists, so checkpoints don't wait for it to clear.
     Lasting,
     /// No replica provides the rows, so requests don't wait either.
     Unrepairable,
@@ -99,7 +99,8 @@ impl File {
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Cell>> {
         let by_index = || self.sorted()?.get(key);
-        // A read that the disk refuses is repeated once, so that a brief error doesn't make the file suspected (T8).
+        // A read that fails with a disk error is retried once, so that a brief error doesn't make the file suspected
+        // (T8).
         let found = match self.remains() {
             // The filter proves for most keys in a gap that the file never had them.
             Some(remains) => remains.get(key).or_else(|error| {
@@ -141,7 +142,7 @@ impl File {
         let outlook = fault.as_ref().map_or(Outlook::Unknown, |fault| fault.outlook);
         *fault =
             remains.map(|remains| Fault { error: remains.error.clone(), remains: Some(remains), outlook });
-        // The flag changes under the lock. Otherwise it could hide a fault that a read records meanwhile.
+        // The flag changes under the lock. Otherwise it could hide a fault that a read records concurrently.
         self.publish(fault.is_some());
         Ok(())
     }

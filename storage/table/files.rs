@@ -106,7 +106,7 @@ impl TableFiles {
         self.has_damage.load(Ordering::Relaxed)
     }
 
-    /// Ends all writing, and the removal of files: the next run may need them.
+    /// Stops all writing, and the removal of files, because the next run may need them.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
     }
@@ -126,7 +126,7 @@ impl TableFiles {
         match reading.await.map_err(tokio::task::JoinError::try_into_panic) {
             Ok(result) => result,
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime ends.
+            // The runtime is shutting down.
             Err(Err(_)) => std::future::pending().await,
         }
     }
@@ -185,7 +185,8 @@ impl TableFiles {
 
     /// Checks a file, unless it was removed. Returns the number of bytes that it has read.
     pub fn scrub(&self, id: u64) -> Result<u64> {
-        // The lock ends with this statement. The clone keeps the file from being removed during the check.
+        // The lock is released at the end of this statement. The clone keeps the file from being removed during the
+        // check.
         let file = self.open.lock().get(&id).cloned();
         // Cached pages would hide the damage until the machine restarts. The check reports a file that doesn't open.
         if let DataDir::Real(dir) = &self.dir
@@ -267,7 +268,7 @@ impl TableFiles {
             self.remove(id);
             self.len.fetch_sub(file.len, Ordering::Relaxed);
         }
-        // The cache keeps the blocks of removed files until others need the room.
+        // The cache keeps the blocks of removed files until other blocks need the space.
         if self.engine.cached_len() > 2 * self.len.load(Ordering::Relaxed) + STALE_LEN_MIN {
             self.engine.renew_cache();
             let open: Vec<_> = self.open.lock().values().cloned().collect();

@@ -1,4 +1,5 @@
-//! Finds the gaps of a table, and fills them with the rows of another replica.
+//! Repairs a damaged table: finds its *gaps*, the key ranges that can't be read, and fills them with the rows of
+//! another replica.
 //!
 //! ```text
 //!  write buffer   ◀── the other replica's rows, unless the buffer or a newer run has their keys
@@ -6,9 +7,9 @@
 //!  the newest damaged run, and older ones   ◀── the range is superseded: lookups end here
 //! ```
 //!
-//! A key that nothing newer has is unchanged since the damaged run. So the other replica may be at any position between that
-//! run and this table, and neither pauses. No file changes. A restart forgets which ranges are superseded, and they are
-//! fetched again.
+//! A key that no newer run or buffer has is unchanged since the damaged run. So the other replica may be at any
+//! position between that run and this table, and neither replica pauses. No file changes. A restart forgets which
+//! ranges are superseded, and they are fetched again.
 
 use std::sync::Arc;
 
@@ -27,15 +28,15 @@ use super::run::Run;
 use super::space::AnyRow;
 use super::stored::{self, Stored};
 
-/// Number of times that a page is looked up, if checkpoints and merges end meanwhile.
+/// Number of times that a page is looked up, if checkpoints and merges complete during the lookup.
 const TRIES_MAX: usize = 8;
 
 /// What a table can't read.
 #[derive(Debug, Default)]
 pub struct Gaps {
-    /// The ranges in which it may lack rows.
+    /// The ranges in which the page may be missing rows.
     pub missing: Vec<KeyRange>,
-    /// True if the disk has refused reads, so that these may become readable.
+    /// True if reads from the disk have failed, so that these ranges may become readable.
     pub has_read_errors: bool,
 }
 
@@ -112,7 +113,7 @@ impl Table {
         let mut page = rows.read_page(range)?;
         // While this clone lives, a write would copy the whole write buffer.
         drop(rows);
-        // Rows behind a read error may be intact, so they are never given up (T8).
+        // Rows behind a read error may be intact, so they are never abandoned (T8).
         if page.has_read_errors {
             return Err(TableError::Unavailable("the disk refuses reads".into()));
         }

@@ -127,12 +127,13 @@ impl Merge {
         }
         let rows = &mut self.table.shared.lock().rows;
         let Some(stored) = &mut rows.stored else { return Ok(()) };
-        // Checkpoints may have added runs in front meanwhile, and a rewrite may have replaced all of them.
+        // Checkpoints may have added runs in front during the merge, and a rewrite may have replaced all of them.
         let Some(first) = stored.runs.iter().position(|run| Arc::ptr_eq(run, &self.runs[0])) else {
             return Ok(());
         };
         if stored.runs[first..].iter().take(self.runs.len()).any(|run| !run.superseded.is_empty()) {
-            // A repair has begun meanwhile. The merged run lacks its ranges, and would bring back superseded rows.
+            // A repair has begun during the merge. The merged run doesn't have the repaired ranges, and would bring
+            // back superseded rows.
             return Ok(());
         }
         let mut next = Stored::clone(stored);

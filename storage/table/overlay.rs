@@ -16,7 +16,7 @@ const KEPT_CAPACITY: usize = 256;
 
 #[derive(Clone, Default)]
 pub(super) struct Overlay {
-    /// Rises whenever an overlay begins or ends.
+    /// Rises whenever an overlay is created or discarded.
     pub(super) number: u64,
     /// In the order of the log.
     writes: VecDeque<(LogPosition, Write)>,

@@ -1,4 +1,4 @@
-//! Scans of a damaged table that pass its gaps.
+//! Scans of a damaged table that skip its gaps, the key ranges that can't be read.
 //!
 //! A gap may have had a newer row, a deletion, or the cell that clears a collection. So a row whose key lies in any gap counts
 //! only if a lookup returns it.
@@ -29,7 +29,7 @@ const PAGE_LEN: usize = 1 << 20;
 pub struct ReadableTable {
     /// A copy whose ascending scans leave out the unreadable rows. They still fail at damage that was unknown so far.
     pub table: Table,
-    /// The ranges in which it may lack rows.
+    /// The ranges in which the table may be missing rows.
     pub missing: Vec<KeyRange>,
 }
 
@@ -38,7 +38,7 @@ pub struct ReadableTable {
 pub enum OlderRows {
     /// It is left out, so every row of the scan is current.
     Omit,
-    /// It is returned. Only a salvage may do that, on an operator's order.
+    /// The row is returned. Only a salvage may do that, on an operator's command.
     Include,
 }
 

@@ -53,13 +53,13 @@ impl<'a> Reader<'a> {
         Self { contents, overlay }
     }
 
-    /// True if the epoch of its primary has ended. It then reads the committed rows, which another primary changes.
+    /// True if its primary's epoch is over. It then reads the committed rows, which another primary changes.
     #[inline]
     pub fn is_fenced(&self) -> bool {
         self.overlay.is_some() && self.logged().is_none()
     }
 
-    /// True if rows may be in files. That never ends.
+    /// True if rows may be in files. Once true, this stays true.
     #[inline]
     pub fn has_files(&self) -> bool {
         self.rows().stored.is_some()
@@ -214,7 +214,7 @@ impl<'a> Reader<'a> {
         self.unsaved::<EntityRecord>(record.key()).is_some_and(|newest| newest.is(record))
     }
 
-    /// Number of letters in the tray of delayed or dead ones.
+    /// Number of delayed messages or dead letters in this collection.
     #[inline]
     pub fn letter_count(&self, tray: CollectionId) -> usize {
         let logged = self.logged().and_then(|logged| logged.collections.get(&tray));
@@ -225,7 +225,7 @@ impl<'a> Reader<'a> {
         (committed + added.len()).saturating_sub(deleted.len())
     }
 
-    /// Length of the committed letters in that tray, in bytes.
+    /// Length of the committed messages in that collection, in bytes.
     #[inline]
     pub fn letters_len(&self, tray: CollectionId) -> usize {
         self.rows().tray_size(tray).1

@@ -1,4 +1,5 @@
-//! Reads that may wait for the disk. They never hold the table's lock meanwhile. [`Table::run`] takes them off the runtime.
+//! Reads that may wait for the disk. They never hold the table's lock while they wait. [`Table::run`] moves them off
+//! the runtime.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -98,7 +99,8 @@ impl Table {
                 }
                 return Ok(then(&reader, (!row.is_deletion()).then_some(row)));
             }
-            // Writes must not wait for the disk. A checkpoint may end meanwhile, so the result carries their count.
+            // Writes must not wait for the disk. A checkpoint may complete during the read, so the result carries the
+            // number of checkpoints.
             drop(reader);
             in_files = Some((stored.checkpoints, read(&stored)?));
             stored.files.misses.fetch_add(1, Ordering::Relaxed);

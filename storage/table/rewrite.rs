@@ -1,4 +1,5 @@
-//! Writes a mended table into new files, as if it arrived from another replica. That derives its totals and indexes anew.
+//! Writes a repaired table into new files, as if it arrived from another replica. That derives its totals and indexes
+//! anew.
 //!
 //! ```text
 //!  all readable rows ─▶ the runs of checkpoints that ended meanwhile ─ none is left ─▶ the new runs replace the old ones
@@ -21,7 +22,7 @@ use super::run::Merged;
 use super::stored::Stored;
 use super::stream::{Arriving, Blocks, Destination};
 
-/// New files that don't count yet. The table must not be mended meanwhile.
+/// New files that aren't in use yet. The table must not be repaired while they exist.
 pub struct Rewrite {
     table: Table,
     /// The files whose rows it has.
@@ -36,7 +37,7 @@ impl Rewrite {
     /// Writes the rows that a table has in files. It fails if any is missing.
     pub fn begin(table: &Table, buffer_len: usize) -> Result<Self> {
         let stored = || table.stored().ok_or_else(|| TableError::Postponed("the table has no files".into()));
-        // It comes first, so that no merge drops a deletion that the source lacks.
+        // The hold comes first, so that no merge drops a deletion that the source doesn't have.
         let hold = table.hold(sequence_of(&*stored()?));
         let source = stored()?;
         let readable = Readable::of(&source)?;
@@ -76,10 +77,11 @@ impl Rewrite {
         // A higher count makes lookups and scans discard what they have read from the old files.
         next.checkpoints = present.checkpoints + 1;
         next.totals.history = present.totals.history.clone();
-        // The new files lack the deletions of the old ones, so a replica at an earlier position needs the whole table.
+        // The new files don't have the deletions of the old ones, so a replica at an earlier position needs the whole
+        // table.
         next.totals.complete_after = sequence_of(&present);
         contents.rows.stored = Some(Arc::new(next));
-        // The cache may have rows that were given up.
+        // The cache may have rows that were abandoned.
         contents.cache_number = None;
         Ok(None)
     }

@@ -148,8 +148,8 @@ impl Rows {
             .collect()
     }
 
-    /// Number and length of the letters in a tray that can be in files. There, a deleted letter counts with the average
-    /// length.
+    /// Number and length of the messages in a collection that can be in files. There, a deleted message counts with the
+    /// average length.
     pub(super) fn tray_size(&self, tray: tumen_core::table::CollectionId) -> (usize, usize) {
         let in_files = self.stored.as_ref().and_then(|stored| stored.totals.trays.get(&tray.0));
         let (mut count, mut len) = in_files.map_or((0, 0), |(count, len)| (*count as usize, *len as usize));

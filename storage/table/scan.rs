@@ -1,6 +1,6 @@
 //! Reads rows in order, in steps of growing size. A step reads the files without the lock, and then merges memory under it.
 //!
-//! So each step shows one moment. A scan of rows that nobody changes meanwhile is exact.
+//! So each step shows one moment. A scan is exact for the rows that don't change while it runs.
 
 mod dead_ranges;
 
@@ -47,7 +47,7 @@ pub(super) struct Entities;
 #[derive(Clone, Copy)]
 pub(super) struct Values;
 
-/// It ends after an error.
+/// A scan, which stops after an error.
 pub(super) struct Scan<K: Keyspace> {
     table: Table,
     space: K,
@@ -112,7 +112,8 @@ impl<K: Keyspace> Scan<K> {
             }
 
             let Some(stored) = stored.cloned() else { break reader };
-            // Writes must not wait for the disk. The next round discards these rows if a checkpoint ends meanwhile.
+            // Writes must not wait for the disk. The next round discards these rows if a checkpoint completes during
+            // the read.
             drop(reader);
             self.read_files(&stored, bounds)?;
         };

@@ -1,4 +1,4 @@
-//! Scans for backups. They continue behind rows that no replica can read, and name those.
+//! Scans for backups. They skip the rows that no replica can read, and report their ranges.
 
 use std::ops::Bound::{self, Excluded, Unbounded};
 
@@ -16,7 +16,7 @@ use super::space::AnyRow;
 pub enum Scanned<R> {
     /// The next row.
     Row(R),
-    /// Rows may be absent in this range. It can be named before its place, and more than once.
+    /// Rows may be absent in this range. A range can be reported before the scan reaches it, and more than once.
     Gap(KeyRange),
 }
 

@@ -72,7 +72,8 @@ impl<R> Default for Space<R> {
 }
 
 impl<R: AnyRow> Space<R> {
-    /// Stores or deletes a row, and returns the former one. `has_files`: the key may have an older row elsewhere.
+    /// Stores or deletes a row, and returns the previous one. `has_files` is true if the key may have an older row
+    /// elsewhere.
     pub(super) fn apply(&mut self, row: R, has_files: bool) -> Option<R> {
         if has_files {
             self.deleted.apply(&row);
@@ -102,7 +103,8 @@ impl<R: AnyRow> Space<R> {
 
     /// Lets the processor load the rows of these keys.
     pub(super) fn warm_up(&self, keys: &[&[u8]]) {
-        // Each pass needs what the former one loads. Within a pass the loads overlap, because no branch has to wait for them.
+        // Each pass needs what the previous pass loads. Within a pass the loads overlap, because no branch has to wait
+        // for them.
         let indexes: Batch<usize> =
             keys.iter().filter_map(|key| self.rows.get_index_of(&SameHash(key))).collect();
         let rows: Batch<&[u8]> = indexes.iter().map(|index| self.rows[*index].as_ref()).collect();

@@ -58,7 +58,7 @@ pub(super) struct Totals {
     /// Length of all entities and items.
     pub(super) entities_len: u64,
     pub(super) values_len: u64,
-    /// Number and length of the items of the trays that have any.
+    /// Number and length of the items of each message collection that has any.
     pub(super) trays: BTreeMap<[u8; 16], (u64, u64)>,
     /// Time of the first reminder.
     pub(super) first_due: Option<UnixMillis>,
@@ -241,7 +241,7 @@ pub(super) fn newest_cell(runs: &[Arc<Run>], key: &[u8], has_older_runs: bool) -
         if run.superseded.contains(key) {
             return Ok(Some(Cell::new(key, None)));
         }
-        // An error ends the lookup, because an older run may have a row that the unreadable one has replaced (T3).
+        // An error aborts the lookup, because an older run may have a row that the unreadable one has replaced (T3).
         if let Some(cell) = run.get(key)? {
             return Ok(Some(cell));
         }

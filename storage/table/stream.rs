@@ -1,4 +1,4 @@
-//! A table as a stream of cells, for a copy to another replica or a comparison with it. Both need constant memory.
+//! A table as a stream of cells, for a transfer to another replica or a comparison with it. Both need constant memory.
 //!
 //! A stream has the whole table, or only the runs and buffers since a position. The receiver writes those over its own table at
 //! that position: no write depends on the row that it replaces, so repeating some of them changes nothing.
@@ -154,7 +154,7 @@ impl Arriving {
 
     fn save(&self) -> Result<()> {
         if let Some(Destination { files, .. }) = &self.files {
-            // The replica's own checkpoint may have been under way.
+            // The replica's own checkpoint may have been in progress.
             self.table.write_frozen()?;
             self.table.freeze(files, self.position)?;
             self.table.write_frozen()?;

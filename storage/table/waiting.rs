@@ -26,7 +26,7 @@ impl<F: FnMut()> Drop for Restore<F> {
     }
 }
 
-/// Runs code that polls its futures only once. Tables are read on this thread meanwhile.
+/// Runs code that polls its futures only once. During that code, tables are read on this thread.
 #[inline]
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     let former = MAY_BLOCK.replace(true);
@@ -34,7 +34,8 @@ pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// Runs code whose reads of tables fail where they would need the disk. `None`: one has, and the result is dropped.
+/// Runs code whose reads of tables fail where they would need the disk. If any read does, the result is dropped and
+/// this returns `None`.
 pub fn from_caches<T>(work: impl FnOnce() -> T) -> Option<T> {
     let outer = HAS_MISSED.replace(Some(false));
     let _restore = Restore(|| HAS_MISSED.set(outer.map(|missed| missed || HAS_MISSED.get() == Some(true))));
@@ -48,7 +49,7 @@ pub(super) fn avoids_disk() -> bool {
     HAS_MISSED.get().is_some()
 }
 
-/// Records that a block was in no cache, and returns the error that ends the read.
+/// Records that a block was in no cache, and returns the error that aborts the read.
 pub(super) fn missed() -> TableError {
     HAS_MISSED.set(HAS_MISSED.get().map(|_| true));
     TableError::Postponed(String::new())

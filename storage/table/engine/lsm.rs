@@ -3,8 +3,8 @@
 //! The format has keys of at most 65,535 bytes. A long key is therefore stored as its indexed part and a counter, and the
 //! whole cell as the value.
 //!
-//! The engine can't be asked for cached blocks only. So a file has a second handle, with the same cache and a descriptor
-//! that refuses each read.
+//! The engine has no way to read cached blocks only. So a file has a second handle, with the same cache and a
+//! descriptor on which every read fails.
 
 mod check;
 
@@ -54,7 +54,7 @@ struct Shared {
     /// Has `unreadable` for each file with a second handle. It has no limit, because the engine opens the real file
     /// for an evicted entry.
     refusing: Arc<DescriptorTable>,
-    /// It is open only for writing, so every read fails at once.
+    /// It is open only for writing, so every read fails immediately.
     unreadable: Option<Arc<fs::File>>,
     metrics: Arc<Metrics>,
 }
@@ -286,7 +286,7 @@ impl SortedFile for LsmFile {
         }
     }
 
-    /// After an error it keeps the former cache.
+    /// After an error the file keeps the previous cache.
     fn reopen(&self) {
         let path = Arc::clone(&self.handles.load().on_disk.path);
         let opened = self.shared.open(&path, self.shared.cache.load_full(), &self.shared.descriptors);
@@ -336,7 +336,7 @@ fn check_section_count(path: &Path) -> io::Result<()> {
     let mut list_at = [0; 8];
     let mut count = [0; 4];
     let len = file.metadata()?.len();
-    // A file ends with the position and the length of that list, whose count follows a mark of four bytes.
+    // The trailer of a file has the position and the length of that list, whose count follows a marker of four bytes.
     file.read_exact_at(&mut list_at, len.saturating_sub(16))?;
     file.read_exact_at(&mut count, u64::from_le_bytes(list_at).min(len) + 4)?;
     if u32::from_le_bytes(count) > SECTIONS_MAX {

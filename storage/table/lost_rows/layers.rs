@@ -12,7 +12,7 @@ use crate::table::error::Result;
 use crate::table::readable::Readable;
 use crate::table::{OlderRows, Rows, Stored, Table, TableFiles};
 
-/// The place at which a source knew a value. A later one is greater, and given-up entries come last.
+/// The point in the log at which a source knew a value. A later point is greater, and abandoned entries come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Origin {
     /// `None`: the entry is in the cluster's log.
@@ -28,7 +28,7 @@ pub struct Origin {
 pub struct Layers {
     /// What each layer knows.
     pub(super) spans: Vec<Span>,
-    /// The ranges that a source's replica has given up, by source.
+    /// The ranges that a source's replica has abandoned, by source.
     pub(super) given_up: BTreeMap<usize, KeyRanges>,
     /// The sources that an earlier restore has used since the last loss of entries, and the rows that it wrote.
     pub(super) used: BTreeMap<usize, OlderRows>,
@@ -48,9 +48,9 @@ pub(super) struct Span {
     /// Sequence number of the entry before them.
     pub(super) after: u64,
     pub(super) until: Origin,
-    /// The keys whose writes it may lack.
+    /// The keys whose writes the layer may be missing.
     pub(super) gaps: KeyRanges,
-    /// True if the layer is a whole table, so that a key which it lacks had no value.
+    /// True if the layer is a whole table, so that a key which it doesn't contain had no value.
     is_whole: bool,
 }
 
@@ -127,7 +127,7 @@ impl Layers {
         }
     }
 
-    /// The replica of this source has given up the rows that it could not read in these ranges.
+    /// The replica of this source has abandoned the rows that it could not read in these ranges.
     pub fn add_given_up(&mut self, source: usize, ranges: Vec<KeyRange>) {
         self.given_up.insert(source, set_of(ranges));
     }
@@ -137,7 +137,7 @@ impl Layers {
         self.used.insert(source, older_rows);
     }
 
-    /// Returns whether any source may have rows that the cluster lacks.
+    /// Returns whether any source may have rows that the cluster is missing.
     pub fn has_losses(&self) -> bool {
         let mut origins = self.spans.iter().map(|it| it.until).chain(self.cursors.iter().map(|it| it.origin));
         !self.given_up.is_empty() || origins.any(|origin| origin.branch.is_some())

@@ -22,8 +22,8 @@
 //! # Rule
 //! A key is written only if a loss has hit it, and it still is as the loss left it. There are two kinds of loss:
 //!
-//! 1. *Lost rows.* A replica has given up a range of a damaged file. The key is then absent, and gets the latest value that a
-//!    source has from the cluster's log.
+//! 1. *Lost rows.* A replica has abandoned a range of a damaged file. The key is then absent, and gets the latest value
+//!    that a source has from the cluster's log.
 //! 2. *Lost entries*, as in the example. The key then has its value from the fork, or one of the lost ones. It gets the latest of
 //!    these.
 //!
@@ -44,7 +44,7 @@ pub(super) enum Verdict {
     Keep,
     /// The key gets this value, or is deleted.
     Restore(Cell),
-    /// The same, but a gap may have had a later write.
+    /// Like the previous variant, but a gap may have had a later write.
     MaybeOutdated(Cell),
     /// A write was lost, and the key has changed since.
     Changed,
@@ -85,8 +85,9 @@ impl Layers {
 
     /// Returns whether an earlier restore has written this key already.
     ///
-    /// If Ann got her 150 yesterday and has spent 50, she again looks as the loss left her. So this repeats the earlier verdict,
-    /// with the sources of that time. If it writes the key, a client must have changed that back.
+    /// If Ann got her 150 yesterday and has spent 50, she again looks as the loss left her. So this recomputes the
+    /// earlier verdict, with the sources of that time. If that verdict writes the key, a client must have changed the
+    /// value back.
     pub(super) fn was_restored(&self, present: &Cell, versions: &[Version]) -> bool {
         let unused = Sources { layers: self, has: &|source| !self.used.contains_key(&source) };
         let used = Sources { layers: self, has: &|source| self.used.contains_key(&source) };
@@ -139,7 +140,7 @@ impl Sources<'_> {
         }
     }
 
-    /// Returns whether a key is absent because a source's replica has given up its range.
+    /// Returns whether a key is absent because a source's replica has abandoned its range.
     fn was_given_up(&self, key: &[u8], versions: &[Version]) -> bool {
         let ranges = self.layers.given_up.iter();
         let mut sources = ranges.filter(|(source, ranges)| (self.has)(**source) && ranges.contains(key));

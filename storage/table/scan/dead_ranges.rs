@@ -1,7 +1,7 @@
 //! Remembers the ranges in which the files have only deleted items, so that scans pass each deletion once.
 //!
-//! Memory hides a row of the files until the next checkpoint, whatever is written meanwhile. So only a checkpoint can bring a
-//! visible row into such a range.
+//! Memory hides a row of the files until the next checkpoint, whatever is written before then. So only a checkpoint can
+//! bring a visible row into such a range.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;

@@ -147,11 +147,11 @@ impl Blocks<'_> {
 }
 
 impl Fault {
-    /// Keeps the error of a read. It fails only if the error says nothing about the file.
+    /// Keeps the error of a read. It fails only if the error proves nothing about the file.
     fn note<T>(&mut self, read: Result<T>) -> Result<Option<T>> {
         match read {
             Ok(value) => return Ok(Some(value)),
-            // It takes precedence, because nothing that may become readable is given up.
+            // This error takes precedence, so that nothing that may become readable is abandoned.
             Err(error @ TableError::Unavailable(_)) => self.0 = Some(error),
             Err(error) if error.is_damage() => _ = self.0.get_or_insert(error),
             Err(error) => return Err(error),
