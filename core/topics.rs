@@ -240,7 +240,7 @@ impl Exchange {
                     report.lost += subscribers.count as usize;
                     self.counts.lost += 1;
                     // The node later receives the current value or the position of the latest message, as soon as its
-                    // queue has room.
+                    // queue has capacity.
                     peer.queue.unsent_topics.insert(topic.clone());
                     let unconfirmed = count_request.map(|count_request| Effect::RecipientCount {
                         count_request,

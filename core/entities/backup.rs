@@ -74,7 +74,7 @@ pub struct ExportPage {
     pub next: Option<Cursor>,
 }
 
-/// A record, some of its items, or a letter.
+/// A record, some of its items, or a message.
 #[derive(Clone, Debug)]
 pub enum ExportPart<'a> {
     /// The record of an entity.
@@ -114,7 +114,7 @@ impl<'a> ExportPart<'a> {
     /// Encodes a message that belongs in this location.
     pub fn of_letter(tray: Tray, number: Number, bytes: &[u8]) -> Option<Bytes> {
         let letter = Letter::decode(bytes)?;
-        // Delayed letters stay with their sender, whose limit counts them.
+        // Delayed messages stay with their sender, whose limit counts them.
         let is_at_sender = matches!(tray, Tray::Delayed(_)) && !letter.from.is_empty();
         let mut part = vec![LETTER];
         put_sized(&mut part, if is_at_sender { letter.from } else { letter.to }.as_bytes());
@@ -145,7 +145,7 @@ impl<'a> ExportPart<'a> {
         split_id(id).map(|_| Self::Items { id, mark, change })
     }
 
-    /// The letters in the `change` of [`Self::Letter`], with their places.
+    /// The messages in the `change` of [`Self::Letter`], with their locations.
     pub fn letters_in(change: &[u8]) -> Vec<(Tray, Number, Bytes)> {
         let mut letters = Vec::new();
         collections::decode_items(change, |collection, row| {

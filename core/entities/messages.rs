@@ -41,7 +41,7 @@ pub const MESSAGE_LEN_MAX: usize = 1 << 20;
 /// Maximum number of messages that one handler sends. They share one log entry, and a [`Number`] has 16 bits for the place in
 /// it.
 pub const SENT_AT_ONCE_MAX: usize = 4096;
-/// Length of delayed letters that a partition's entities share, in bytes.
+/// Length of delayed messages that a partition's entities share, in bytes.
 pub const DELAYED_LEN_MAX: usize = 128 << 20;
 /// Length of a partition's dead letters at which further ones stay in their inboxes, in bytes.
 pub const DEAD_LEN_MAX: usize = 64 << 20;
@@ -50,7 +50,7 @@ pub const EFFECT_PREFIX: &str = "tumen.effect:";
 /// End of the name of each effect's result.
 pub const RESULT_SUFFIX: &str = ".result";
 
-/// Number of letters for one entity, or from one partition to another, that are [`Fill::Full`].
+/// Number of messages for one entity, or from one partition to another, that are [`Fill::Full`].
 pub(super) const FULL_COUNT: usize = 16_384;
 /// Length of the messages for one entity, or from one partition to another, that counts as full, in bytes.
 pub(super) const FULL_LEN: usize = 8 << 20;
@@ -72,12 +72,13 @@ pub(super) const fn is_within_share(own: usize, used: usize, limit: usize) -> bo
 pub struct Number(pub u128);
 
 impl Number {
-    /// Number of the first letter of the entry at this position.
+    /// Number of the first message of the entry at this position.
     pub const fn first_at(position: LogPosition) -> Self {
         Self((position.epoch.0 as u128) << 64 | (position.sequence as u128) << 16)
     }
 
-    /// Number of a restored letter. It precedes all that a log gives. Letters from an inbox precede those from an outbox.
+    /// Number of a restored message. It precedes all that a log gives. Messages from an inbox precede those from an
+    /// outbox.
     pub const fn restored(was_accepted: bool, partition: u32, nth: u64) -> Self {
         Self((!was_accepted as u128) << 63 | (partition as u128) << 40 | nth as u128)
     }

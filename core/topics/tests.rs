@@ -36,7 +36,7 @@ struct World {
     config: Config,
     sessions: BTreeMap<(usize, usize), u64>,
     session: u64,
-    /// Batches under way, the oldest first.
+    /// Batches in flight, the oldest first.
     in_flight: Vec<(usize, usize, NodeBoot, Arc<Batch>)>,
     awaiting_retry: Vec<(usize, usize)>,
     received: BTreeMap<(usize, u64), Vec<ReceivedEvent>>,
@@ -117,7 +117,7 @@ impl World {
         }
     }
 
-    /// Ends the session and drops the batches under way.
+    /// Closes the session and drops the batches in flight.
     fn down(&mut self, a: usize, b: usize) {
         let Some(session) = self.sessions.remove(&(a.min(b), a.max(b))) else { return };
         let between = |x: &(usize, usize, NodeBoot, Arc<Batch>)| (x.0, x.1) == (a, b) || (x.0, x.1) == (b, a);
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// Removes one batch under way. Depending on `fate` it arrives, its answer is lost, or it is not accepted.
+    /// Removes one batch in flight. Depending on `fate` it arrives, its response is lost, or it is not accepted.
     fn step(&mut self, which: usize, fate: u8) {
         if self.in_flight.is_empty() {
             return;
@@ -377,7 +377,7 @@ fn a_stalled_node_costs_bounded_memory_and_learns_how_many_messages_it_missed() 
     let mut expected: Vec<ReceivedEvent> = (1..=sent as u64).map(|value| message(0, value)).collect();
     expected.push(missed(0, 50 - sent as u64));
     assert_eq!(world.received(1, listener), expected);
-    // A current value that found no room follows later.
+    // A current value that didn't fit into the queue follows later.
     for value in 51..=100 {
         world.publish(0, "a", true, value);
     }
@@ -430,7 +430,7 @@ fn outdated_batches_change_nothing() {
     }
     assert_eq!(world.publish(0, "a", false, 1).remote, 0, "it listens no more");
     assert_eq!(world.nodes[0].1.members(&group_name).len(), 1);
-    // Answers to an outdated batch, and its failures, have no effect either.
+    // Responses to an outdated batch, and its failures, have no effect either.
     assert_eq!(world.nodes[1].1.handle_reply(&name, old.id(), &[0]), []);
     assert_eq!(world.nodes[1].1.handle_failed(&name, old.id(), true), []);
     assert_eq!(world.nodes[1].1.handle_session_down(&id(0, 1), 999), []);

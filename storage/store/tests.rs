@@ -157,7 +157,7 @@ fn a_foreign_file_is_rejected_and_not_changed() {
 
 #[tokio::test]
 async fn a_file_without_a_first_commit_is_created_again() {
-    // The file that the database leaves if its process ends before the first header is written.
+    // The file that the database leaves if its process exits before the first header is written.
     let mut begun = vec![0; 1_056_768];
     begun[9..64].fill(2);
     for bytes in [Vec::new(), vec![0; 1_056_768], begun.clone()] {

@@ -36,7 +36,7 @@ const BUFFER_LEN: usize = 16 << 20;
 pub enum Difference {
     /// This value or deletion is to be written.
     Value(Row),
-    /// Like the previous variant, for an entity without collections.
+    /// An entity without collections is to be written or deleted.
     Entity(EntityRecord),
     /// A later write of this row, which is named for people, may be unreadable. Only [`OlderRows::Include`] writes it.
     MaybeOutdated(String),

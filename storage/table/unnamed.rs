@@ -47,7 +47,8 @@ impl UnnamedFiles {
 
     /// The rows in the files of one partition. `None`: no file has one of its keys.
     pub fn rows(&self, is_own_key: impl Fn(&[u8]) -> bool) -> Option<Rows> {
-        // Items are reached only through their entity, so those of other partitions do no harm. Letters would be doubled.
+        // Items are reached only through their entity, so those of other partitions do no harm. Messages would be
+        // doubled.
         let is_own = |file: &&Found| file.key.as_deref().map_or(!file.has_letters, &is_own_key);
         let mut own: Vec<&Found> = self.found.iter().filter(is_own).collect();
         own.iter().find(|file| file.key.is_some())?;

@@ -134,7 +134,7 @@ fn told(state: State, here: u32, behind: u64) -> Told {
 fn members_that_have_restarted_are_neither_lost_nor_unreachable() {
     for (status, leased) in [(Membership::Lost, true), (UP, false)] {
         let mut scene = Scene::of(&[status; 3]);
-        // The snapshot names the former boot of each node, and only `node-3` has no new one.
+        // The snapshot lists the previous boot of each node, and only `node-3` has no new one.
         for member in &mut scene.snapshot.as_mut().unwrap().members {
             member.info.id.boot = Boot::ZERO;
         }

@@ -170,7 +170,7 @@ fn a_new_session_begins_with_the_retained_values() {
     assert!(net.received(1, 1).is_empty());
     net.connect_one_way(0, 1);
     assert_eq!(net.received(1, 1), ["two"]);
-    // The session breaks, and nothing is published meanwhile. So no message is received twice.
+    // The session breaks, and nothing is published while it is down. So no message is received twice.
     net.disconnect(0, 1);
     net.subscribe(1, 2, "t");
     net.connect_one_way(0, 1);
@@ -223,7 +223,7 @@ fn old_and_repeated_messages_are_dropped() {
     assert_eq!(b.handle_packet(&id(0, 1), &packets[0]).unwrap(), []);
     assert_eq!(b.handle_packet(&id(0, 1), &packets[1]).unwrap().len(), 1);
     assert_eq!(b.handle_packet(&id(0, 1), &packets[0]).unwrap(), []);
-    // A new instance restarts its numbers, and messages of the former one are ignored.
+    // A new instance restarts its numbers, and messages of the previous instance are ignored.
     let mut a = Topics::new(id(0, 1), 2);
     assert_eq!(b.handle_packet(&id(0, 1), &publish(&mut a, "z")).unwrap().len(), 1);
     assert_eq!(b.handle_packet(&id(0, 1), &packets[1]).unwrap(), []);

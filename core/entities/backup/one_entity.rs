@@ -36,7 +36,7 @@ const LISTED_BODY_LEN_MAX: usize = 256;
 /// One partition's share of the restore of an entity.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct EntityRestore {
-    /// The entity, and its letters in the backup.
+    /// The entity, and its messages in the backup.
     pub backup: InBackup,
     /// What the partition does.
     pub step: Step,
@@ -53,7 +53,7 @@ pub enum Step {
         /// Time after which the entity resumes automatically.
         within: Duration,
     },
-    /// Lists the letters.
+    /// Lists the messages.
     Search,
     /// Replaces the state and the idempotency keys in one log entry, and lists the messages. If the pause was
     /// interrupted, the reply is `None` and nothing has changed.
@@ -65,32 +65,32 @@ pub enum Step {
         /// The idempotency keys of the backup. `None`: the present ones stay.
         keys: Option<Vec<CopiedKey>>,
     },
-    /// Drops the rolled-back letters in these places, and lists those that it has dropped.
+    /// Drops the rolled-back messages in these locations, and lists those that it has dropped.
     Drop(Vec<(Tray, Number)>),
     /// Resumes the entity that was paused with this token. The reply is `None`.
     Release(u64),
 }
 
-/// What a backup proves about an entity's letters.
+/// What a backup proves about an entity's messages.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct InBackup {
     /// Id of the entity.
     pub entity: String,
-    /// The identities of its letters.
+    /// The ids of its messages.
     pub ids: BTreeSet<u128>,
     /// The receivers of the messages that the entity has sent without an id. Any message for these receivers may be one
     /// of those.
     pub receivers_without_id: BTreeSet<String>,
     /// True if a client's message waits for the entity.
     pub has_posted: bool,
-    /// True if the backup has every letter that was waiting.
+    /// True if the backup has every message that was waiting.
     pub is_complete: bool,
 }
 
-/// An entity's letters in one partition.
+/// An entity's messages in one partition.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Listing {
-    /// The letters.
+    /// The messages.
     pub found: Vec<Found>,
     /// True if the partition has further ones.
     pub is_truncated: bool,
@@ -147,7 +147,8 @@ pub enum Fate {
 }
 
 impl Found {
-    /// Describes a letter in a backup. `None`: it doesn't concern this entity, or it is only tumen's own bookkeeping.
+    /// Describes a message in a backup. `None` if it doesn't concern this entity, or it is only tumen's own
+    /// bookkeeping.
     pub fn of(entity: &str, tray: Tray, number: Number, letter: &Letter<'_>) -> Option<Self> {
         let Letter { from, to, name, body, .. } = *letter;
         let is_effect = effects::is_effect(to);
@@ -186,14 +187,14 @@ impl Found {
         (&self.sender, &self.receiver)
     }
 
-    /// Two findings with one key are the same letter.
+    /// Two findings with one key are the same message.
     fn key(&self) -> (Option<u128>, Option<(u32, Number)>) {
         (self.id, self.partition.filter(|_| self.id.is_none()).map(|partition| (partition, self.number)))
     }
 }
 
 impl InBackup {
-    /// Summarises the entity's letters in a backup.
+    /// Summarises the entity's messages in a backup.
     pub fn of(entity: &str, letters: &[Found], is_complete: bool) -> Self {
         let without_id = letters.iter().filter(|it| it.id.is_none() && it.sender == entity);
         Self {
@@ -213,7 +214,7 @@ impl InBackup {
         if found.id.is_none() || !self.is_complete || self.receivers_without_id.contains(&found.receiver) {
             return Fate::Unknown;
         }
-        // The receiver of a letter in an outbox may accept it at any moment.
+        // The receiver of a message in an outbox may accept it at any moment.
         if is_taken || matches!(found.tray, Tray::Outbox(_)) { Fate::InFlight } else { Fate::RolledBack }
     }
 
@@ -240,7 +241,7 @@ impl InBackup {
     }
 }
 
-/// Returns each waiting letter once, from the listings of partitions in the order of the steps.
+/// Returns each waiting message once, from the listings of partitions in the order of the steps.
 pub fn merge(listings: &[(u32, Listing)]) -> Vec<Found> {
     let marks: BTreeMap<u32, _> = listings.iter().map(|(index, it)| (*index, &it.accepted)).collect();
     let is_accepted = |found: &Found| match found.tray {

@@ -25,7 +25,7 @@ pub struct Cancellation<'a> {
 }
 
 impl<'a> Cancellation<'a> {
-    /// Reads the letter of an effect. `None`: it is no cancellation.
+    /// Reads the message of an effect. `None` if it is not a cancellation.
     pub fn of(letter: &Letter<'a>) -> Option<Self> {
         if letter.name != CANCEL && letter.name != DISCARD {
             return None;
@@ -34,7 +34,7 @@ impl<'a> Cancellation<'a> {
         Some(Self { entity: letter.from, target, drops_results: letter.name == DISCARD })
     }
 
-    /// Encodes its letter.
+    /// Encodes its message.
     pub fn encode(&self, since: UnixMillis) -> Bytes {
         let name = if self.drops_results { DISCARD } else { CANCEL };
         let to = &receiver(name, 0, split_id(self.entity).unwrap_or_default().1);

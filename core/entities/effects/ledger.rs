@@ -51,7 +51,7 @@ struct Kind {
 /// An effect that has not finished.
 #[derive(Clone, Debug)]
 pub struct Effect {
-    /// Number of its letter.
+    /// Number of its message.
     pub number: Number,
     /// Index of its kind.
     pub kind: usize,
@@ -87,7 +87,7 @@ enum State {
 }
 
 impl Effect {
-    /// Its letter, without the progress.
+    /// Its message, without the progress.
     pub fn letter(&self) -> Letter<'_> {
         Letter { cause: "", ..Letter::decode(&self.bytes).expect("the ledger holds only readable letters") }
     }
@@ -220,7 +220,7 @@ impl Ledger {
         claimed
     }
 
-    /// Takes over an effect's letter that was logged with further progress, or that an operator has retried.
+    /// Takes over an effect's message that was logged with further progress, or that an operator has retried.
     pub fn rewrite(&mut self, number: Number, bytes: &Bytes) {
         let Some(effect) = self.effects.get_mut(&number) else { return self.push(number, bytes, false) };
         let Some(letter) = Letter::decode(bytes) else { return };

@@ -16,7 +16,7 @@ pub const STARTER_DELETED: &str = "the entity of this effect was deleted; nothin
 /// Identity of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AttemptId {
-    /// Number of the effect's letter.
+    /// Number of the effect's message.
     pub number: Number,
     /// Id of the effect. After a restore or a loss of data, another effect may have the same number.
     pub effect: u128,

@@ -55,7 +55,7 @@ impl Origin {
         Some(Self::of(&[b"run", &seed.to_le_bytes(), &offset_ms.to_le_bytes()]))
     }
 
-    /// The origin of a letter for this entity.
+    /// The origin of a message for this entity.
     pub fn of_letter(entity: &str, id: u128) -> Self {
         Self::of(&[b"letter", entity.as_bytes(), &id.to_le_bytes()])
     }

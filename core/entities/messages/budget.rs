@@ -5,15 +5,15 @@
 //!  alone, one sender gets 1/3 ─┤      one type of message or effect gets 1/2 ─┤      all together get the limit ─┤
 //! ```
 
-/// Bytes that each letter counts besides its length, for its row and its place in an inbox.
+/// Bytes that each message counts besides its length, for its row and its place in an inbox.
 pub const LETTER_OVERHEAD: usize = 512;
 
-/// The bytes of the letters that wait in the partitions which a node leads.
+/// The bytes of the messages that wait in the partitions which a node leads.
 #[derive(Clone, Copy, Debug)]
 pub struct BudgetUse {
     /// What the node allows.
     pub limit: usize,
-    /// All letters.
+    /// All messages.
     pub total: usize,
     /// The messages from the new message's sender to other entities.
     pub of_sender: usize,
@@ -22,7 +22,7 @@ pub struct BudgetUse {
 }
 
 impl BudgetUse {
-    /// Returns the limit of a node with this much memory. It also holds replicas of the letters of other primaries.
+    /// Returns the limit of a node with this much memory. It also holds replicas of the messages of other primaries.
     pub fn limit_for(memory: u64, replicas: u32) -> usize {
         usize::try_from(memory / 4 / u64::from(replicas.max(1))).unwrap_or(usize::MAX)
     }

@@ -1,4 +1,4 @@
-//! Each entity's share of a partition's delayed letters. A letter counts for its sender, or else for its receiver.
+//! Each entity's share of a partition's delayed messages. A message counts for its sender, or else for its receiver.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,12 +15,12 @@ pub struct DelayedShares {
 }
 
 impl DelayedShares {
-    /// Counts an encoded letter.
+    /// Counts an encoded message.
     pub fn add(&mut self, letter: &[u8]) {
         self.change(owner_of(letter), letter.len().cast_signed());
     }
 
-    /// Stops counting an encoded letter.
+    /// Stops counting an encoded message.
     pub fn remove(&mut self, letter: &[u8]) {
         self.change(owner_of(letter), -letter.len().cast_signed());
     }

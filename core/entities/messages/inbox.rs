@@ -1,4 +1,4 @@
-//! The accepted letters of a partition by their receivers, and the pauses after a handler has failed.
+//! The accepted messages of a partition by their receivers, and the pauses after a handler has failed.
 //!
 //! An entity handles its messages in order. A message that fails is moved aside together with the later messages of its
 //! sender, so it delays no other sender.
@@ -16,7 +16,7 @@ use crate::{Moment, UnixMillis};
 /// Pause after a failure.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
 
-/// The inboxes of the entities that have letters, at the end of a primary's log.
+/// The inboxes of the entities that have messages, at the end of a primary's log.
 #[derive(Debug, Default)]
 pub struct Inboxes {
     by_id: BTreeMap<Arc<str>, Inbox>,
@@ -59,7 +59,7 @@ struct Failing {
     behind: Vec<(Number, Bytes)>,
 }
 
-/// The failures of a letter under this primary.
+/// The failures of a message under this primary.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// Time of the first.
@@ -73,7 +73,7 @@ pub struct Failure {
 }
 
 impl Inboxes {
-    /// Adds a letter that was logged. Numbers must rise.
+    /// Adds a message that was logged. Numbers must rise.
     pub fn push(&mut self, number: Number, letter: &Bytes) {
         let Some(Letter { to, .. }) = Letter::decode(letter) else { return };
         if !self.by_id.contains_key(to) {
@@ -95,7 +95,8 @@ impl Inboxes {
         }
     }
 
-    /// Removes a letter whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer) it.
+    /// Removes a message whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer)
+    /// it.
     pub fn remove(&mut self, id: &str, number: Number) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         let Some(letter) = inbox.take(number) else { return };
@@ -120,7 +121,7 @@ impl Inboxes {
         }
     }
 
-    /// The first letter of an entity could begin, but has to wait. [`Self::take_ready`] returns the entity again.
+    /// The first message of an entity could begin, but has to wait. [`Self::take_ready`] returns the entity again.
     pub fn defer(&mut self, id: &str) {
         if let Some(inbox) = self.by_id.get_mut(id).filter(|inbox| !inbox.is_in_ready) {
             inbox.is_in_ready = true;
@@ -133,14 +134,14 @@ impl Inboxes {
         self.ready.iter().map(|id| &**id)
     }
 
-    /// Takes out the next entity whose first letter may begin.
+    /// Takes out the next entity whose first message may begin.
     pub fn take_ready(&mut self) -> Option<Arc<str>> {
         let id = self.ready.pop_front()?;
         self.by_id.get_mut(&id).into_iter().for_each(|inbox| inbox.is_in_ready = false);
         Some(id)
     }
 
-    /// A letter has failed, and pauses. `own_pause` may return the pause for a number of failures.
+    /// A message has failed, and pauses. `own_pause` may return the pause for a number of failures.
     pub fn handle_failed(
         &mut self,
         now: Moment,
@@ -150,7 +151,7 @@ impl Inboxes {
         lacks_room: bool,
         own_pause: impl FnOnce(u32) -> Option<Duration>,
     ) -> Option<&Failure> {
-        // The letters of other senders continue.
+        // The messages of other senders continue.
         self.defer(id);
         let inbox = self.by_id.get_mut(id)?;
         let letter = inbox.take(number)?;
@@ -176,7 +177,7 @@ impl Inboxes {
         inbox.failing.get(&sender).map(|failing| &failing.failure)
     }
 
-    /// Lets all letters of an entity wait until this time.
+    /// Lets all messages of an entity wait until this time.
     pub fn pause(&mut self, id: &str, until: Moment) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         inbox.is_paused = true;
@@ -213,18 +214,18 @@ impl Inboxes {
         self.defer(id);
     }
 
-    /// The letter that an entity takes next, unless it pauses.
+    /// The message that an entity takes next, unless it pauses.
     #[inline]
     pub fn next_of(&self, id: &str) -> Option<&(Number, Bytes)> {
         self.by_id.get(id).filter(|inbox| !inbox.is_paused)?.letters.front()
     }
 
-    /// Number of an entity's letters.
+    /// Number of an entity's messages.
     pub fn count_of(&self, id: &str) -> usize {
         self.by_id.get(id).map_or(0, |inbox| inbox.count)
     }
 
-    /// The letters that have failed.
+    /// The messages that have failed.
     pub fn failing(&self) -> impl Iterator<Item = (&(Number, Bytes), &Failure)> {
         self.by_id.values().flat_map(|inbox| inbox.failing.values()).map(|it| (&it.letter, &it.failure))
     }
@@ -244,12 +245,12 @@ impl Inboxes {
         &self.full
     }
 
-    /// Number of letters, and their length in bytes.
+    /// Number of messages, and their length in bytes.
     pub const fn size(&self) -> (usize, usize) {
         (self.count, self.len)
     }
 
-    /// Time since which a first or failing letter has waited longest.
+    /// Time since which a first or failing message has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
         let first = self.by_id.values().filter_map(|inbox| inbox.letters.front());
         let failing = self.failing().map(|(letter, _)| letter);
@@ -279,7 +280,7 @@ impl Inbox {
 }
 
 impl Failing {
-    /// Returns the failing letter if it has this number, or takes out one that waits behind it.
+    /// Returns the failing message if it has this number, or takes out one that waits behind it.
     fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
         if self.letter.0 == number {
             return Some(self.letter.clone());

@@ -43,9 +43,10 @@ pub struct Letter<'a> {
     pub since: UnixMillis,
     /// The sender's span, as [`Self::trace_text`] writes it.
     pub trace: &'a str,
-    /// Not empty if the letter returns to its sender: the reason why `from` rejected it.
+    /// Not empty if the message returns to its sender: the reason why `from` rejected it.
     pub rejection: &'a str,
-    /// Not empty if the letter is dead: the reason. A waiting effect has its [`Progress`](crate::entities::effects::Progress) here.
+    /// Not empty for a dead letter: the reason. A waiting effect has its
+    /// [`Progress`](crate::entities::effects::Progress) here.
     pub cause: &'a str,
     /// The message, with field names.
     pub body: &'a [u8],
@@ -76,7 +77,7 @@ impl<'a> Letter<'a> {
         bytes.into()
     }
 
-    /// Reads a letter. `None`: it is damaged, or has a later format.
+    /// Reads a message. `None` if it is damaged, or has a later format.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (mut rest, id) = match bytes.split_first()? {
             (&FORMAT, rest) => (rest, None),
@@ -101,12 +102,12 @@ impl<'a> Letter<'a> {
         has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest, id })
     }
 
-    /// The id of an encoded letter, as its row has it.
+    /// The id of an encoded message, as its row has it.
     pub fn id_in(bytes: &[u8]) -> Option<&[u8; ID_LEN]> {
         bytes.strip_prefix(&[FORMAT_WITH_ID])?.last_chunk()
     }
 
-    /// Returns an encoded letter in the format 1.
+    /// Returns an encoded message in the format 1.
     pub fn without_id(bytes: Bytes) -> Bytes {
         match Self::id_in(&bytes) {
             Some(_) => [&[FORMAT], &bytes[1..bytes.len() - ID_LEN]].concat().into(),
@@ -114,7 +115,7 @@ impl<'a> Letter<'a> {
         }
     }
 
-    /// Gives a letter of the format 1 the id from its row.
+    /// Gives a message of the format 1 the id from its row.
     pub fn with_id(bytes: Bytes, id: &[u8]) -> Bytes {
         match bytes.strip_prefix(&[FORMAT]) {
             Some(rest) if id.len() == ID_LEN => [&[FORMAT_WITH_ID], rest, id].concat().into(),
@@ -122,7 +123,7 @@ impl<'a> Letter<'a> {
         }
     }
 
-    /// Returns whether an encoded letter is an effect, without reading all of it.
+    /// Returns whether an encoded message is an effect, without reading all of it.
     #[inline]
     pub fn is_effect(bytes: &[u8]) -> bool {
         bytes.get(HEAD_LEN + 2..).is_some_and(|to| to.starts_with(super::EFFECT_PREFIX.as_bytes()))
@@ -138,7 +139,7 @@ impl<'a> Letter<'a> {
         !self.rejection.is_empty()
     }
 
-    /// True if the letter brings the result of an effect to the entity that started it.
+    /// True if the message brings the result of an effect to the entity that started it.
     pub fn is_result(&self) -> bool {
         // `order.charge.result` is a result, and `order.result` is a method.
         let effect = self.name.strip_suffix(super::RESULT_SUFFIX);
@@ -150,7 +151,7 @@ impl<'a> Letter<'a> {
         failure::read(self.rejection)
     }
 
-    /// Reads the [`Self::cause`] of a dead or failing letter.
+    /// Reads the [`Self::cause`] of a dead letter or a failing message.
     pub fn read_cause(&self) -> Box<Failure> {
         failure::read(self.cause)
     }

@@ -1,15 +1,15 @@
-//! The rows of letters and marks, and what one log entry does to them.
+//! The rows of messages and marks, and what one log entry does to them.
 //!
 //! | Collection | Key, big-endian | Value |
 //! |---|---|---|
-//! | outbox | number, target partition | letter |
-//! | inbox, dead | number | letter |
-//! | delayed | due time, number | letter |
-//! | marks, or ids of delayed and dead letters | `id:`, the letter's key | [`Letter::id`] |
-//! | marks | source partition | number, and its [`Tally`] if the letters were counted |
+//! | outbox | number, target partition | message |
+//! | inbox, dead | number | message |
+//! | delayed | due time, number | message |
+//! | marks, or ids of delayed messages and dead letters | `id:`, the message's key | [`Letter::id`] |
+//! | marks | source partition | number, and its [`Tally`] if the messages were counted |
 //! | marks | `>`, target partition | [`Marks::confirmed`] |
 //! | marks | `restore` | [`Marks::restored`] |
-//! | marks | `sent.` | empty: letters have left this partition |
+//! | marks | `sent.` | empty: messages have left this partition |
 //! | marks | `position` | [`Marks::position`] |
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ use crate::table::{CollectionId, Payload, Row};
 /// The collection of a partition's [`Marks`].
 pub const MARKS: CollectionId = CollectionId(*b"tumen.mail.marks");
 
-/// The collection of the ids of delayed and dead letters.
+/// The collection of the ids of delayed messages and dead letters.
 pub const IDS_IN_FILES: CollectionId = CollectionId(*b"tumen.mail.ids..");
 /// Beginning of the key of each id.
 pub const ID_PREFIX: &[u8] = b"id:";
@@ -37,7 +37,7 @@ const RESTORED: &[u8] = b"restore";
 const SENT: &[u8] = b"sent.";
 const POSITION: &[u8] = b"position";
 const CONFIRMED: u8 = b'>';
-/// Upper bound of what a letter's rows add to it, in bytes.
+/// Upper bound of what a message's rows add to it, in bytes.
 const ROW_OVERHEAD: usize = 112;
 
 /// The location of a message.
@@ -58,11 +58,11 @@ impl Tray {
     pub const OUTBOX: CollectionId = CollectionId(*b"tumen.mail.out..");
     /// The collection of the inbox.
     pub const INBOX: CollectionId = CollectionId(*b"tumen.mail.in...");
-    /// The collection of delayed letters.
+    /// The collection of delayed messages.
     pub const DELAYED: CollectionId = CollectionId(*b"tumen.mail.delay");
     /// The collection of dead letters.
     pub const DEAD: CollectionId = CollectionId(*b"tumen.mail.dead.");
-    /// All collections with letters.
+    /// All collections with messages.
     pub const COLLECTIONS: [CollectionId; 4] = [Self::OUTBOX, Self::INBOX, Self::DELAYED, Self::DEAD];
 
     /// Its collection.
@@ -75,7 +75,7 @@ impl Tray {
         }
     }
 
-    /// The key of a letter's row.
+    /// The key of a message's row.
     pub fn key(self, number: Number) -> SmallVec<[u8; 24]> {
         let mut key = SmallVec::new();
         if let Self::Delayed(due) = self {
@@ -88,7 +88,7 @@ impl Tray {
         key
     }
 
-    /// The collection of the rows with its letters' ids, which are in memory if the letters are.
+    /// The collection of the rows with its messages' ids, which are in memory if the messages are.
     pub const fn id_collection(self) -> CollectionId {
         match self {
             Self::Outbox(_) | Self::Inbox => MARKS,
@@ -101,7 +101,7 @@ impl Tray {
         [ID_PREFIX, &self.key(number)].concat()
     }
 
-    /// Reads a [key](Self::key). `None`: it is no key of a letter.
+    /// Reads a [key](Self::key). `None` if it is not the key of a message.
     pub fn of_key(collection: CollectionId, mut key: &[u8]) -> Option<(Self, Number)> {
         let due = if collection == Self::DELAYED { key.try_get_u64().ok()? } else { 0 };
         let number = Number(key.try_get_u128().ok()?);
@@ -116,18 +116,18 @@ impl Tray {
     }
 }
 
-/// What a partition remembers of the letters that have passed it. It grows with the number of partitions only.
+/// What a partition remembers of the messages that have passed it. It grows with the number of partitions only.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Marks {
     /// The highest accepted number, by the index of the sending partition.
     pub accepted: BTreeMap<u32, Number>,
     /// The counts that belong to these marks. An older version writes a mark without one.
     pub tallies: BTreeMap<u32, Tally>,
-    /// Number of letters that were deleted after their receipt, by the index of the receiving partition.
+    /// Number of messages that were deleted after their receipt, by the index of the receiving partition.
     pub confirmed: BTreeMap<u32, u64>,
-    /// [Stamp](super::requests::Batch::stamp) of the last restore that dropped the waiting letters.
+    /// [Stamp](super::requests::Batch::stamp) of the last restore that dropped the waiting messages.
     pub restored: u128,
-    /// True if letters have left this partition.
+    /// True if messages have left this partition.
     pub has_sent: bool,
     /// It is above the positions of all [cursors](crate::entities::projections::Cursor) that were removed.
     pub position: u64,
@@ -179,7 +179,7 @@ impl Marks {
         };
     }
 
-    /// The marks that a restore with this stamp writes. It drops the waiting letters, so the counts begin again.
+    /// The marks that a restore with this stamp writes. It drops the waiting messages, so the counts begin again.
     #[must_use]
     pub fn for_restore(&self, restored: u128) -> Self {
         Self {
@@ -225,7 +225,7 @@ fn read_tally(mut bytes: &[u8]) -> Option<Tally> {
     Some(Tally { count: next()?, gap: Gap { without_cause: next()?, missing: next()? } })
 }
 
-/// What one log entry does to letters.
+/// What one log entry does to messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Moves {
     /// Messages that leave their locations.
@@ -239,7 +239,7 @@ pub struct Moves {
 }
 
 impl Moves {
-    /// Puts the letter that had this number into the inbox or among the dead letters. Only an effect keeps the number.
+    /// Puts the message that had this number into the inbox or among the dead letters. Only an effect keeps the number.
     pub fn put(&mut self, tray: Tray, number: Number, letter: Bytes) {
         if Letter::is_effect(&letter) {
             self.rewritten.push((tray, number, letter));
@@ -248,14 +248,14 @@ impl Moves {
         }
     }
 
-    /// Upper bound of the length of the written letters in a table, in bytes.
+    /// Upper bound of the length of the written messages in a table, in bytes.
     pub fn growth(&self) -> usize {
         let added = self.added.iter().map(|(_, letter)| letter);
         let rewritten = self.rewritten.iter().map(|(_, _, letter)| letter);
         added.chain(rewritten).map(|letter| letter.len() + ROW_OVERHEAD).sum()
     }
 
-    /// Returns the changes of the entry whose letters are numbered from `first` on. There are at most seven.
+    /// Returns the changes of the entry whose messages are numbered from `first` on. There are at most seven.
     pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
         let change = move |collection: CollectionId| {
             let mut change = None;

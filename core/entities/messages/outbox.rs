@@ -1,4 +1,4 @@
-//! Decides which letters a partition's primary sends next.
+//! Decides which messages a partition's primary sends next.
 //!
 //! ```text
 //!  logged ─ a write quorum has it ─▶ in a batch ─┬─ receipt ─▶ confirmed: its row is deleted
@@ -19,22 +19,22 @@ use super::{Fill, Letter, Number, Tray};
 use crate::backoff::Backoff;
 use crate::{Moment, SortedMap, UnixMillis};
 
-/// Maximum number of letters in a batch.
+/// Maximum number of messages in a batch.
 const BATCH_COUNT_MAX: usize = 1024;
-/// Length of a batch without its last letter, in bytes.
+/// Length of a batch without its last message, in bytes.
 const BATCH_LEN: usize = 512 << 10;
 /// Pause after a batch without a receipt.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(1));
 /// Interval at which an idle lane checks whether its full receivers have capacity again.
 const ASK_EVERY: Duration = Duration::from_millis(250);
 
-/// The letters that have not been confirmed, at the end of a primary's log.
+/// The messages that have not been confirmed, at the end of a primary's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Outbox {
     lanes: SortedMap<u32, Lane>,
     /// The lanes without a batch in flight.
     idle: BTreeSet<u32>,
-    /// A write quorum has all letters below this number.
+    /// A write quorum has all messages below this number.
     replicated: Number,
 }
 
@@ -54,7 +54,7 @@ struct Lane {
 }
 
 impl Outbox {
-    /// Adds a letter that was logged. Numbers must rise.
+    /// Adds a message that was logged. Numbers must rise.
     pub fn push(&mut self, target: u32, number: Number, letter: Bytes) {
         let lane = self.lanes.entry(target).or_default();
         lane.len += letter.len();
@@ -64,7 +64,7 @@ impl Outbox {
         }
     }
 
-    /// A write quorum has all letters below this number.
+    /// A write quorum has all messages below this number.
     pub fn handle_replicated(&mut self, before: Number) {
         self.replicated = self.replicated.max(before);
     }
@@ -123,7 +123,7 @@ impl Outbox {
             lane.wake_at = now + PAUSE.after(lane.failures);
         }
 
-        // A lane without letters stays while receivers are full, because `fill` would forget them otherwise.
+        // A lane without messages stays while receivers are full, because `fill` would forget them otherwise.
         if lane.letters.is_empty() && lane.full.is_empty() {
             self.lanes.remove(&target);
         } else {
@@ -146,12 +146,12 @@ impl Outbox {
         self.lanes.get(&target).map(fill).unwrap_or_default()
     }
 
-    /// Number of letters, and their length in bytes.
+    /// Number of messages, and their length in bytes.
     pub fn size(&self) -> (usize, usize) {
         self.lanes.values().fold((0, 0), |(count, len), lane| (count + lane.letters.len(), len + lane.len))
     }
 
-    /// Number of the letters for one partition that this mark covers.
+    /// Number of the messages for one partition that this mark covers.
     pub fn count_up_to(&self, target: u32, mark: Number) -> usize {
         self.lanes.get(&target).map_or(0, |lane| lane.letters.partition_point(|(number, _)| *number <= mark))
     }
@@ -161,7 +161,7 @@ impl Outbox {
         self.lanes.values().filter(|lane| Fill::of(lane.letters.len(), lane.len) > Fill::Open).count()
     }
 
-    /// Time since which the first letter of a lane has waited longest.
+    /// Time since which the first message of a lane has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
         self.lanes.values().filter_map(|lane| Some(Letter::decode(&lane.letters.front()?.1)?.since)).min()
     }

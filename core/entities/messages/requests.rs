@@ -1,4 +1,5 @@
-//! The requests about letters that a partition's entity worker handles. Their ids are arbitrary, but must never change.
+//! The requests about messages that a partition's entity worker handles. Their ids are arbitrary, but must never
+//! change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,33 +12,34 @@ use crate::UnixMillis;
 use crate::ids::{ConfigVersion, Generation};
 use crate::partitions::request::MessageId;
 
-/// A [`Batch`]. If all members have [`Feature::Repairs`](crate::cluster::feature::Feature), the number of earlier letters
-/// between the two partitions (`u64`) follows it. The reply is a [`Receipt`].
+/// A [`Batch`]. If all members have [`Feature::Repairs`](crate::cluster::feature::Feature), the number of earlier
+/// messages between the two partitions (`u64`) follows it. The reply is a [`Receipt`].
 pub const DELIVER: MessageId = MessageId(0x656e_7469_7479_0010);
 /// A [`Posted`] message. The reply is empty.
 pub const SEND: MessageId = MessageId(0x656e_7469_7479_0011);
-/// Empty, or the id of an entity. The reply is the [`Backlog`] of the partition, or the number of that entity's letters.
+/// Empty, or the id of an entity. The reply is the [`Backlog`] of the partition, or the number of that entity's
+/// messages.
 pub const BACKLOG: MessageId = MessageId(0x656e_7469_7479_0012);
-/// A [`List`]. The reply is a list of [`Listed`] letters.
+/// A [`List`]. The reply is a list of [`Listed`] messages.
 pub const LIST: MessageId = MessageId(0x656e_7469_7479_0013);
 /// A [`Number`] and an [`Order`]. The reply is empty.
 pub const ORDER: MessageId = MessageId(0x656e_7469_7479_0014);
 /// The id of a consistent snapshot (`u64`) and a [`CutStep`].
 pub const CUT: MessageId = MessageId(0x656e_7469_7479_0015);
-/// Empty. Drops all letters during a restore. The reply is empty.
+/// Empty. Drops all messages during a restore. The reply is empty.
 pub const DROP_ALL: MessageId = MessageId(0x656e_7469_7479_0016);
 /// Empty. The reply is [`Received`](super::Received).
 pub const COUNT_RECEIVED: MessageId = MessageId(0x656e_7469_7479_0040);
 /// The mark that each partition has for this one, by its index. The reply has a [`Sent`](super::Sent) for each receiver.
 pub const COUNT_SENT: MessageId = MessageId(0x656e_7469_7479_0041);
-/// A [`Search`]. The reply is a list of [`Listed`] letters, in the order of their due times.
+/// A [`Search`]. The reply is a list of [`Listed`] messages, in the order of their due times.
 pub const LIST_DELAYED: MessageId = MessageId(0x656e_7469_7479_0060);
-/// The due time and the [`Number`] of a delayed letter. The reply is empty.
+/// The due time and the [`Number`] of a delayed message. The reply is empty.
 pub const DROP_DELAYED: MessageId = MessageId(0x656e_7469_7479_0061);
 /// A [`Search`]. The reply is a list of [`Listed`] effects without their bodies, each with `true` if it runs.
 pub const LIST_EFFECTS: MessageId = MessageId(0x656e_7469_7479_0062);
 
-/// Letters from one partition for another.
+/// Messages from one partition for another.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Batch {
     /// Index of the sending partition.
@@ -45,7 +47,7 @@ pub struct Batch {
     /// The sender's [`stamp`]. A receiver rejects a batch that was taken from an outbox before a restore emptied that
     /// outbox.
     pub stamp: u128,
-    /// The letters with their numbers in the sender's outbox, in order.
+    /// The messages with their numbers in the sender's outbox, in order.
     pub letters: Vec<(Number, Bytes)>,
 }
 
@@ -87,24 +89,24 @@ pub struct Posted<'a> {
     pub body: &'a [u8],
 }
 
-/// The letters of one partition, or of several.
+/// The messages of one partition, or of several.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// Number of letters in outboxes and inboxes.
+    /// Number of messages in outboxes and inboxes.
     pub waiting: u64,
     /// Their length in bytes.
     pub waiting_len: u64,
     /// Time since which the oldest of them waits.
     pub oldest: Option<UnixMillis>,
-    /// Number of letters that have failed and are tried again.
+    /// Number of messages that have failed and are tried again.
     pub failing: u64,
     /// Number of inboxes, lanes and queues of delayed messages that reject further messages.
     pub full: u64,
-    /// Number of delayed letters.
+    /// Number of delayed messages.
     pub delayed: u64,
     /// Number of dead letters.
     pub dead: u64,
-    /// True if there are letters, or have been.
+    /// True if there are messages, or have been.
     pub is_used: bool,
 }
 
@@ -124,40 +126,41 @@ impl std::iter::Sum for Backlog {
 }
 
 impl Backlog {
-    /// Time for which the oldest letter has waited.
+    /// Time for which the oldest message has waited.
     pub fn age(&self, now: UnixMillis) -> Duration {
         Duration::from_millis(self.oldest.map_or(0, |oldest| now.0.saturating_sub(oldest.0)))
     }
 }
 
-/// Requests letters in the order of their numbers. The reply may be shorter than the limit, and is empty only at the end.
+/// Requests messages in the order of their numbers. The reply may be shorter than the limit, and is empty only at the
+/// end.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct List {
     /// True for dead letters, false for those that have failed and are tried again.
     pub are_dead: bool,
     /// The number after which the list begins.
     pub after: Option<Number>,
-    /// Maximum number of letters.
+    /// Maximum number of messages.
     pub limit: u32,
 }
 
-/// Requests delayed letters or effects. The reply may be shorter than the limit, and is empty only at the end.
+/// Requests delayed messages or effects. The reply may be shorter than the limit, and is empty only at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Search {
     /// Only those from or to the entity with this id.
     pub entity: Option<String>,
     /// The due time and the number after which the list begins. Effects ignore the time.
     pub after: Option<(UnixMillis, Number)>,
-    /// Maximum number of letters.
+    /// Maximum number of messages.
     pub limit: u32,
 }
 
-/// A letter in a list.
+/// A message in a list.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Listed {
     /// Its number.
     pub number: Number,
-    /// The letter. Its `cause` is the last error.
+    /// The message. Its `cause` is the last error.
     pub letter: Bytes,
 }
 
@@ -178,16 +181,16 @@ pub enum Order {
 /// exactly one copy, not counting those that an outbox still has although their receiver's mark covers them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum CutStep {
-    /// Stops accepting letters. The reply is [`Held`].
+    /// Stops accepting messages. The reply is [`Held`].
     Hold,
-    /// Copies entities and letters. The reply is empty.
+    /// Copies entities and messages. The reply is empty.
     Copy {
         /// [`Held::token`].
         token: u64,
         /// The highest number that each partition has accepted from this one.
         accepted: BTreeMap<u32, Number>,
     },
-    /// Accepts letters again. The reply is empty, and confirms that none was accepted since `Hold`.
+    /// Accepts messages again. The reply is empty, and confirms that none was accepted since `Hold`.
     Release {
         /// [`Held::token`].
         token: u64,

@@ -1,13 +1,14 @@
-//! Finds the letters about which two partitions disagree, after one of them has lost acknowledged writes.
+//! Finds the messages about which two partitions disagree, after one of them has lost acknowledged writes.
 //!
-//! Both count the letters between them. The receiver's count lies between the sender's confirmed letters and all its letters:
+//! Both count the messages between them. The receiver's count lies between the sender's confirmed messages and all its
+//! messages:
 //!
 //! ```text
 //!  receiver's count   ── too low: letters are missing ──┤ confirmed … sent ├── too high: letters lack their cause ──▶
 //! ```
 //!
-//! Further letters would hide a difference. So each batch carries the sender's count, and the receiver records the difference
-//! before it continues with that count.
+//! Further messages would hide a difference. So each batch carries the sender's count, and the receiver records the
+//! difference before it continues with that count.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Number;
 
-/// Numbers of the letters from one partition to another that only one of them knows.
+/// Numbers of the messages from one partition to another that only one of them knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Gap {
     /// They have arrived, and the sender has lost the change that sent them.
@@ -24,10 +25,10 @@ pub struct Gap {
     pub missing: u64,
 }
 
-/// A receiver's count of the letters from one partition.
+/// A receiver's count of the messages from one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Tally {
-    /// Number of letters up to its mark, as the sender has counted them.
+    /// Number of messages up to its mark, as the sender has counted them.
     pub count: u64,
     /// The differences that batches have shown.
     pub gap: Gap,
@@ -42,12 +43,12 @@ pub struct Received {
     pub tallies: BTreeMap<u32, Tally>,
 }
 
-/// A sender's count of the letters for one partition.
+/// A sender's count of the messages for one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sent {
-    /// Number of letters with a receipt.
+    /// Number of messages with a receipt.
     pub confirmed: u64,
-    /// Number of further letters that the receiver's mark covers.
+    /// Number of further messages that the receiver's mark covers.
     pub covered: u64,
 }
 
@@ -62,7 +63,7 @@ impl Tally {
 }
 
 impl Received {
-    /// The tally for one sender. `None`: an older version has accepted or sent its last letter, and counted nothing.
+    /// The tally for one sender. `None` if an older version has accepted or sent its last message, and counted nothing.
     pub fn tally_of(&self, source: u32) -> Option<Tally> {
         self.tallies
             .get(&source)

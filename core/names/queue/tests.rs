@@ -60,7 +60,7 @@ fn returned_messages_keep_their_place() {
         queue.next_action(instance(1), WaitPolicy { probes: false, ..PATIENT }),
         NextAction::Wait
     ));
-    // One message tests whether the instance answers now.
+    // One message tests whether the instance responds now.
     let (probe, first) = sent(queue.next_action(instance(1), PATIENT));
     assert_eq!(first, 1);
     assert!(matches!(queue.next_action(instance(1), PATIENT), NextAction::Wait), "one at a time");
@@ -173,7 +173,7 @@ proptest! {
         let mut came = 0;
         let mut failed = BTreeSet::new();
         let mut done: Vec<u64> = Vec::new();
-        // Messages under way. They are carried out in the order of sending, as on one connection.
+        // Messages in flight. They are carried out in the order of sending, as on one connection.
         let mut in_flight: Vec<(SendPermit, u64)> = Vec::new();
         for act in acts {
             match act {
@@ -189,7 +189,7 @@ proptest! {
                     let earlier_there = in_flight[..at].iter().any(|(pass, _)| pass.instance == in_flight[at].0.instance);
                     if !earlier_there {
                         let (pass, item) = in_flight.remove(at);
-                        // The former holder ended before the next one began, so a late result from it belongs to an
+                        // The previous holder exited before the next one began, so a late result from it belongs to an
                         // earlier message.
                         let now = carried_out && pass.instance == holder;
                         if now {
@@ -217,7 +217,7 @@ proptest! {
                     }
                 }
                 Event::HolderChanged => {
-                    // The former holder no longer answers. Its messages under way come back or are lost.
+                    // The previous holder no longer responds. Its messages in flight come back or are lost.
                     holder.0 += 1;
                     for (pass, item) in std::mem::take(&mut in_flight) {
                         if item % 2 == 0 {
@@ -231,7 +231,7 @@ proptest! {
                 Event::Completes { .. } | Event::Returned { .. } => {}
             }
             let former_in_flight = in_flight.iter().filter(|(pass, _)| pass.instance != holder).count();
-            // Messages to a former holder are not carried out any longer and finally come back.
+            // Messages to a previous holder are not carried out any longer and finally come back.
             if former_in_flight > 3 {
                 let at = in_flight.iter().position(|(pass, _)| pass.instance != holder).expect("there are");
                 let (pass, item) = in_flight.remove(at);

@@ -29,7 +29,7 @@ fn two_boots_under_one_epoch_are_two_primaries() {
     checker.handle_serving(fence(1), &boot("a", 1), None);
     checker.handle_serving(fence(2), &boot("b", 1), None);
     assert_eq!(checker.violations(), 0);
-    // A new boot serves under its former epoch.
+    // A new boot serves under its previous epoch.
     checker.handle_serving(fence(2), &boot("b", 2), None);
     assert_eq!((checker.violations(), checker.observations(Invariant::OnePrimary)), (1, 4));
     assert_eq!(checker.seen()[0].seen, "partition-0@0.2 is served by b#1 and by b#2");

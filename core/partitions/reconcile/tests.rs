@@ -88,7 +88,7 @@ enum Event {
     Any(Index),
     /// The leader requests the release of a partition, under an epoch with this distance from the newest snapshot's.
     ReleaseRequested(usize, i64),
-    /// One of the workers with a command to stop has ended.
+    /// One of the workers that were told to stop has stopped.
     Stopped(Index),
 }
 
@@ -229,7 +229,7 @@ impl Scenario {
         assert_eq!(self.reconciler.serving_len(), serving.len());
     }
 
-    /// Ends all stopping workers. The remaining ones must match the newest snapshot.
+    /// Lets all stopping workers finish. The remaining ones must match the newest snapshot.
     fn end(mut self) {
         while let Some(stopping) = self.stopping().last() {
             self.finish_stop(stopping);
@@ -238,7 +238,7 @@ impl Scenario {
         wanted.retain(|id, epoch| self.requested.get(id).is_none_or(|requested| *requested < *epoch));
         assert_eq!(self.reconciler.serving().collect::<BTreeMap<_, _>>(), wanted);
         assert!(self.reconciler.is_settled());
-        // Every requested partition is released by now. The leader receives the release again if it repeats the
+        // Every requested partition is released by now. The leader receives the release again if it retries the
         // request.
         for (partition, epoch) in std::mem::take(&mut self.requested) {
             let effects = self.reconciler.handle_release_requested(partition, epoch);

@@ -316,7 +316,7 @@ fn committed_entries_are_never_replaced_by_entries() {
     check!(replica_log);
     assert!(matches!(reply.reply, Reply::Acked { end: 2, .. }));
     assert_eq!(replica_log.last(), LogPosition::new(Epoch(2), 2));
-    // Entries with epochs that fall, or that are newer than their writer's, do not cut them off either.
+    // Entries with epochs that fall, or that are newer than their writer's, do not truncate them either.
     let reply = replica_log.handle_request(NOW, &config, append(2, vec![entry(2), entry(1)], 0));
     assert!(matches!(reply.reply, Reply::Behind { .. }));
 }
@@ -383,7 +383,7 @@ fn an_accepted_loss_continues_with_the_newest_logs_and_ends_the_epoch() {
     assert_eq!(progress.survivors.len(), 2);
     assert_eq!(progress.best_survivors(), [id("a", 1)], "b has less, and follows");
     assert_eq!(effects, [Effect::Released { last: LogPosition::new(Epoch(1), 2) }]);
-    // Later answers have no effect.
+    // Later responses have no effect.
     assert_eq!(primary.handle_reply(NOW, sealed(id("c", 1), &[], 2, LogPosition::new(Epoch(1), 9))), []);
     assert_eq!(primary.handle_loss_accepted(one_more), Err(LossNotAccepted::NotSealing));
 }
@@ -423,7 +423,7 @@ fn a_replica_with_given_up_entries_is_discarded_and_writes_nothing() {
         assert_eq!(primary.handle_timer(NOW + Config::default().retry_every), []);
         assert_eq!(primary.own_replica().last(), LogPosition::new(Epoch(1), 2), "no entry of its own epoch");
     };
-    // All entries were given up.
+    // All entries were abandoned.
     let fresh = |record: Record, own| {
         let wanted = vec![name("a"), name("b")];
         let fence = fence(record.epoch.0);

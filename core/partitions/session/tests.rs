@@ -299,7 +299,7 @@ fn a_timeout_says_whether_the_request_may_have_been_applied() {
     client.handle_attempt_failed(RequestTicket(1), Attempt(1), AttemptFailure::NothingChanged);
     assert_eq!(client.handle_timeout(seconds(1), RequestTicket(1)), [fail(1, false), send(4, 4, 2)]);
     assert_eq!(client.handle_timeout(seconds(1), RequestTicket(2)), [fail(2, true)]);
-    // Once unknown, a later refusal does not make it known.
+    // Once the outcome is unknown, a later rejection does not make it known.
     client.handle_attempt_failed(RequestTicket(3), Attempt(1), AttemptFailure::Unknown);
     client.retry(seconds(1), RequestTicket(3));
     client.handle_attempt_failed(RequestTicket(3), Attempt(2), AttemptFailure::NothingChanged);
@@ -440,7 +440,7 @@ fn a_key_with_a_note_is_found_by_a_release_that_knows_no_notes() {
 #[test]
 fn a_key_without_a_note_never_runs_again_unless_the_runtime_had_refused_it() {
     let mut log = KeyedLog::new(default_limits());
-    // A failover cut the log off between a note and its key.
+    // A failover truncated the log between a note and its key.
     log.append(&note("ben", 9).entry(KeyDigest::of(b"k").unwrap(), LogPosition::new(Epoch::ZERO, 2)));
     log.append(&record(with_bytes(b"first"), b"old"));
     assert_eq!(log.send("ann", 1, b"first"), Ok(answered(2, "old")));

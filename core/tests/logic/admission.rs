@@ -1,4 +1,4 @@
-//! The calls that a mailbox, a concurrency limit, full threads and the last resort refuse.
+//! The calls that a mailbox, a concurrency limit, saturated threads and the last resort shed.
 
 mod begun;
 mod limits;

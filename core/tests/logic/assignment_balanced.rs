@@ -251,7 +251,7 @@ proptest! {
         let after = assign(&problem);
         let certificate = certify(&problem, &after);
         prop_assert!(certificate.is_minimal());
-        // Rarely the only node with room already holds the partition. The proven minimum is then higher.
+        // Rarely, the only node below its target already has the partition. The proven minimum is then higher.
         let lost = gained(&Layout::default(), &before, &leaver.name) as u64;
         if certificate.lower_bound == lost {
             for node in &left {

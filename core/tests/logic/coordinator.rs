@@ -76,8 +76,8 @@ fn requested_partitions_are_created_although_a_proposal_is_lost() {
 fn a_living_node_that_was_taken_for_dead_comes_back_by_itself() {
     for seed in 0..20 {
         let mut world = cluster_of(3, seed);
-        // Another process refuses connections in place of the node. The node is frozen meanwhile, because two nodes
-        // would serve otherwise: the proof of its end is wrong.
+        // Another process rejects connections in place of the node, so the proof of the node's crash is wrong. The node
+        // is frozen during that time, because two nodes would serve otherwise.
         let victim = world.boot_of(&name(3)).unwrap();
         world.refusing.insert(name(3));
         world.freeze(&victim, ms(1700));

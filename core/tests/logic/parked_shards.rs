@@ -1,4 +1,4 @@
-//! A set of shards beside a member that doesn't know sets.
+//! A set of shards in a cluster with a member that doesn't know sets.
 
 use std::sync::Arc;
 

@@ -8,7 +8,7 @@ use tumen_core::storage::StoreMark;
 
 use crate::clusters::{name, snapshot};
 
-/// More nodes than a greeting and the memory have room for.
+/// More nodes than fit into a greeting and into the table of known stores.
 const VISITS: u64 = 600;
 
 /// Records the two stores of a boot. Their ids follow from `disk`.

@@ -62,9 +62,9 @@ enum Step {
     Tick,
     /// The node reads, or its swap arrives, or the answer does.
     Continue(usize),
-    /// The node's swap ends with an error, whether it has arrived or not.
+    /// The node's swap fails with an error, whether it has arrived or not.
     GiveUp(usize),
-    /// The scenario's outage ends now, or the record is deleted.
+    /// The scenario's outage is over now, or the record is deleted.
     Fault,
 }
 

@@ -1,5 +1,6 @@
-//! Model of sent messages between two partitions, with failovers that lose entries, batches that are late or repeated, and a
-//! backup's cut. No message is lost, doubled or reordered. Each rule that is broken on its own loses or doubles one.
+//! Model of sent messages between two partitions, with failovers that lose entries, batches that are late or
+//! duplicated, and a backup's consistent snapshot. No message is lost, duplicated or reordered. Breaking any one rule
+//! loses or duplicates a message.
 
 mod world;
 

@@ -276,7 +276,7 @@ fn a_world_that_runs_out_of_time_fails() {
     explored(three(budget), 1000, Duration::from_millis(100));
 }
 
-/// Time limit for the exploration of a world. It only ends a runaway, so it leaves room for a busy machine.
+/// Time limit for the exploration of a world. It only stops a runaway, so it allows for a busy machine.
 const TIME_MAX: Duration = Duration::from_secs(1800);
 
 const LOST: [&str; 3] = [NOTHING_LOST, NOTHING_UNDONE, SAME_PREFIX];
@@ -318,7 +318,7 @@ fn holds(what: &str, world: World) {
     checked.assert_properties();
 }
 
-/// The checker ends silently at its time limit, with a part of the states unchecked. That is a failure here.
+/// The checker stops silently at its time limit, with a part of the states unchecked. That is a failure here.
 fn explored(world: World, depth: usize, within: Duration) -> impl Checker<World> {
     let begun = Instant::now();
     let checked = world.checker().threads(2).timeout(within).target_max_depth(depth).spawn_bfs().join();

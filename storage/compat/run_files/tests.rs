@@ -81,7 +81,7 @@ fn a_journal_with_missing_or_changed_parts_is_not_trusted() {
         fs::write(&files[1], &intact).unwrap();
         let bytes = fs::read(file).unwrap();
         fs::remove_file(file).unwrap();
-        // Without the last file the run seems to have ended before it.
+        // Without the last file the run seems to have stopped before it.
         let missing = recover(&real(dir.path()), &store);
         assert!(missing.is_err() || file == &files[2], "{}", file.display());
         fs::write(file, bytes).unwrap();

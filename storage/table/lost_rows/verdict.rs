@@ -44,7 +44,7 @@ pub(super) enum Verdict {
     Keep,
     /// The key gets this value, or is deleted.
     Restore(Cell),
-    /// Like the previous variant, but a gap may have had a later write.
+    /// Like `Restore`, but a gap may have had a later write.
     MaybeOutdated(Cell),
     /// A write was lost, and the key has changed since.
     Changed,

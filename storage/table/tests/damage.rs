@@ -121,7 +121,7 @@ fn write_some(replicas: &[Replica], expected: &mut Cells, count: usize, random: 
     }
 }
 
-/// Returns whether rows were given up.
+/// Returns whether rows were abandoned.
 fn damage_and_repair(random: &mut SmallRng) -> bool {
     let mut replicas = [Replica::new(), Replica::new()];
     let mut expected = Cells::new();

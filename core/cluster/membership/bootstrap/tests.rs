@@ -78,7 +78,7 @@ fn silence_of_a_former_member_never_founds() {
         (0..10_000)
             .all(|_| decision.check(&[]) == FoundingAction::WaitForMembers(vec![a.clone(), c.clone()]))
     );
-    // The former member answers and belongs to no cluster, so it was restarted and remembers nothing.
+    // The previous member responds and belongs to no cluster, so it was restarted and remembers nothing.
     let here = [peer("a", &[])];
     assert_eq!(decision.check(&here), FoundingAction::WaitForMembers(vec![c.clone()]));
     // The other member's process is gone, but its disk is not.

@@ -113,7 +113,7 @@ fn a_replica_that_no_other_node_can_hold_stays_unless_the_node_leaves() {
             if leave { (Stage::Leaving, [0, 2, 0], false) } else { (Stage::Drained, [0, 0, 2], true) };
         let (stage, counts, _, done) = progress_of(&after, &all, "a");
         assert_eq!((stage, counts, done), expected);
-        // A node that has left stays known until its process has ended.
+        // A node that has left stays known until its process has exited.
         let gone = snapshot(&[("b", Up), ("c", Up)], &[&[0, 1][..]; 2]);
         assert_eq!(progress_of(&gone, &all, "a").0, Stage::Left);
         assert_eq!(undrain(&gone, &all, &name("a")), Err(NodeOrderError::Left(name("a"))));

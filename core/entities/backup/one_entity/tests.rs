@@ -75,7 +75,7 @@ fn a_letter_that_moves_is_listed_once() {
     let delayed = listing(0, Tray::Delayed(UnixMillis(7)), 1, 0);
     let sent = listing(0, Tray::Outbox(1), 1, 0);
     assert_eq!(trays(&[delayed, listing(1, Tray::Inbox, 1, 5), sent.clone()]), [Tray::Inbox]);
-    // The receiver has handled the first letter, or has not got it yet.
+    // The receiver has handled the first message, or has not got it yet.
     assert_eq!(trays(&[sent.clone(), listing(1, Tray::Dead, 2, 5)]), [Tray::Dead]);
     assert_eq!(trays(&[sent, listing(1, Tray::Dead, 2, 4)]), [Tray::Dead, Tray::Outbox(1)]);
 }

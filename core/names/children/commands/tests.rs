@@ -133,7 +133,7 @@ impl TestPrimary {
         self.directory.get(&name())
     }
 
-    /// Reason of the refusal, after which the name must be free.
+    /// Reason for the rejection, after which the name must be free.
     fn refusal(&self) -> String {
         assert_eq!(self.claim(), None, "nothing is tracked");
         match self.events.last() {

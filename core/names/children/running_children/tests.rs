@@ -61,7 +61,7 @@ fn a_start_that_was_delayed_until_after_its_stop_is_ignored() {
     let ended = NodeReport::Ended { name: name(), number: FencingToken(1), exit: None, handed: None };
     assert_eq!(send(&mut children, batch(1, 2, 1, vec![stop(1)])), [report(ended)]);
     assert_eq!(send(&mut children, batch(1, 1, 1, vec![start(1)])), []);
-    // A former primary's command, with any number.
+    // A previous primary's command, with any number.
     assert_eq!(send(&mut children, batch(0, 9, 1, vec![start(1)])), []);
 }
 
@@ -170,8 +170,8 @@ fn instances_run_on_when_their_node_changes_sides_until_they_are_adopted_or_end(
         assert_eq!(children.handle_adopted(&name(), DIRECTORY, FencingToken(9)), None, "no member yet");
         assert!(children.handle_membership(Version(1), true).is_empty());
         if adopted {
-            // The directory has recorded the instance, and asks about it before the transferring node received its
-            // answer.
+            // The directory has recorded the instance, and audits it before the transferring node has received its
+            // response.
             let audit =
                 ChildCommand::Audit { running: vec![(name(), FencingToken(9))], registered: Vec::new() };
             let effects = children.handle_commands(batch(1, 1, 1, vec![audit]), |_, _| true);

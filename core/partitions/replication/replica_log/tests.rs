@@ -151,7 +151,7 @@ fn with_uncommitted_entries() -> (ReplicaLog<Bytes>, WriteNumber) {
 #[test]
 fn a_log_that_a_state_snapshot_replaced_no_longer_counts_as_on_disk() {
     let fence = Fence { generation: Generation::ZERO, epoch: Epoch(2), partition: PARTITION };
-    // The state snapshot lies before, at and after the end of the former log.
+    // The state snapshot lies before, at and after the end of the previous log.
     for sequence in [3, 5, 8] {
         for is_under_way in [false, true] {
             let (mut replica_log, former) = with_uncommitted_entries();

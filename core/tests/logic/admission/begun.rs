@@ -1,4 +1,5 @@
-//! One full thread whose handlers compute after their awaits, with and without refusals. All times are in milliseconds.
+//! One saturated thread whose handlers compute after their awaits, with and without load shedding. All times are in
+//! milliseconds.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -30,7 +31,8 @@ const IN_WAVES: [Method; 5] = [
     Method(&[(50, 40), (50, 0), (50, 0), (50, 0)]),
     Method(&[(5, 40), (600, 0)]),
 ];
-/// Its waves are too long for the deadline, so refusals don't save its calls in an overload. They must still do no harm.
+/// Its waves are too long for the deadline, so shedding doesn't save its calls in an overload. Shedding must still do
+/// no harm.
 const IN_LONG_WAVES: Method = Method(&[(0, 0), (1200, 40)]);
 
 /// The await before each later step, and its work. A step takes between half and one and a half times that.

@@ -1,4 +1,4 @@
-//! The order in which a concurrency limit grants its permits, and when the last resort begins and ends.
+//! The order in which a concurrency limit grants its permits, and when the last resort is applied and lifted.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ fn granted(limit: &mut Limit<&'static str>) -> Vec<&'static str> {
     std::iter::from_fn(|| limit.grant_next(at(0))).collect()
 }
 
-/// A method with a handler every 100 ms, from 0 until this time, that has ended 5 s after its deadline.
+/// A method with a handler every 100 ms, from 0 until this time, that has finished 5 s after its deadline.
 fn failing_until(end: u64) -> LastResort {
     let mut resort = LastResort::default();
     (0..=end).step_by(100).for_each(|now| resort.handle_ended(at(now), 10 * SECOND, 5 * SECOND, false));

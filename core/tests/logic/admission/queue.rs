@@ -57,7 +57,7 @@ impl End {
     }
 }
 
-/// Returns how each call ends. They must be in the order of their arrival.
+/// Returns the outcome of each call. The calls must be in the order of their arrival.
 pub(super) fn serve(calls: &[Call], rule: Rule) -> Vec<End> {
     let ends = vec![End::Unserved; calls.len()];
     let mut actor =

@@ -21,7 +21,7 @@ fn mixed(seed: u64, mut config: Config) -> World {
     world
 }
 
-/// Ends a node and starts this version in its place.
+/// Stops a node and starts this version in its place.
 fn replace(world: &mut World, n: usize) {
     world.kill(&world.boot_of(&name(n)).unwrap());
     world.start(n);

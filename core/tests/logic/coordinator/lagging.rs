@@ -1,4 +1,4 @@
-//! Tests of replicas that count and still lack data.
+//! Tests of counted replicas that are still missing data.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -108,7 +108,7 @@ fn an_invalid_setting_or_one_that_a_member_does_not_know_is_refused() {
     assert_eq!(world.snapshot().users().spec.mode, Mode::Sync);
 }
 
-/// Nodes fail, freeze and leave while settings change. No node serves in a former mode, and in the end the latest
+/// Nodes fail, freeze and leave while settings change. No node serves in a previous mode, and in the end the latest
 /// accepted setting is in force.
 #[test]
 fn storms_of_settings_end_with_the_last_requested_one() {

@@ -33,7 +33,7 @@ enum Event {
     Reply(Reply),
     Snapshot(Arc<Snapshot>),
     ReleaseRequested(Vec<Release>),
-    /// The leader requests that a partition is given up as lost.
+    /// The leader requests that a partition is abandoned as lost.
     LostReleaseRequested(NodeBoot, PartitionId, Epoch),
     LostReleased(PartitionId, Epoch, Result<SealProgress, LossNotAccepted>),
     Stopped(PartitionId, Epoch),
@@ -77,7 +77,7 @@ pub(crate) struct World {
     pub(crate) weight: u32,
     /// Number of zones over which the next nodes are spread.
     pub(crate) zones: usize,
-    /// Nodes for which another process refuses connections, although they are alive.
+    /// Nodes for which another process rejects connections, although they are alive.
     pub(crate) refusing: BTreeSet<NodeName>,
     /// Number of proposals per thousand that are committed without a known outcome.
     pub(crate) unknown_outcomes: u32,
@@ -230,7 +230,7 @@ impl World {
         }
     }
 
-    /// Ends all sessions with a node, and starts new ones after `wait`.
+    /// Closes all sessions with a node, and starts new ones after `wait`.
     pub(crate) fn interrupt(&mut self, id: &NodeBoot, wait: Duration) {
         let info = self.nodes[id].info.clone();
         let others: Vec<NodeBoot> = self.alive().filter(|other| other != id).collect();
@@ -526,7 +526,7 @@ impl World {
     fn check_one_primary(&self) {
         let mut serving: BTreeMap<PartitionId, (&NodeBoot, Epoch)> = BTreeMap::new();
         for (id, node) in &self.nodes {
-            // A frozen process does not answer now, and checks its lease before it answers later.
+            // A frozen process does not respond now, and checks its lease before it responds later.
             if node.dead || self.is_frozen(id) || !node.holder.holds(self.now) {
                 continue;
             }
@@ -551,7 +551,7 @@ impl World {
         }
     }
 
-    /// Reports to every node that this one answers on its data lane only.
+    /// Reports to every node that this one responds on its data lane only.
     pub(crate) fn report_stalled(&mut self, id: &NodeBoot) {
         let now = self.clock();
         for node in self.alive().collect::<Vec<_>>() {

@@ -32,7 +32,7 @@ pub(crate) enum Flaw {
     PositionsIgnored,
     /// The primary sends commands that depend on uncommitted changes.
     SentBeforeCommitted,
-    /// A removed node returns with its former instances.
+    /// A removed node returns with its old instances.
     KeepsWhenRemoved,
 }
 
@@ -71,7 +71,7 @@ pub(crate) struct World {
     /// State of the newest primary's worker.
     working: Directory,
     primary: Option<Primary>,
-    /// A former primary that does not know of its successor. Its commit index no longer moves.
+    /// A previous primary that does not know of its successor. Its commit index no longer moves.
     former: Option<Primary>,
     nodes: Vec<Node>,
     boots: u64,

@@ -205,7 +205,7 @@ impl Primary {
         &self.working.sessions
     }
 
-    /// True if a handler has begun. The log may lack its changes, which the working state has.
+    /// True if a handler has begun. The log may not have its changes, which the working state has.
     pub(crate) fn is_handling(&self) -> bool {
         !self.handlers.is_empty()
     }

@@ -404,12 +404,12 @@ impl Storm {
         match request.identity {
             RequestIdentity::Keyed(_) => {
                 let Some(keyed) = self.keyed.iter_mut().find(|keyed| keyed.job.id == job) else { return };
-                // A client without room for its request tries again.
+                // A client without capacity for its request tries again.
                 keyed.done |= reply != Err(CallError::Overloaded);
                 self.received.entry(job).or_default().push(reply);
             }
             RequestIdentity::Numbered(numbered) => {
-                // The outcome is unknown because the session has ended. The client's state machine decides about its
+                // The outcome is unknown because the session has expired. The client's state machine decides about its
                 // other requests.
                 let expired = matches!(reply, Err(CallError::Timeout { .. }))
                     && !self.primary().sessions().is_open(numbered.session);

@@ -33,7 +33,7 @@ impl World {
         })
     }
 
-    /// Ensures that there is a leader that knows the newest snapshot and the ended processes, and is confirmed by a
+    /// Ensures that there is a leader that knows the newest snapshot and the exited processes, and is confirmed by a
     /// majority.
     fn lead(&self, state: &mut State) {
         let settled = |state: &State| state.settled == state.term;
@@ -76,7 +76,8 @@ impl World {
         state.net.clear();
     }
 
-    /// The coordinator answers every pending release, and assigns the partitions of ended processes to other nodes.
+    /// The coordinator gives every released partition a new epoch, and assigns the partitions of exited processes to
+    /// other nodes.
     fn mend(&self, state: &mut State) {
         for at in 0..self.partitions as usize {
             let small = state.log.last().expect("there is always a snapshot");

@@ -36,7 +36,7 @@ pub enum Mutant {
     IgnoresNewest,
     /// A node that a proposed snapshot removes receives a lease while the outcome is pending.
     GrantsBeforeTheOutcome,
-    /// A restarted node uses its former boot id.
+    /// A restarted node uses its previous boot id.
     RestartsUnderTheSameBoot,
     /// A release is not repeated after it was sent.
     SendsReleasesOnce,

@@ -278,7 +278,7 @@ impl World {
         let answered = node.grantor.handle_request(node.now(), &request, Some(&snapshot));
         let changed = node.grantor != before;
         let granted = matches!(answered.reply.decision, Decision::Granted { .. });
-        // A refusal contains nothing that the holder could use, so it is dropped.
+        // A denial contains nothing that the holder could use, so it is dropped.
         if granted {
             state.left.grants -= 1;
             state.net.insert(Message::Reply(answered.reply));
@@ -308,7 +308,7 @@ impl World {
         node.proposed = Some((next.version, proposal));
         let term = node.grantor.term()?.0;
         state.left.proposals -= 1;
-        // After another leader's first entry, a former leader's proposal cannot be committed any longer.
+        // After another leader's first entry, a previous leader's proposal cannot be committed any longer.
         if state.settled <= term {
             state.pending = Some((term, next));
         }

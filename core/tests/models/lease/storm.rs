@@ -9,7 +9,7 @@ use tumen_core::random::SeededRng;
 use super::mutant::Mutant;
 use super::world::{Action, Budget, State, World};
 
-/// Maximum number of messages under way. Beyond it, one of them is lost.
+/// Maximum number of messages in flight. Beyond it, one of them is lost.
 const NET_LEN_MAX: usize = 8;
 
 /// Result of some walks.

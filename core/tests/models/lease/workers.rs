@@ -1,4 +1,5 @@
-//! The partition manager of a node in the models. The real [`Reconciler`] decides, and workers start and stop at once.
+//! The partition manager of a node in the models. The real [`Reconciler`] decides, and workers start and stop
+//! immediately.
 
 use std::collections::VecDeque;
 

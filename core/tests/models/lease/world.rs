@@ -141,7 +141,7 @@ pub struct State {
     pub leader: u8,
     /// The newest term whose first entry is committed.
     pub settled: u64,
-    /// Process runs that have ended.
+    /// Process runs that have exited.
     pub dead: BTreeSet<(u8, u8)>,
     pub left: Budget,
     /// True if a read returned a value that was old when it was taken.
@@ -183,11 +183,11 @@ pub enum Action {
     Crash(u8),
     /// The process stops serving and returns its lease.
     Stop(u8),
-    /// The leader receives proof that this process run has ended.
+    /// The leader receives proof that this process run has exited.
     Proof(u8, (u8, u8)),
     /// Takes the value of a partition.
     Read(u8, usize),
-    /// Checks the lease and answers.
+    /// Checks the lease and replies.
     Answer(u8),
 }
 

@@ -1,5 +1,6 @@
-//! Two logs and the network between them. The sender runs the real [`Outbox`], the receiver the real [`Batch::new_for`], and
-//! both tables follow from the real rows of [`Moves`]. A letter is one byte: the number of the change that sent it.
+//! Two logs and the network between them. The sender runs the real [`Outbox`], the receiver the real
+//! [`Batch::new_for`], and both tables follow from the real rows of [`Moves`]. A message is one byte: the number of the
+//! change that sent it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,9 +80,9 @@ struct Cut {
     /// The receiver's mark when it stopped accepting.
     mark: Option<Number>,
     is_held: bool,
-    /// The sender's changes, and its letters.
+    /// The sender's changes, and its messages.
     sender: Option<(Vec<u8>, Vec<u8>)>,
-    /// The receiver's changes, followed by its letters.
+    /// The receiver's changes, followed by its messages.
     receiver: Option<Vec<u8>>,
 }
 
@@ -137,7 +138,7 @@ impl Log {
         Marks::of(self.rows(MARKS).iter())
     }
 
-    /// A receiver's changes, followed by the letters in its inbox.
+    /// A receiver's changes, followed by the messages in its inbox.
     fn received(&self) -> Vec<u8> {
         self.changes()
             .into_iter()
@@ -145,7 +146,7 @@ impl Log {
             .collect()
     }
 
-    /// The letters in a sender's outbox that this mark doesn't cover.
+    /// The messages in a sender's outbox that this mark doesn't cover.
     fn unaccepted(&self, mark: Option<Number>) -> Vec<u8> {
         self.letters(Tray::OUTBOX)
             .into_iter()

@@ -47,7 +47,7 @@ impl World {
         ))
     }
 
-    /// The coordinator names another primary if the present one's process has ended, or has released its epoch.
+    /// The coordinator picks another primary if the current primary's process has exited, or has released its epoch.
     fn mend(&self, state: &mut State) {
         let (at, run) = state.register.primary;
         if state.nodes[at as usize].primary().is_some_and(|primary| primary.phase() == Phase::Releasing) {

@@ -48,7 +48,7 @@ impl World {
             let is_readable = |(sequence, entry): &(u64, Entry<Value>)| {
                 *sequence <= committed && node.entry(*sequence) == Some(entry)
             };
-            // A former primary that does not know of its successor still has its old entries. If all stores were lost
+            // A previous primary that does not know of its successor still has its old entries. If all stores were lost
             // after that, data that a disk kept are better on this node than on none.
             let serves = epoch == state.register.record.epoch && !state.renewed;
             if serves && state.given_up.iter().any(is_readable) {
@@ -58,7 +58,7 @@ impl World {
             if self.mode == Mode::Async || state.renewed {
                 continue;
             }
-            // Without leases a former primary may answer without the entries of its successors.
+            // Without leases a previous primary may reply without the entries of its successors.
             let former = !self.leases && state.served.keys().any(|served| *served > epoch);
             for (sequence, promised) in state.promised.iter().filter(|_| !former) {
                 match node.entry(*sequence) {
@@ -97,7 +97,7 @@ fn one_log(state: &State) -> Option<&'static str> {
                 let (Some(left), Some(right)) = (one.entry(sequence), other.entry(sequence)) else {
                     continue;
                 };
-                // Entries that were given up remain on some replicas until these start again.
+                // Abandoned entries remain on some replicas until these start again.
                 let counts = |node: &Node| state.register.record.contains(node.replica_log().id());
                 let same = state.accepted == 0 || (counts(one) && counts(other));
                 if sequence <= committed && left != right && same && !state.renewed {

@@ -1,4 +1,4 @@
-//! Replicas keep their acknowledged entries, also those that were given up, until they are set aside.
+//! Replicas keep their acknowledged entries, also abandoned ones, until they are quarantined.
 
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::wire::Request;

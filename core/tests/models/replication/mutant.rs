@@ -15,7 +15,7 @@ pub enum Mutant {
     None,
     /// A restarted replica that lost its memory keeps its store id, in seals and acknowledgements.
     KeepsItsStoreIdWithoutItsBytes,
-    /// A new epoch is committed while the former primary may still answer under its lease.
+    /// A new epoch is committed while the previous primary may still reply under its lease.
     PromotesOverALease,
     /// The new primary adopts the longest log, whatever the epoch of its last entry.
     AdoptsTheLongest,
@@ -27,7 +27,7 @@ pub enum Mutant {
     SwapsBeforeAdoption,
     /// A frozen primary gets its lease back before the snapshot that replaced it.
     LeaseReturnsFirst,
-    /// A new boot serves under its former epoch.
+    /// A new boot serves under its previous epoch.
     ServesUnderItsOldEpoch,
     /// A replica accepts entries with any fence.
     TakesAnyFence,
@@ -72,7 +72,7 @@ impl Mutant {
         record
     }
 
-    /// Changes a request on its way to a replica.
+    /// Changes an in-flight request to a replica.
     pub fn bend_request(self, node: &Node, mut request: Request<Value>) -> Request<Value> {
         if self == Self::TakesAnyFence
             && let Request::Append { fence, .. } = &mut request
@@ -82,7 +82,7 @@ impl Mutant {
         request
     }
 
-    /// Changes a reply on its way to a primary.
+    /// Changes an in-flight reply to a primary.
     pub fn bend_reply(self, primary: &Primary<Value>, mut reply: Reply<Value>) -> Reply<Value> {
         match &mut reply {
             Reply::Sealed { last, .. }

@@ -41,11 +41,11 @@ const PHASES: [Phase; 6] =
 /// Failure of the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
-    /// Its process ended, and everything that was not on disk is lost.
+    /// Its process has crashed, and everything that was not on disk is lost.
     Dies,
     /// The process is frozen until its lease has expired, and then continues.
     Sleeps,
-    /// The process receives no messages until its lease has expired, and continues to write meanwhile.
+    /// The process receives no messages until its lease has expired, and continues to write during that time.
     IsCutOff,
 }
 
@@ -202,7 +202,7 @@ impl CaseRun {
         }
     }
 
-    /// Delivers the first primary's messages to this replica. The answers arrive at the primary or are lost.
+    /// Delivers the first primary's messages to this replica. The responses arrive at the primary or are lost.
     fn deliver_appends(&mut self, to: u8, answer_arrives: bool) {
         let is_append = |message: &&Message| match message {
             Message::Request { to: at, from, request: Request::Append { .. } } => (*from, *at) == (FIRST, to),
@@ -212,7 +212,7 @@ impl CaseRun {
             self.state.net.remove(message);
             let before = self.state.net.len();
             let deliver = if answer_arrives { Action::Deliver } else { Action::DeliverLate };
-            // An answer that waits for the disk is not under way yet.
+            // A response that waits for the disk is not in flight yet.
             let _: Option<()> = self.world.step(&mut self.state, &deliver(message.clone()));
             self.check();
             if !answer_arrives {
@@ -333,7 +333,7 @@ fn run(case: Case) -> bool {
     }
     assert!(case_run.serves(case.successor), "{case:?}");
     if case.fate == Fate::IsCutOff {
-        // The former primary's later write is rejected, which also informs it of its successor.
+        // The previous primary's later write is rejected, which also informs it of its successor.
         awake.iter().for_each(|at| case_run.deliver_appends(*at, true));
         assert!(case_run.primary(FIRST).is_none(), "{case:?}");
     }

@@ -87,7 +87,7 @@ impl World {
         }
     }
 
-    /// True if the voters may name another primary, because the present one certainly no longer answers.
+    /// True if the voters may pick another primary, because the current one certainly no longer replies.
     pub fn may_promote(&self, state: &State) -> bool {
         let (at, run) = state.register.primary;
         let former = &state.nodes[at as usize];
@@ -351,7 +351,8 @@ impl World {
         {
             state.broken.get_or_insert(BEST_CONTINUES);
         }
-        // Without disks nothing is set aside, so an operator can continue from a replica that an earlier loss gave up.
+        // Without disks nothing is quarantined, so an operator can continue from a replica that an earlier loss
+        // abandoned.
         if self.acks == AckPolicy::WithoutDisk && !is_stalled {
             state.given_up.retain(|(sequence, entry)| !left(sequence, entry));
         }
@@ -566,7 +567,7 @@ fn save(node: &mut Node, write: DiskWrite<Value>, contents: Contents) {
         Some((saved, _)) => (saved.entries, saved.start.sequence),
         None => (Vec::new(), 0),
     };
-    // By sequence number: the old log up to the cut, followed by the new entries.
+    // By sequence number: the old log up to where it was truncated, followed by the new entries.
     let cut = usize::try_from(write.truncate_after.saturating_sub(start)).unwrap();
     entries.truncate(cut);
     let trimmed = usize::try_from(write.start.sequence.saturating_sub(start)).unwrap();

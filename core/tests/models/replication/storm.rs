@@ -15,7 +15,7 @@ use super::mutant::Mutant;
 use super::world::{Action, Budget, Message, State, World};
 use stateright::Model;
 
-/// Maximum number of messages under way. Beyond it, one of them is lost.
+/// Maximum number of messages in flight. Beyond it, one of them is lost.
 const NET_LEN_MAX: usize = 24;
 const STEPS: u32 = 250;
 
@@ -66,7 +66,8 @@ fn world(chance: &mut SeededRng, mutant: Mutant) -> World {
             snapshots: plenty,
             wakes: plenty,
             changes: plenty,
-            // With fewer than S sealed members, only leases prevent a former primary from acknowledging further writes.
+            // With fewer than S sealed members, only leases prevent a previous primary from acknowledging further
+            // writes.
             losses: if leases { losses } else { 0 },
             late: plenty,
         },

@@ -145,9 +145,9 @@ pub struct Node {
     pub snapshot: Contents,
     /// Contents of the disk, including the state snapshot.
     pub disk: Option<(SavedReplica<Value>, Contents)>,
-    /// Disk writes under way.
+    /// Disk writes in progress.
     pub writes: VecDeque<(DiskWrite<Value>, Contents)>,
-    /// Answers that wait for a disk write, and their receivers.
+    /// Responses that wait for a disk write, and their receivers.
     pub waiting: Vec<(u8, DeferredReply<Value>)>,
     pub lease: bool,
     /// Version of the register that the node knows.
@@ -194,7 +194,7 @@ pub struct State {
     pub left: Budget,
     /// True if the partition was opened after all members had lost the entries that were not on disk.
     pub renewed: bool,
-    /// Acknowledged entries that were given up in an accepted loss.
+    /// Acknowledged entries that were abandoned in an accepted loss.
     pub given_up: Vec<(u64, Entry<Value>)>,
     /// Number of accepted losses.
     pub accepted: u8,
@@ -216,7 +216,7 @@ pub enum Action {
     Append(u8),
     /// The oldest disk write completes.
     Written(u8),
-    /// A process ends, and its machine loses everything that is not on disk.
+    /// A process crashes, and its machine loses everything that is not on disk.
     Crash(u8),
     /// A process is killed. Its machine still has all writes that the process had started before its latest message.
     Kill(u8),
@@ -231,7 +231,7 @@ pub enum Action {
     /// A node announces its departure, and runs until it crashes.
     Leave(u8),
     SaveSnapshot(u8),
-    /// Time passes, and a node repeats its unanswered messages.
+    /// Time passes, and a node retries its unanswered messages.
     Wake(u8),
     /// The transfer of a state snapshot breaks off.
     SnapshotFails(u8, u8),

@@ -1,4 +1,4 @@
-//! Tests of the setting beside older nodes, of contacts, and of the automatic length.
+//! Tests of the setting alongside older nodes, of contacts, and of the automatic length.
 
 use super::*;
 use crate::cluster::feature::Feature;

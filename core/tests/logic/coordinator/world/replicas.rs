@@ -79,7 +79,7 @@ impl World {
             if now < *transfers.entry((partition, replica.clone())).or_insert(now + pause) {
                 continue;
             }
-            // A node has only one replica, so its former store is removed before any other.
+            // A node has only one replica, so its previous store is removed before any other.
             let former =
                 record.life_on(&replica.node).map(|life| ReplicaId { node: replica.node.clone(), life });
             let goes = || record.members.iter().find(|old| !wanted.contains(old) && **old != mine).cloned();

@@ -92,7 +92,7 @@ impl World {
         ));
     }
 
-    /// An operator ends the drain of a node.
+    /// An operator cancels the drain of a node.
     pub(crate) fn undrain(&mut self, node: usize) {
         self.apply_node_order(drains::undrain(self.snapshot(), &self.control.configuration, &name(node)));
     }

@@ -27,7 +27,7 @@ impl World {
         }
     }
 
-    /// Ends all faults: every node returns, no message is lost any longer, and time passes.
+    /// Clears all faults: every node returns, no message is lost any longer, and time passes.
     pub(super) fn end_faults(&mut self) -> Result<(), String> {
         self.former = None;
         for round in 0..4_000 {

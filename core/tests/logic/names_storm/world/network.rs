@@ -1,4 +1,4 @@
-//! Messages under way, which may be lost, duplicated and delayed.
+//! Messages in flight, which may be lost, duplicated and delayed.
 
 use bytes::Bytes;
 use rand::RngExt;
@@ -13,7 +13,7 @@ use super::World;
 pub(super) enum Message {
     Commands(NodeBoot, CommandBatch),
     Report(NodeBoot, NodeReport),
-    /// A claim on its way: the holder and the name.
+    /// A claim in flight: the holder and the name.
     Claim(ActorAddress, Name),
 }
 

@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    /// An instance starts, fails, or ends after a command.
+    /// An instance starts, crashes, or stops after a command.
     pub(super) fn advance_instance(&mut self) {
         let at = self.pick();
         if self.nodes[at].frozen || self.nodes[at].instances.is_empty() {

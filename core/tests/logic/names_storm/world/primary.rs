@@ -1,4 +1,4 @@
-//! The directory's primary, and a former one that does not know of its successor: committed log, and commands derived
+//! The directory's primary, and a previous one that does not know of its successor: committed log, and commands derived
 //! from it.
 
 use rand::RngExt;
@@ -96,7 +96,7 @@ impl World {
     pub(super) fn tick(&mut self) {
         let now = self.now;
         if self.chance(4) {
-            // A former primary continues with its old state.
+            // A previous primary continues with its old state.
             if let Some(mut former) = self.former.take() {
                 let effects = former.commands.handle_tick(now, &former.committed);
                 self.former = Some(former);

@@ -41,7 +41,7 @@ pub enum Action {
     },
     /// A deposed leader's grantor learns of it.
     StepDown(usize),
-    /// The leader reads its clock, confirms itself, and asks the others.
+    /// The leader reads its clock, confirms itself, and requests confirmation from the others.
     Ask(usize),
     Confirm {
         leader: usize,
@@ -66,7 +66,7 @@ pub enum Action {
     /// The server applies the newest snapshot.
     Learn(usize),
     Request(usize),
-    /// The server's request reaches a present or former leader.
+    /// The server's request reaches a current or previous leader.
     Grant {
         leader: usize,
         server: usize,

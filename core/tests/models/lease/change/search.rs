@@ -14,7 +14,7 @@ const WALK_LEN: usize = 50;
 
 pub struct Search {
     actions: Vec<Action>,
-    /// Number of variations and walks that ended without an overlap.
+    /// Number of variations and walks that finished without an overlap.
     pub runs: u64,
 }
 
@@ -56,7 +56,7 @@ impl Search {
     pub fn walk(&mut self, mutant: Mutant, seed: u64) -> Result<World, Vec<Action>> {
         let mut rng = SmallRng::seed_from_u64(seed);
         let mut world = World::new(mutant, Setting::new(Origin::Automatic, SHORT));
-        // Each walk lacks some kinds of sequence, so that the others meet more often.
+        // Each walk omits some kinds of sequence, so that the others meet more often.
         let kinds: Vec<Kind> =
             KINDS.into_iter().filter(|_| rng.random_bool(0.6)).chain(USUAL_KINDS).collect();
         let mut taken = Vec::new();
@@ -135,7 +135,7 @@ enum Kind {
     Wait,
     Election,
     Grant,
-    /// Any voter applies the newest snapshot and answers a request.
+    /// Any voter applies the newest snapshot and responds to a request.
     StaleGrant,
     FirstStep,
     SecondStep,

@@ -8,8 +8,8 @@
 //!  restarts   of a voter, also with a version before 0.1.6, and of a leader's coordinator between two proposals
 //! ```
 //!
-//! The voters stay the same. An older one exchanges Raft messages only while the newest snapshot accepts its lease. Real nodes
-//! refuse it only once they have applied that snapshot, so a rollback during a change is not covered.
+//! The voters stay the same. An older one exchanges Raft messages only while the newest snapshot accepts its lease.
+//! Real nodes reject it only once they have applied that snapshot, so a rollback during a change is not covered.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ pub struct Voter {
     pub applied: usize,
     pub contacts: Contacts,
     pub grantor: Grantor,
-    /// Its request for a confirmation that is under way.
+    /// Its in-flight request for a confirmation.
     pub heartbeat: Option<Heartbeat>,
     pub misused: Misused,
 }
@@ -67,7 +67,7 @@ pub struct Voter {
 pub enum Role {
     Follower,
     Candidate,
-    /// The deciding vote is under way, with this report.
+    /// The deciding vote is in flight, with this report.
     Chosen {
         silence: Option<Duration>,
     },
@@ -87,7 +87,7 @@ pub struct Server {
     pub workers: Workers,
     /// Index of the snapshot that it has applied.
     pub applied: usize,
-    /// Its request that is under way. It may reach several leaders.
+    /// Its in-flight request, which may reach several leaders.
     pub request: Option<Request>,
     pub reply: Option<Reply>,
 }
