@@ -45,7 +45,7 @@ pub enum Restart {
     /// Always.
     #[default]
     Permanent,
-    /// Only after a failure.
+    /// Only after a crash.
     Transient,
     /// Never.
     Temporary,

@@ -453,9 +453,9 @@ impl<C> Builder<C> {
     /// Declares a singleton: while this node runs, the cluster keeps one child (supervised actor) of the kind `K`
     /// running under this name. All nodes may declare the same singleton.
     ///
-    /// The node requests the start once it is ready. If the singleton fails, even on its first start, the cluster
-    /// restarts it with increasing backoff and never gives up. If you terminate the singleton, it stays stopped until a
-    /// node that declares it is restarted.
+    /// The node requests the start once it is ready. If the singleton crashes or fails to start, even on its first
+    /// start, the cluster restarts it with increasing backoff and never gives up. If you terminate the singleton, it
+    /// stays stopped until a node that declares it is restarted.
     ///
     /// If a deploy changes the arguments, the singleton restarts gracefully once all nodes that declare it have the
     /// same new arguments. It keeps its schedules and its saved state.

@@ -571,7 +571,7 @@ impl Config {
         if self.tls_cert_file.is_some() && self.tls_mode != TlsMode::Accept { "https" } else { "http" }
     }
 
-    /// True if the HTTP interface answers only probes without TLS.
+    /// True if the HTTP interface serves only probes without TLS.
     pub(crate) fn requires_https(&self) -> bool {
         self.tls_cert_file.is_some()
             && self.tls_mode == TlsMode::Require

@@ -273,7 +273,8 @@ impl Error {
         Self::Call(request::CallError::Rejected(why.to_string().into()).into())
     }
 
-    /// Creates a refusal of the runtime. Callers see it as a rejection, but a handler that passes it on has rejected nothing.
+    /// Creates a rejection by the runtime. Callers see it like any other rejection, but a handler that passes it on
+    /// doesn't count as having rejected the call itself.
     #[cold]
     pub(crate) fn refused(why: impl Display) -> Self {
         Self::Call(refusal::refused(why.to_string()).into())
@@ -291,7 +292,7 @@ impl Error {
         Self::Call(request::CallError::WorkerFailed(failure).into())
     }
 
-    /// Converts the error of a later step of an operation. `done` says what the earlier steps have changed.
+    /// Converts the error of a later step of an operation. `done` describes what the earlier steps have changed.
     pub(crate) fn after(self, done: &str) -> Self {
         let error = self.into_call_error();
         let why = error.failure().map_or_else(|| error.code(), Failure::reason);
@@ -307,8 +308,9 @@ impl Error {
         is_rejected && !self.is_refusal()
     }
 
-    /// True if the runtime has refused something. A handler that returns this error counts as not run:
-    /// its idempotency key stays unused unless it has changed other actors, and its sent message waits unless it is [invalid](Self::invalid).
+    /// True if the runtime has rejected something. A handler that returns this error counts as not run: its idempotency
+    /// key stays unused unless it has changed other actors, and its sent message waits unless the error is
+    /// [invalid](Self::invalid).
     pub(crate) fn is_refusal(&self) -> bool {
         match self {
             Self::Typed(_) => false,
@@ -394,7 +396,7 @@ impl Error {
         self.is_passing() && self.changed().is_some()
     }
 
-    /// True if the cause passes by itself, and tumen has seen no change.
+    /// True if the cause is transient, and tumen has seen no change.
     pub(crate) const fn is_passing(&self) -> bool {
         match self {
             // Starting a name that is already started returns the existing child.

@@ -157,8 +157,8 @@ fn change(edit: impl FnOnce(&Directives) -> Result<Directives, LogError>) -> Res
     filter()
 }
 
-/// Logs the pending counts of repeated failures before the process ends. Only for the package `tumen-cli`; it may change
-/// in every version.
+/// Logs the pending counts of repeated failures before the process exits. Only for the package `tumen-cli`; it may
+/// change in every version.
 #[doc(hidden)]
 pub fn finish() {
     if let Some(levels) = LEVELS.get() {

@@ -200,7 +200,7 @@ pub(crate) fn named_body(write: WriteNamed<'_>) -> Result<Bytes, encoding::Error
     write_in_buffer(write)
 }
 
-/// As [`named_body`], and refuses a body that is too long.
+/// As [`named_body`], and rejects a body that is too long.
 fn checked_named_body(write: WriteNamed<'_>) -> Result<Bytes, EncodeError> {
     checked(write_in_buffer(write))
 }

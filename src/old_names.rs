@@ -1,4 +1,5 @@
-//! The former names of public items, so that programs which use them still compile. `tests/api/old_names.rs` uses each of them.
+//! The previous names of public items, so that programs which use them still compile. `tests/api/old_names.rs` uses
+//! each of them.
 //!
 //! A struct has a deprecated alias, and the compiler then reports the new name. Enums and the tuple struct `ClaimNumber` are
 //! re-exported instead: variants cannot be imported from an alias, and an alias is no constructor.

@@ -131,7 +131,7 @@ struct Keeping {
     all: KeptReplies,
     /// The reply of the present handler, until the runtime takes it.
     present: Option<Arc<KeptReply>>,
-    /// True if the present handler found no room.
+    /// True if the current handler was rejected because there was no capacity.
     is_refused: bool,
 }
 

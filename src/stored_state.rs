@@ -54,7 +54,7 @@ impl Reading {
         Self { has_skipped_fields, has_unknown_variant, has_unchecked_fields, has_duplicates: false }
     }
 
-    /// True if the value certainly lacks a part of the bytes.
+    /// True if the value is certainly missing a part of the bytes.
     pub(crate) const fn lacks_data(self) -> bool {
         self.has_skipped_fields || self.has_unknown_variant
     }
@@ -78,7 +78,7 @@ pub(crate) fn decode_state<T: Serialize + DeserializeOwned>(
     Ok((read.value, reading))
 }
 
-/// As [`decode_state`], for a type that may lack `Serialize`.
+/// As [`decode_state`], for a type that may not implement `Serialize`.
 fn decode_former<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, encoding::Error> {
     let check = |bytes: &[u8]| encoding::decode::<T>(bytes).map(|_| Vec::new());
     encoding::decode(bytes).or_else(|why| encoding::decode(&resolve(bytes, why, check)?))
@@ -101,7 +101,7 @@ thread_local! {
     static READING: Cell<Option<Reading>> = const { Cell::new(None) };
 }
 
-/// Restores the former encoding, even after a panic.
+/// Restores the previous encoding, even after a panic.
 struct EncodingGuard(Encoding);
 
 impl Drop for EncodingGuard {

@@ -1,4 +1,4 @@
-//! What happens when your code fails, hangs or is slow.
+//! What happens when your code crashes, hangs or is slow.
 //!
 //! Each kind of worker, child or entity sets its own [`Supervision`].
 //! [`Admin::troubled_actors`](crate::Admin::troubled_actors) lists the unhealthy actors that the health check

@@ -1,5 +1,5 @@
 //! Tasks and ractor actors that are linked to a worker, a child or an entity. They pause while their node has no lease,
-//! and stop together with the actor instance that started them. If one of them fails, that instance fails too.
+//! and stop together with the actor instance that started them. If one of them fails, that instance crashes.
 //!
 //! See [`Context::spawn`](crate::Context::spawn) and [`Myself`]. To run a function on exactly one node without writing
 //! an actor, see [`Builder::singleton_task`](crate::Builder::singleton_task) and [`TaskContext`]. Such a function is
@@ -38,7 +38,8 @@ pub(crate) fn failure_of_actor(why: &ActorProcessingErr) -> Failure {
     Failure { text: why.to_string(), is_refusal: why.downcast_ref().is_some_and(Error::is_passing) }
 }
 
-/// Returns the error for a ractor actor that was not started. A refusal in its `pre_start` stays safe to retry.
+/// Returns the error for a ractor actor that was not started. A rejection by the runtime in its `pre_start` stays safe
+/// to retry.
 pub(crate) fn not_spawned(why: &SpawnError, text: String) -> Error {
     match why {
         SpawnError::Failed(failure) if failure.is_refusal => Error::NotRunning(text),
@@ -46,7 +47,7 @@ pub(crate) fn not_spawned(why: &SpawnError, text: String) -> Error {
     }
 }
 
-/// Defines the task methods of a context whose `Spawner` is in this field. The method `$check` may refuse a task.
+/// Defines the task methods of a context whose `Spawner` is in this field. The method `$check` may reject a task.
 macro_rules! task_methods {
     ($actor:ident, $($spawner:ident).+ $(, $check:ident)?) => {
         /// Starts a task that is linked to this instance of the actor. It replaces a task with the same name.
@@ -54,7 +55,7 @@ macro_rules! task_methods {
         /// - The task starts only after the handler has succeeded, so the handler must not wait for it. As with timers,
         ///   a handler that fails neither starts nor cancels any task, unless it has committed a change.
         /// - The task is not polled while the node has no lease.
-        /// - If the task panics or returns an error, the actor fails and its other tasks are aborted. There are two
+        /// - If the task panics or returns an error, the actor crashes and its other tasks are aborted. There are two
         ///   exceptions: [`Error::StreamClosed`](crate::Error::StreamClosed) only completes the task, and a task with
         ///   the [name of a stream](crate::StreamTo::name) fails only that stream.
         /// - Before the actor moves or stops, [`Self::stopping`] completes. The task then has half of the stop timeout
@@ -168,9 +169,9 @@ macro_rules! link_methods {
     () => {
         /// Starts a ractor actor on this node, linked to this instance. It replaces an actor or a task with the same name.
         ///
-        /// The linked actor starts immediately, and is killed if the handler fails. If the linked actor fails, this
-        /// instance fails too. The linked actor is stopped after `on_stop`, and pauses while the node has no lease. If
-        /// it supervises actors of its own, all of them are killed instead of paused, and this instance restarts.
+        /// The linked actor starts immediately, and is killed if the handler fails. If the linked actor crashes, this
+        /// instance crashes too. The linked actor is stopped after `on_stop`, and pauses while the node has no lease.
+        /// If it supervises actors of its own, all of them are killed instead of paused, and this instance restarts.
         ///
         /// ```no_run
         /// # use tumen::prelude::*;

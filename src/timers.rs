@@ -205,7 +205,7 @@ impl Timers {
         self.list.clone().filter(|list| !list.0.is_empty()).map(|list| list as _)
     }
 
-    /// Continues the timers of a former object. The present ones stay if they have other names.
+    /// Continues the timers of a previous object. The current ones stay if they have other names.
     pub(crate) fn resume(&mut self, former: Arc<dyn EntityTimers>) {
         let present = std::mem::replace(self, Self::from_shared(Some(former)));
         for timer in present.all() {

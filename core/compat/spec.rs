@@ -40,8 +40,8 @@ pub struct Spec {
     pub args: Bytes,
     /// Whether the child is restarted after it exits.
     pub restart: Restart,
-    /// Maximum number of restarts within `window`, counted across all nodes. At the next failure, the
-    /// registry frees the child's name.
+    /// Maximum number of restarts within `window`, counted across all nodes. At the next crash, the registry frees the
+    /// child's name.
     ///
     /// The values of exactly 5 restarts in 30 s mean that no limit was set, so restarts are unlimited. If you
     /// set those same values explicitly, the stored window is one nanosecond longer.

@@ -54,7 +54,7 @@ pub enum CallError {
     /// The worker rejected the call. The text is meant for the caller.
     #[error("{}", failure::describe_rejection(.0, doubt::is_in(.0)))]
     Rejected(String),
-    /// The worker crashed or could not be started.
+    /// The worker crashed or could not be started, or its handler returned a failure.
     #[error("the worker failed, and the call may have been carried out: {}", failure::readable(.0))]
     WorkerFailed(String),
 }

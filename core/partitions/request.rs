@@ -107,7 +107,7 @@ pub enum CallError {
     },
     /// The worker or the runtime rejected the call.
     Rejected(Box<Failure>),
-    /// The worker crashed or could not be started.
+    /// The worker crashed or could not be started, or its handler returned a failure.
     WorkerFailed(#[serde(deserialize_with = "Failure::deserialize_failed")] Box<Failure>),
 }
 

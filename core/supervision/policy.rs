@@ -48,8 +48,8 @@ impl Supervision {
         }
     }
 
-    /// Sets the backoff before restarts. The delay starts at `first`, and doubles with each consecutive
-    /// failure up to `longest`. The default is 20 ms to 5 s.
+    /// Sets the backoff before restarts. The delay starts at `first`, and doubles with each consecutive crash up to
+    /// `longest`. The default is 20 ms to 5 s.
     ///
     /// A `first` below 1 ms is raised to 1 ms, and a `longest` below `first` is raised to `first`.
     #[must_use]
@@ -177,9 +177,8 @@ impl Supervision {
         self
     }
 
-    /// Returns the restart delay after this number of consecutive failures, counted from 1. `random` adds
-    /// jitter by shortening the delay by up to half, so that actors that failed together do not restart
-    /// together.
+    /// Returns the restart delay after this number of consecutive crashes, counted from 1. `random` adds jitter by
+    /// shortening the delay by up to half, so that actors that crashed together do not restart together.
     pub const fn pause(&self, failures: u32, random: u64) -> Duration {
         let factor = 2_u64.saturating_pow(failures.saturating_sub(1));
         let grown = (self.first_pause.as_nanos() as u64).saturating_mul(factor);

@@ -1,6 +1,6 @@
 //! Why a built-in arbiter cannot be used. No error contains a password, a token or a key.
 
-/// Why the URL is refused. The text continues a sentence about the setting.
+/// Why the URL is rejected. The text continues a sentence about the setting.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UrlError {
     #[error("is not the URL of an arbiter; write kubernetes://LEASE or postgres://USER@HOST/DATABASE")]

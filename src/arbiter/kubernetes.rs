@@ -219,7 +219,8 @@ impl Lease {
         }
     }
 
-    /// Sends a request once the server's `Retry-After` allows it. If that is too late for this call, it fails at once.
+    /// Sends a request once the server's `Retry-After` allows it. If that is too late for this call, the call fails
+    /// immediately.
     async fn request(&self, lease: Option<&Json>) -> Result<(StatusCode, Json), String> {
         let latest = Instant::now() + self.client.window / 5;
         loop {
@@ -278,8 +279,8 @@ impl Client {
         }
     }
 
-    /// Returns a client with a connection and a `Retry-After` of its own. So the copy delays no renewal, and the head can take
-    /// the whole copy while parts are refused.
+    /// Returns a client with a connection and a `Retry-After` of its own. So the copy delays no renewal, and the head
+    /// can take the whole copy while parts are rejected.
     fn separate(&self) -> Arc<Self> {
         Arc::new(Self::new(self.name.clone(), self.url.clone(), self.credentials.clone(), self.window))
     }

@@ -41,7 +41,7 @@ mod verifier;
 const CREATE_TABLE: &str =
     "CREATE TABLE IF NOT EXISTS tumen_arbiter (cluster text PRIMARY KEY, record text NOT NULL)";
 
-/// A standby refuses `READ WRITE`. A pooler may lead to one at any time, and its record may be old.
+/// A standby rejects `READ WRITE`. A pooler may lead to a standby at any time, and its record may be stale.
 ///
 /// A server that waits for a lock doesn't notice that its client has left, so retries would use up its connections.
 const BEGIN: &str = "BEGIN; SET TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE; SET LOCAL lock_timeout = '1s'; \
@@ -104,7 +104,8 @@ struct ConnectionSlot {
     connector: tokio::sync::Mutex<Connector>,
     /// The connection of the last call, with the `failover` of that time. A call that fails or is dropped closes its own.
     idle: Mutex<Option<(Connection, CancellationToken)>>,
-    /// Cancelled and replaced when the record has needed a new connection. The copy's may then lead to a former primary.
+    /// Cancelled and replaced when the record has needed a new connection. The copy's connection may then lead to a
+    /// previous primary.
     failover: Arc<Mutex<CancellationToken>>,
 }
 

@@ -1,4 +1,5 @@
-//! The application's strategies and placements. They run inside the node's own actors, whose failures would end the node.
+//! The application's strategies and placements. They run inside the node's own actors, whose crashes would shut the
+//! node down.
 
 use std::panic::resume_unwind;
 use std::sync::{Arc, OnceLock};

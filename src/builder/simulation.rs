@@ -31,7 +31,7 @@ impl Simulation {
             Box::pin(async move { Ok(network.node(greet, Cookie::none(), transport::Settings::default())) })
         });
 
-        // On one machine a refused dial proves a crash.
+        // On one machine a rejected connection proves a crash.
         let loopback = (!has_own_host).then(|| Loopback::new("simulation", "network"));
         let addresses = Addresses { cluster: address, listens_on: loopback, http: None };
 

@@ -157,8 +157,8 @@ impl<C> Builder<C> {
     /// Limits the attempts of each run of a scheduled task. Call this method after you have declared the task. By default,
     /// tumen retries a run until it has had 5 attempts and the next run is due.
     ///
-    /// An attempt that a deploy or a crash interrupts counts too, so with a limit of 1 a run never begins twice. When a run
-    /// is given up, the health check reports the task until a later run succeeds.
+    /// An attempt that a deploy or a crash interrupts counts too, so with a limit of 1 a run never begins twice. When a
+    /// run is abandoned after its last attempt, the health check reports the task until a later run succeeds.
     ///
     /// ```no_run
     /// # async fn send_report(_: tumen::tasks::TaskContext<tumen::tasks::ScheduledRun>) -> anyhow::Result<()> { Ok(()) }

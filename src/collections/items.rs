@@ -186,7 +186,7 @@ impl Items {
             return Ok(Some(changed).filter(|row| !row.is_deletion()));
         }
         let Some((id, table)) = self.stored()? else { return Ok(None) };
-        // The table's lock ends with this statement, because the fetch takes it again.
+        // The table's lock is released at the end of this statement, because the fetch takes it again.
         let found = table.read().item(id, key);
         let item = match found {
             Lookup::Found(item) => item,
@@ -268,7 +268,7 @@ impl Items {
         check_fence(&table).and(rows)
     }
 
-    /// All items in a range that has room for only `count` keys. If memory has that many, no file is read.
+    /// All items in a range that can contain only `count` keys. If memory has that many, no file is read.
     pub(super) async fn read_numbered(&self, bounds: Bounds<'_>, count: usize) -> Result<Vec<Row>> {
         if let Some((id, table)) = self.stored()?
             && (1..=READ_AT_ONCE).contains(&count)
@@ -379,7 +379,7 @@ fn read_failed(error: &TableError) -> Error {
     Error::Storage(CallError::WorkerFailed(error.to_string()))
 }
 
-/// A table whose epoch has ended shows another primary's rows.
+/// A table whose epoch is over shows another primary's rows.
 fn check_fence(table: &Table) -> Result<()> {
     if table.read().is_fenced() { Err(CallError::Fenced { changed: false }.into()) } else { Ok(()) }
 }

@@ -41,7 +41,7 @@ impl<T> Sequence<T> {
             *self = Self::default();
             return Ok(());
         }
-        // One check covers all deletions, so that a refusal leaves the sequence unchanged.
+        // One check covers all deletions, so that a rejection leaves the sequence unchanged.
         self.items.check_room((self.len() - kept.len()).saturating_mul(DELETION_LEN))?;
         for index in (0..kept.start).chain(kept.end..self.len()) {
             self.items.write_unchecked(Row::deletion(&self.key(index)));

@@ -26,7 +26,7 @@ pub(crate) struct SeenItems(Arc<Mutex<Seen>>);
 pub(crate) struct Seen {
     items: Vec<StoredItem>,
     len: usize,
-    /// True if an item with unknown data has found no room.
+    /// True if an item with unknown data didn't fit.
     is_incomplete: bool,
 }
 
@@ -84,7 +84,8 @@ impl SeenItems {
     pub(super) fn add(&self, item: StoredItem) {
         let mut seen = self.0.lock();
         let len = seen.len + item.row.as_bytes().len() + ITEM_OVERHEAD;
-        // An item without unknown data only keeps others from being mistaken for it, so it leaves room for those.
+        // An item without unknown data is kept only so that other items aren't mistaken for it. So it leaves most of
+        // the space to items with unknown data.
         if len > SEEN_LEN_MAX / 4 && (seen.is_incomplete || !item.has_unknown()) {
             return;
         }
@@ -93,7 +94,7 @@ impl SeenItems {
         seen.items.push(item);
     }
 
-    /// Ends a handler.
+    /// Takes what a handler has seen, once that handler has finished.
     pub(crate) fn take(&self) -> Seen {
         std::mem::take(&mut self.0.lock())
     }

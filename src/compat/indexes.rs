@@ -1,4 +1,5 @@
-//! Lookups beside nodes of 0.1.7. They take no samples, and name an index without the version of its states.
+//! Lookups in a cluster with nodes of 0.1.7. They take no samples, and identify an index without the version of its
+//! states.
 
 use std::sync::Arc;
 

@@ -15,7 +15,7 @@ use tumen_core::partitions::session::keys::KeyConflict;
 use crate::message::KeyedContent;
 use crate::node::workers::message_names::{MessageSender, is_unknown_type};
 
-/// A call that the primary has refused, because its key is in use.
+/// A call that the primary has rejected, because its key is in use.
 pub(crate) struct RefusedCall<'a> {
     pub(crate) keyed: &'a KeyedContent,
     /// The name that the message's id stands for.
@@ -26,8 +26,8 @@ pub(crate) struct RefusedCall<'a> {
 }
 
 impl MessageSender {
-    /// Sends the call in each form that its first attempt may have had. Returns the reply with its encoding. `None`: the
-    /// refusal stands.
+    /// Sends the call in each form that its first attempt may have had. Returns the reply with its encoding, or `None`
+    /// if the rejection stands.
     pub(crate) async fn call_in_former_forms<F: Future<Output = Reply>>(
         &self,
         RefusedCall { keyed, path, message, encoding, conflict }: RefusedCall<'_>,

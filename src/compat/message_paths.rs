@@ -27,7 +27,7 @@ pub(crate) struct Paths {
     ambiguous: BTreeSet<&'static str>,
     /// The path that a receiver last knew, by name.
     former: Mutex<SortedMap<&'static str, String>>,
-    /// True if the node sends as it does beside such members, for a test.
+    /// True if the node sends as it would in a cluster with such members, for a test.
     are_forced: bool,
 }
 
@@ -111,7 +111,7 @@ impl MessageSender {
         self.try_paths(name, encoding, send, |(reply, _)| reply.as_ref().err()).await
     }
 
-    /// Such a primary stores an entity's refusal of an unknown type under the idempotency key. So the path is found
+    /// Such a primary stores an entity's rejection of an unknown type under the idempotency key. So the path is found
     /// first, without the key and with a message that no handler can read.
     async fn find_path_for_entity(
         &self,

@@ -1,4 +1,5 @@
-//! Takes and reads a [cut](CutStep) of the entities alone, for a backup beside older nodes. It also drops the messages that a restore replaces.
+//! Takes and reads a [consistent snapshot](CutStep) of the entities alone, for a backup of a cluster with older nodes.
+//! It also drops the messages that a restore replaces.
 //!
 //! ```text
 //!  all partitions: Hold ─▶ Copy ─▶ Release          each, while the backup lasts: Read, Keep; at last End
@@ -32,7 +33,8 @@ impl MessageCuts {
         Self { partitions, entities }
     }
 
-    /// Takes a cut of these partitions, and returns its id. `None`: no entity has sent a message, so a backup needs none.
+    /// Takes a consistent snapshot of these partitions, and returns its id. Returns `None` if no entity has sent a
+    /// message, so that a backup needs none.
     pub(crate) async fn take_cut(&self, partitions: &[PartitionId]) -> Result<Option<u64>> {
         // This also waits for partitions without a primary, while no message is held up yet.
         if !self.backlogs_when_served(partitions).await?.iter().any(|backlog| backlog.is_used) {
@@ -82,17 +84,18 @@ impl MessageCuts {
         self.step_in(cut, partitions, |at| CutStep::Release { token: held[at].token }).await.map(drop)
     }
 
-    /// Keeps the copies of a cut for five more minutes.
+    /// Keeps the copies of a consistent snapshot for five more minutes.
     pub(crate) async fn keep_cut(&self, cut: u64) {
         self.tell_everywhere(cut, &CutStep::Keep).await;
     }
 
-    /// Frees the copies of a cut. Those of primaries that don't answer expire.
+    /// Frees the copies of a consistent snapshot. The copies on primaries that don't respond expire.
     pub(crate) async fn end_cut(&self, cut: u64) {
         self.tell_everywhere(cut, &CutStep::End).await;
     }
 
-    /// As [`Backups::read_parts`](crate::node::backup::worker_state::Backups::read_parts), for the entities and messages of a cut.
+    /// As [`Backups::read_parts`](crate::node::backup::worker_state::Backups::read_parts), for the entities and
+    /// messages of a consistent snapshot.
     pub(crate) async fn read_cut(&self, cut: u64, partition: PartitionId, after: &[u8]) -> Result<Parts> {
         let from = after.try_into().map_or(0, u64::from_le_bytes);
         let reply = self.step(cut, partition, CutStep::Read { from }).await?;

@@ -1,12 +1,12 @@
-//! The words in which one node asks another a [`PeerQuery`].
+//! The keywords with which one node sends a [`PeerQuery`] to another.
 //!
-//! All questions use the service for loads, which each release has. A node answers words that it doesn't know with its load.
+//! All queries use the service for loads, which each version has. A node responds to an unknown keyword with its load.
 
 use tumen_actors::transport::Service;
 
 use crate::node::membership::peer_query::PeerQuery;
 
-/// The service that answers questions.
+/// The service that handles these queries.
 pub(crate) const SERVICE: Service = Service::Load;
 
 /// The first match counts, so longer words precede their beginnings. The question for the load has none.

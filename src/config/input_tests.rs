@@ -1,4 +1,4 @@
-//! What people type is read as they meant it, or refused by its cause, from every source.
+//! What people type is read as they meant it, or rejected with the cause, from every source.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -59,7 +59,7 @@ fn example(setting: &Setting, dir: &Path) -> String {
     text.to_owned()
 }
 
-/// Returns the value that the node uses for this text, beside the settings that this one requires.
+/// Returns the value that the node uses for this text, together with the settings that this one requires.
 fn value_of(setting: &Setting, source: Source, text: &str) -> Result<String, String> {
     let mut layers = Vec::new();
     if setting.section == "Encryption" {

@@ -58,7 +58,7 @@ impl Config {
                 longest: self.join_window_max,
                 ..defaults.window
             },
-            // Where each side serves, a node that is cut off leaves the cluster by itself.
+            // If each side of a network partition keeps serving, an isolated node leaves the cluster automatically.
             silence_grace: if self.consistency == SplitPolicy::Available {
                 Duration::ZERO
             } else {

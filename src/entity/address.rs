@@ -176,7 +176,7 @@ impl EntityAddress {
     }
 }
 
-/// Explains the refusal of a primary that may not know conditions.
+/// Explains the rejection by a primary that may not know conditions.
 #[inline]
 pub(crate) fn check_understood(condition: Condition, reply: &Reply) -> Result<()> {
     match reply {

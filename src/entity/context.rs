@@ -154,7 +154,7 @@ impl<E: Entity> EntityContext<E> {
             return Err(reminder_error(&ReminderError::Period));
         }
 
-        // The former one may be stored with another message. If there is one, `set` can no longer fail.
+        // The previous reminder may be stored with another message. If there is one, `set` can no longer fail.
         self.remove_reminder(schedules::name_of(stored));
         self.scope
             .reminders
@@ -203,7 +203,7 @@ impl<E: Entity> EntityContext<E> {
         error.into_call_error()
     }
 
-    /// Refuses to begin something that the deletion would end before it runs.
+    /// Rejects starting something that the entity's deletion would cancel before it runs.
     pub(crate) fn check_not_deleted(&self, what: &str) -> Result<()> {
         if !self.scope.is_deleted {
             return Ok(());
@@ -236,7 +236,7 @@ pub(crate) fn check_not_reserved(name: &str) -> Result<()> {
 }
 
 fn reminder_error(why: &ReminderError) -> Error {
-    // Reminders that fire make room.
+    // Capacity is freed when reminders fire, so this error is temporary.
     if matches!(why, ReminderError::TooMany) { Error::refused(why) } else { Error::invalid(why) }
 }
 

@@ -144,7 +144,7 @@ impl<P: Effect> Finished<P> {
     pub fn open<E>(self, cx: &EntityContext<E>) -> Result<Arguments<P>> {
         let Started { id, awaited_by, parameters, .. } = self.effect;
         if awaited_by != cx.scope.incarnation().map(|incarnation| incarnation.to_string()) {
-            // After a refusal it would wait for a day.
+            // This is the handler's own rejection. After a rejection by the runtime, the message would wait for a day.
             return Err(Error::rejected(
                 "the entity was deleted before this result of its effect arrived; undo the effect if needed, and drop this message",
             ));
@@ -172,7 +172,7 @@ pub(super) fn register(
     for create in effects {
         let kind = create(application.node());
         let name = kind.name;
-        // The name becomes a part of the receiver's kind, which ends at the first slash and has no space.
+        // The name becomes a part of the receiver's kind, which stops at the first slash and has no space.
         if kinds.iter().any(|other| other.name == name) || name.contains(['/', ' ']) {
             return Err(RegistrationError::EffectName(name));
         }
@@ -208,7 +208,7 @@ impl<P: Effect> EffectType for TypedEffect<P> {
     }
 
     fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError> {
-        // `finish` refuses a result that is too long, and the entity would then never learn of the failure.
+        // `finish` rejects a result that is too long, and the entity would then never learn of the failure.
         let shortened = |why: &str| why[..why.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
         let outcome = match error {
             EffectError::Rejected(why) => Outcome::Rejected(shortened(why)),

@@ -1,7 +1,7 @@
-//! Answers queries from a decoded state that the node keeps.
+//! Serves queries from a decoded state that the node keeps.
 //!
-//! A query could change its state through a `Mutex`, even in a field that serde skips, and neither the compiler nor the bytes
-//! show that. So only a kind that [says so](super::EntityHandlers::keep_decoded) shares a copy.
+//! A query could change its state through a `Mutex`, even in a field that serde skips, and neither the compiler nor the
+//! bytes show that. So only a kind that [opts in](super::EntityHandlers::keep_decoded) shares a copy.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;

@@ -126,7 +126,7 @@ fn read_copy_into(slot: &mut dyn Slot, EntityCopy { record, items }: EntityCopy)
     Ok(())
 }
 
-/// Converts a state into JSON. If this program can't read one of its items, or lacks one of its collections, the
+/// Converts a state into JSON. If this program can't read one of its items, or doesn't have one of its collections, the
 /// result is the state as it is stored.
 pub(super) fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>, Error> {
     let mut slot = None::<E>;

@@ -17,7 +17,7 @@ use tumen_core::partitions::request::{CallError, PublicCallError};
 
 use super::{Error, TypedError, sources};
 
-/// The codes of errors that pass by themselves. The caller of a handler that returns one receives the same code.
+/// The codes of transient errors. The caller of a handler that returns one receives the same code.
 const UNAVAILABLE: [&str; 21] = [
     "backlog_full",
     "fenced",
@@ -137,17 +137,17 @@ impl Error {
         matches!(self, Self::Call(PublicCallError::WorkerFailed(text)) if compat::failure::read(text).cause == Cause::ReplyErased)
     }
 
-    /// Creates the refusal of a message before the application's code has run. The caller receives it as it is.
+    /// Creates the rejection of a message before the application's code has run. The caller receives it unchanged.
     pub(crate) fn overloaded() -> Self {
         Self::Handler(Box::new(HandlerError::new(CallError::Overloaded)))
     }
 
-    /// As [`Self::overloaded`], but the caller's node repeats the message until its deadline.
+    /// As [`Self::overloaded`], but the caller's node retries the message until its deadline.
     pub(crate) fn not_ready() -> Self {
         Self::Handler(Box::new(HandlerError::new(CallError::NotReady)))
     }
 
-    /// Creates a refusal that passes by itself, with one of the codes in `UNAVAILABLE`.
+    /// Creates a transient rejection, with one of the codes in `UNAVAILABLE`.
     #[cold]
     pub(crate) fn passing(code: &str, why: String) -> Self {
         let mut failure = Failure::new(Cause::Refused(Refusal::Unavailable), why);

@@ -13,7 +13,7 @@ use super::Error;
 
 /// Number of sources that are read. A faulty chain may have no end.
 const COUNT_MAX: usize = 8;
-/// Length at which their text is cut, in bytes.
+/// Length at which their text is truncated, in bytes.
 const LEN_MAX: usize = 1024;
 
 thread_local! {
@@ -96,7 +96,7 @@ fn text_of(error: &Error) -> Option<&str> {
     }
 }
 
-/// Joins the sources. It omits those that an earlier text repeats, as many libraries' texts do.
+/// Joins the sources. It omits those that an earlier text already contains, as many libraries' texts do.
 fn describe(text: &str, first: Option<&(dyn StdError + 'static)>) -> String {
     let mut sources = String::new();
     for source in std::iter::successors(first, |&source| source.source()).take(COUNT_MAX) {

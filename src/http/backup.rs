@@ -312,7 +312,7 @@ pub(super) async fn read_subject(
     uri: Uri,
 ) -> Result<Response, ErrorResponse> {
     let subject = find_subject(subject)?;
-    // A restore reads these records to find those that its backup lacks.
+    // A restore reads these records to find those that are not in its backup.
     if restore::requested(&app, &uri)?.is_none() {
         app.node.partition_client().check_not_restoring()?;
     }
@@ -449,12 +449,12 @@ fn find_subject(name: Result<Path<String>, PathRejection>) -> Result<Subject, Er
     })
 }
 
-/// The records that a request asks for.
+/// The records that a request selects.
 struct Source {
     app: AppState,
     subject: Subject,
     cut: Option<u64>,
-    /// The partitions that the cut lacks.
+    /// The partitions that are missing from the consistent snapshot.
     without: Vec<PartitionId>,
     accepts_gaps: bool,
 }

@@ -123,8 +123,8 @@ fn message(route: &JsonRoute) -> Value {
     operation
 }
 
-/// Describes the data of all events of a response, because generated clients yield it whatever the event's name is. Beside
-/// items and `failed` there is a mark, with a description and fields.
+/// Describes the data of all events of a response, because generated clients yield it whatever the event's name is. In
+/// addition to items and `failed` there is a mark, with a description and fields.
 fn event_content(item: &Value, mark_description: &str, mark_fields: &str) -> Value {
     let mut mark = object(mark_fields);
     mark["description"] = mark_description.into();

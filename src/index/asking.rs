@@ -28,7 +28,7 @@ use crate::node::{is_unknown_type, with_message_name};
 
 /// Maximum length of the encoded replies on one page, in bytes. A longer reply gets a page of its own.
 pub const REPLIES_LEN_MAX: usize = 4 << 20;
-/// Number of queries of one page that are under way together.
+/// Number of queries of one page that run concurrently.
 const CONCURRENCY: usize = 256;
 
 /// A query with field names.
@@ -82,7 +82,7 @@ impl Request {
 
     pub(crate) async fn ask_all(&self, found: FoundRows, query: &EncodedQuery) -> Result<Replies> {
         let deadline = Instant::now() + self.node.call_options().within;
-        // The replies that are under way must fit into a page too.
+        // The replies in flight must fit into a page too.
         let share = REPLIES_LEN_MAX / found.rows.len().clamp(1, CONCURRENCY);
         let asked: Vec<_> = found.rows.iter().map(|row| self.ask(row, query, share, deadline)).collect();
         let mut outcomes = stream::iter(asked).buffered(CONCURRENCY);

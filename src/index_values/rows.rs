@@ -35,7 +35,7 @@ fn read_part(part: PartType, from: &mut &[u8]) -> Option<Value> {
     })
 }
 
-/// JSON lacks the numbers that aren't finite, and its `null` means none.
+/// JSON has no numbers that aren't finite, and its `null` means none.
 fn number(number: f64) -> Value {
     if number.is_finite() { number.into() } else { number.to_string().into() }
 }

@@ -59,7 +59,7 @@ impl Time {
     }
 }
 
-/// Writes it in UTC. A year that RFC 3339 lacks has a sign, as in ISO 8601.
+/// Writes the time in UTC. A year outside the range of RFC 3339 has a sign, as in ISO 8601.
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seconds = self.0.div_euclid(SECOND_NANOS);

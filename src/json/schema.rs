@@ -1,4 +1,5 @@
-//! JSON Schemas of serde types, found by watching what their `Deserialize` asks for. A schema is right or left open.
+//! JSON Schemas of serde types, found by observing what their `Deserialize` requests. A schema is either right or left
+//! open.
 //!
 //! A field is required if the type reports it as missing. A type that accepts any form of input
 //! (`untagged`, `tag`) gets the schema that allows everything, and so does a type within itself.
@@ -130,7 +131,8 @@ impl Walk {
         schema
     }
 
-    /// A type reports only its first missing field, so each is supplied in turn. The search ends at one that takes no sample.
+    /// A type reports only its first missing field, so each is supplied in turn. The search stops at a field that
+    /// accepts no sample.
     fn required_fields(&self, names: &[&'static str]) -> Vec<&'static str> {
         let mut required = Vec::new();
         let mut path = self.path.clone();

@@ -15,7 +15,7 @@ pub(super) fn read<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     }
 }
 
-/// Returns the text to read, and the one to try if the type refuses that.
+/// Returns the text to read, and the text to try if the type rejects the first.
 fn forms_of(json: &[u8]) -> (&[u8], Option<&[u8]>) {
     match json.trim_ascii() {
         [] => (b"{}", Some(b"null")),

@@ -1,4 +1,5 @@
-//! Shows any encoded value as JSON, without its type. Keys that are no texts, and numbers that JSON lacks, become texts.
+//! Shows any encoded value as JSON, without its type. Keys that aren't strings, and numbers that JSON can't represent,
+//! become strings.
 
 use std::collections::BTreeSet;
 use std::fmt;

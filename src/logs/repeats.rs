@@ -1,4 +1,4 @@
-//! Reduces a persistent failure to two log lines: one when it begins, and one with the count when it ends.
+//! Reduces a persistent failure to two log lines: one when it begins, and one with the count when it is over.
 //!
 //! ```text
 //! warning ─▶ written     repeats ─▶ counted … counted     10 s without a repeat ─▶ "… 291 more times in 31 s"
@@ -20,18 +20,18 @@ use tumen_core::sorting::SharedSort;
 
 use super::{LEVELS, stderr};
 
-/// A failure has ended after this time without a repeat.
+/// A failure is over after this time without a recurrence.
 const ENDED_AFTER: Duration = Duration::from_secs(10);
 /// Interval at which the count of a persistent failure is logged.
 const REPORT_EVERY: Duration = Duration::from_secs(300);
-/// Interval at which ended failures are looked for.
+/// Interval at which the filter looks for failures that are over.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of tracked failures. Further ones are written each time.
 const FAILURES_MAX: usize = 1_024;
 /// Maximum number of different failures that are tracked per callsite. Further ones are counted as one failure, so that a
 /// client that connects from a new port each time does not flood the log.
 const PER_CALLSITE_MAX: usize = 5;
-/// Maximum number of characters of the original line that the count line repeats.
+/// Maximum number of characters of the original line that the count line quotes.
 const TEXT_LEN_MAX: usize = 300;
 
 /// Log target of the count lines, which are never counted themselves.
@@ -117,7 +117,8 @@ impl TrackedFailures {
         true
     }
 
-    /// Returns the counts to log: those of ended failures, and those of failures that have persisted for [`REPORT_EVERY`].
+    /// Returns the counts to log: those of failures that are over, and those of failures that have persisted for
+    /// [`REPORT_EVERY`].
     fn take_due(&self, now: Instant) -> Vec<RepeatedFailure> {
         let mut due = Vec::new();
         self.failures.lock().retain(|_, failure| {

@@ -95,7 +95,7 @@ fn write_piece(out: &mut (impl Write + Ready), piece: &[u8], wait: Duration) -> 
     }
 }
 
-/// Escapes line ends inside a line. Text from outside could otherwise forge a log line.
+/// Escapes line breaks inside a line. Text from outside could otherwise forge a log line.
 fn escape_line_ends(line: &[u8]) -> Cow<'_, [u8]> {
     let (text, end) = line.strip_suffix(b"\n").map_or((line, &b""[..]), |text| (text, &b"\n"[..]));
     if !text.iter().any(|byte| matches!(byte, b'\n' | b'\r')) {

@@ -29,7 +29,7 @@ pub(crate) struct MessageEntry {
     pub(crate) message: TypeId,
     pub(crate) type_name: &'static str,
     pub(crate) handler: AnyHandler,
-    /// Answers the message without changing the actor, if it only reads.
+    /// Handles the message without changing the actor, if the message only reads.
     pub(crate) query: Option<AnyHandler>,
     /// See [`Message::ENDS_WITH_CALLER`].
     pub(crate) ends_with_caller: bool,

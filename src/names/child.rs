@@ -107,14 +107,14 @@ pub trait Child: Sized + Send + 'static {
     /// [`Child::on_stop`] is called afterwards. By default, each of the two hooks must finish within
     /// [`STOP_WITHIN`](super::STOP_WITHIN).
     ///
-    /// The method is not called if the child failed or its node died. The next instance then receives nothing.
+    /// The method is not called if the child crashed or its node died. The next instance then receives nothing.
     fn on_handover(&mut self, cx: &mut ChildContext<Self>) -> impl Future<Output = Option<Bytes>> + Send {
         let _ = cx;
         async { None }
     }
 
     /// Called when the child stops gracefully: it has asked to stop, it was terminated, it is moving, or its node is
-    /// stopping. The method is not called if the child failed or its process died.
+    /// stopping. The method is not called if the child crashed or its process died.
     fn on_stop(&mut self, cx: &mut ChildContext<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}
@@ -137,9 +137,8 @@ pub trait Receive<M: Message>: Child {
     /// Return [`Error::rejected`](crate::Error::rejected) to tell the caller that nothing changed. The caller
     /// receives the reason, and the child keeps running.
     ///
-    /// If the handler panics, the caller receives
-    /// [`CallError::WorkerFailed`](crate::CallError::WorkerFailed), and the child has failed. The child's
-    /// [`Restart`](super::Restart) policy decides whether it is restarted.
+    /// If the handler panics, the caller receives [`CallError::WorkerFailed`](crate::CallError::WorkerFailed), and the
+    /// child crashes. The child's [`Restart`](super::Restart) policy decides whether it is restarted.
     fn receive(
         &mut self,
         message: M,

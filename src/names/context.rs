@@ -73,8 +73,8 @@ impl<C> ChildContext<C> {
         self.requested_end.get_or_insert(Ok(()));
     }
 
-    /// Reports that the child has failed. The child exits after it has replied to the current message. It is then
-    /// restarted, unless it is a temporary child.
+    /// Makes the child crash. The child exits after it has replied to the current message. It is then restarted, unless
+    /// it is a temporary child.
     pub fn fail(&mut self, why: impl Display) {
         self.fail_with(Failure::of(why));
     }

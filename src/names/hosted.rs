@@ -39,7 +39,7 @@ use crate::node::{EncodedMessage, Node, wait_for_room};
 pub struct HostedActor<M> {
     node: Node,
     inbox: Arc<Inbox>,
-    /// Weak, so that an actor that has ended leaves the reports.
+    /// Weak, so that an actor that has exited leaves the reports.
     mailbox: Weak<HostedMailbox>,
     address: ActorAddress,
     message_type: PhantomData<fn(M)>,
@@ -150,7 +150,7 @@ impl Node {
             self.names().host_watched(actor.get_cell(), kind, move |delivery| hosted.convert(delivery));
         mailbox.name_message(M::name());
         let mailbox = Arc::downgrade(&mailbox);
-        // Its names become free when the node ends.
+        // The actor's names become free when the node terminates.
         let node = self.clone();
         self.names().monitor_hosted(
             &actor.get_cell(),

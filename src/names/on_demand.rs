@@ -1,4 +1,4 @@
-//! Children that a call starts again if they have ended.
+//! Children that a call starts again if they have exited.
 
 use std::time::Duration;
 

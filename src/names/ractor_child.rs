@@ -20,7 +20,7 @@ use crate::message::Message;
 use crate::replies::ReplyTo;
 use crate::tasks::{failure_of_actor, not_spawned};
 
-/// Time for which a reply port stays open after its caller has gone, because an actor may fail if it can't reply.
+/// Time for which a reply port stays open after its caller has gone, because an actor may crash if it can't reply.
 const LATE_REPLY_WITHIN: Duration = Duration::from_secs(5);
 
 /// Describes how the cluster starts a ractor actor. [`Ractor<Self>`] is then a [`Child`].
@@ -73,7 +73,7 @@ pub trait Forward<M: Message>: RactorChild {
     fn forward(message: M, reply: RpcReplyPort<M::Reply>) -> <Self::Actor as Actor>::Msg;
 }
 
-/// The child that runs the ractor actor of `K`. If either of the two fails or stops, so does the other. See
+/// The child that runs the ractor actor of `K`. If either of the two crashes or stops, so does the other. See
 /// [`ChildContext::spawn_actor`] for what happens while the node has no lease.
 pub struct Ractor<K: RactorChild> {
     linked: LinkedActor<<K::Actor as Actor>::Msg>,
@@ -82,7 +82,7 @@ pub struct Ractor<K: RactorChild> {
 }
 
 impl<K: RactorChild> Ractor<K> {
-    /// Ends the child if the actor has ended, and returns how it did.
+    /// Stops the child if the actor has exited, and returns how the actor exited.
     fn follow_exit(&self, cx: &mut ChildContext<Self>) -> Option<Result<(), Interrupted>> {
         let exit = self.linked.exit();
         match &exit {
@@ -131,7 +131,7 @@ impl<K: Forward<M>, M: Message> Receive<M> for Ractor<K> {
         let (port, mut reply) = oneshot::channel();
         let message = K::forward(message, port.into());
 
-        // A port that is dropped later may have ended with a failing actor, which is no success.
+        // A port that is dropped later may have been dropped by a crashing actor, which is not a success.
         let mut replied = reply.try_recv();
         if matches!(replied, Err(TryRecvError::Closed)) {
             replied = unit().ok_or(TryRecvError::Closed);

@@ -211,7 +211,7 @@ impl<C> ChildContext<C> {
 }
 
 impl Active {
-    /// Refuses a schedule that would not fit into the record with the `stored` ones.
+    /// Rejects a schedule that would not fit into the record with the `stored` ones.
     fn check_room(&self, name: &str, mut stored: Vec<String>) -> Result<(), String> {
         stored.retain(|it| !self.board.knows(it));
         let has_place = self.messages.contains_key(name) || stored.iter().any(|it| it == name);

@@ -78,9 +78,9 @@ impl ChildSpec {
         self
     }
 
-    /// Sets the maximum number of restarts within the window, counted across all nodes. If the child fails once more,
+    /// Sets the maximum number of restarts within the window, counted across all nodes. If the child crashes once more,
     /// the cluster stops restarting it and releases its name. The health check then reports the child until you start
-    /// it again or terminate it. With 0, the first failure is final. By default there is no limit.
+    /// it again or terminate it. With 0, the first crash is final. By default there is no limit.
     ///
     /// ```
     /// let spec = tumen::ChildSpec::new().restarts_max(3);
@@ -150,10 +150,10 @@ impl ChildSpec {
         self
     }
 
-    /// Restarts this [owned child](super::ChildContext::spawn_child) together with its siblings that have the
-    /// same setting. If one of them fails or loses its node and has to restart, all of them stop, and then all start
-    /// again. The failure counts only against the restart limit of the child that failed. By default each child
-    /// restarts alone.
+    /// Restarts this [owned child](super::ChildContext::spawn_child) together with its siblings that have the same
+    /// setting. If one of them crashes or loses its node and has to restart, all of them stop, and then all start
+    /// again. The crash counts only against the restart limit of the child that crashed. By default each child restarts
+    /// alone.
     ///
     /// ```no_run
     /// # use tumen::prelude::*;
@@ -168,9 +168,9 @@ impl ChildSpec {
         self
     }
 
-    /// Escalates the failure of this [owned child](super::ChildContext::spawn_child) to its parent once the child is no
-    /// longer restarted. The parent then fails, and all its children stop. Without [`Self::restarts_max`] or
-    /// [`Self::window`], this happens at the child's first failure.
+    /// Escalates the crash of this [owned child](super::ChildContext::spawn_child) to its parent once the child is no
+    /// longer restarted. The parent then crashes, and all its children stop. Without [`Self::restarts_max`] or
+    /// [`Self::window`], this happens at the child's first crash.
     ///
     /// The parent restarts from scratch: **the saved state and schedules of its children are deleted**, and the health
     /// check lists these children. See [`Self::escalate_keeping_state`].

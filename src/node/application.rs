@@ -32,7 +32,7 @@ pub(crate) struct Application {
     pub(crate) limited: Vec<(&'static str, Option<&'static str>)>,
     /// The limits that a method names, and not only effects.
     pub(crate) limits_of_methods: Vec<&'static str>,
-    /// True if the node sends messages as it does beside members without movable ids, for a test.
+    /// True if the node sends messages as it would in a cluster with members that have no movable ids, for a test.
     pub(crate) always_sends_paths: bool,
     pub(crate) hidden_feature: Option<Feature>,
     pub(crate) providers: Providers,

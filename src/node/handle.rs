@@ -51,7 +51,7 @@ use crate::error::{Error, Result};
 use crate::json::JsonInterface;
 use crate::timers::log::ScheduleLog;
 
-/// Minimum time that HTTP requests under way have to finish, regardless of how long the node took to hand over.
+/// Minimum time that in-flight HTTP requests have to finish, regardless of how long the node took to hand over.
 const HTTP_STOP_MIN: Duration = Duration::from_millis(500);
 
 /// A running node. Clones are cheap and refer to the same node. The node runs until [`Node::stop`], even if all handles are
@@ -113,9 +113,10 @@ pub(super) struct Inner {
     pub(super) stopping: CancellationToken,
     /// Cancelled when a stop is requested, before its delay.
     pub(super) stop_requested: CancellationToken,
-    /// Ends the watches of entities, which work until the runtime has stopped.
+    /// Cancels the watches of entities, which work until the runtime has stopped.
     pub(super) stopped: CancellationToken,
-    /// The cluster port. It is opened first and closed last, so that a refused connection proves that the process has ended.
+    /// The cluster port. It is opened first and closed last, so that a rejected connection proves that the process has
+    /// exited.
     pub(super) listener: Mutex<Option<std::net::TcpListener>>,
     pub(super) http: OnceLock<Server>,
     pub(super) sockets: Sockets,
@@ -443,7 +444,7 @@ impl Node {
         self.inner.stop_requested.cancel();
         if is_first_request && !delay.is_zero() {
             tracing::info!(node = %self.id(), ?delay, "node stops after the delay, /ready returns 503 until then");
-            // A node that has ended by itself serves nothing, so there is no reason to wait.
+            // A node that has already terminated serves nothing, so there is no reason to wait.
             drop(tokio::time::timeout(delay, self.ended()).await);
         }
         if is_first_request {
@@ -454,8 +455,8 @@ impl Node {
         let dropped_before = Dropped::read(self.runtime());
         let begun = Instant::now();
         self.inner.stopping.cancel();
-        // The HTTP interface keeps running meanwhile. `GET /ready` reports that the node is not ready; workers on other
-        // nodes answer all other requests.
+        // The HTTP interface keeps running during the stop. `GET /ready` reports that the node is not ready; workers on
+        // other nodes serve all other requests.
         self.runtime().stop().await;
         self.inner.stopped.cancel();
 
@@ -491,7 +492,7 @@ impl Node {
         async move { drop(node.inner.stop_requested.run_until_cancelled(node.ended()).await) }
     }
 
-    /// Waits until the node has terminated, either because it was stopped or because one of its actors failed
+    /// Waits until the node has terminated, either because it was stopped or because one of its actors crashed
     /// repeatedly.
     ///
     /// ```no_run
@@ -527,7 +528,7 @@ impl fmt::Debug for Node {
 
 #[cfg(feature = "testing")]
 impl Node {
-    /// Ends a simulated node as the end of its process would.
+    /// Kills a simulated node, as if its process had died.
     pub(crate) fn kill(&self) -> impl Future<Output = ()> + Send + use<> {
         self.inner.stopping.cancel();
         self.inner.stopped.cancel();

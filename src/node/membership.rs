@@ -1,7 +1,7 @@
 //! What this node knows about its cluster, and its requests to other members.
 //!
-//! The way of an operator's query: `cluster_view` lists the members, and `cluster_client` sends each one a `peer_query`, which its
-//! `peer_query_handler` answers. If this node can't serve, `unavailability` explains why.
+//! An operator's query takes these steps: `cluster_view` lists the members, and `cluster_client` sends each one a
+//! `peer_query`, to which its `peer_query_handler` responds. If this node can't serve, `unavailability` explains why.
 //!
 //! `http_discovery` finds the cluster ports of other nodes before this node has joined.
 

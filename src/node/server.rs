@@ -21,8 +21,8 @@ impl Server {
         self.address
     }
 
-    /// Accepts no further requests and waits for those under way. After `within`, closes their connections, and
-    /// returns their number.
+    /// Accepts no further requests and waits for those in flight. After `within`, closes their connections, and returns
+    /// their number.
     pub(crate) async fn stop(&self, within: Duration) -> usize {
         self.stopping.cancel();
         self.tasks.close();

@@ -1,4 +1,5 @@
-//! The WebSockets that close when their node stops. They take turns, so that the other nodes don't get all clients at once.
+//! The WebSockets that close when their node stops. They close in turns, so that the other nodes don't get all clients
+//! at the same time.
 
 use std::sync::OnceLock;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Data that a backup or an export lacks.
+//! Data that is missing from a backup or an export.
 
 use serde::{Deserialize, Serialize};
 

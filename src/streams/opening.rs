@@ -53,7 +53,7 @@ pub async fn read_stream<T: DeserializeOwned>(
     Ok(ReplyStream::claim(&node, ticket, |item, _| Ok(encoding::decode(item)?)))
 }
 
-/// Refuses a stream that this node could not read, before its handler changes anything.
+/// Rejects a stream that this node could not read, before its handler changes anything.
 pub(crate) fn check_reader(node: &Node) -> Result<()> {
     check_members(node)?;
     if node.handing_over().is_cancelled() {

@@ -139,7 +139,7 @@ async fn send_encoded(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> R
     check_open(sender.send(&item).await)
 }
 
-/// Ends a stream whose item can't be sent, so that it has no gap.
+/// Aborts a stream whose item can't be sent, so that it has no gap.
 fn check_item(sender: &Sender, encoded: Result<Bytes, EncodeError>) -> Result<Bytes> {
     sendable(encoded).or_else(|why| {
         fail(sender, Error::failed(why), false)?;

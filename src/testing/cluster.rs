@@ -118,7 +118,7 @@ struct State {
 struct Member {
     node: Node,
     is_running: bool,
-    /// True if it is frozen or cut off.
+    /// True if the node is frozen or partitioned from the others.
     is_isolated: bool,
     /// True if it is leaving, or has left for good.
     is_removed: bool,

@@ -88,7 +88,7 @@ impl CronTimes {
         Ok(Self { cron, zone, remark })
     }
 
-    /// Refuses an expression that only a stored schedule may keep.
+    /// Rejects an expression that only a stored schedule may keep.
     pub(crate) fn check_unambiguous(&self) -> Result<(), InvalidCron> {
         match &self.remark {
             Some(Remark::Refused(why)) => Err(InvalidCron::Ambiguous(why.clone())),

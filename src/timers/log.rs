@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::config::Value;
 
-/// Log target of these lines. The filter of repeats passes them, so that each warning names its schedule.
+/// Log target of these lines. The filter for repeated failures passes them, so that each warning names its schedule.
 pub(crate) const TARGET: &str = "tumen::schedules";
 /// Number of runs that a line shows.
 pub(crate) const RUNS_SHOWN: usize = 3;
@@ -24,7 +24,7 @@ pub(crate) enum Remark {
     Changed(&'static str),
     /// It runs, but may have been meant otherwise.
     Doubtful(String),
-    /// It is refused, unless a schedule is stored with it already.
+    /// It is rejected, unless a schedule is stored with it already.
     Refused(String),
 }
 
@@ -136,7 +136,7 @@ impl Quota {
         Self { alike_max, total_max, used: Mutex::default() }
     }
 
-    /// Counts a line, if there is room for it.
+    /// Counts a line, if the limit allows it.
     fn admit(&self, common: impl Hash) -> bool {
         let mut hasher = DefaultHasher::new();
         common.hash(&mut hasher);

@@ -69,10 +69,11 @@ pub trait Backup: Replicated {
     ///   restored again after a failure.
     /// - A change is limited to 8 MiB.
     ///
-    /// The primary calls the method between two handlers. Other messages to this kind in the partition wait meanwhile.
+    /// The primary calls the method between two handlers. Other messages to this kind in the partition wait until it
+    /// returns.
     fn parts(&self, after: &[u8]) -> impl Iterator<Item = (Vec<u8>, Self::Change)>;
 
-    /// Fails if the last parts ended early.
+    /// Fails if the last iteration over the parts stopped early.
     #[doc(hidden)]
     fn check_parts(&self) -> crate::Result<()> {
         Ok(())
@@ -172,7 +173,7 @@ pub(super) fn is_reset(changes: &[Change]) -> bool {
     matches!(changes, [Change { encoding: Encoding::Named, payload, .. }] if payload.encoded_len() == 0)
 }
 
-/// Answers a [`Clear`], which the worker slot has checked.
+/// Handles a [`Clear`], which the worker slot has checked.
 pub(super) fn clear<W: Backup>(worker: &mut W, cx: &mut Context<W>, body: &[u8]) -> Reply {
     let malformed =
         || CallError::Rejected(format!("the data of {} cannot be deleted; nothing changed", W::KIND).into());

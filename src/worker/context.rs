@@ -49,7 +49,7 @@ pub struct Context<W> {
     pub(crate) replies: Replies,
     /// True once the application's handler has received the present message.
     pub(super) has_handler_begun: bool,
-    /// True while a message is handled. A full node refuses no changes of hooks, timers and merges.
+    /// True while a message is handled. A full node rejects no changes of hooks, timers and merges.
     pub(super) is_handling_message: bool,
     worker: PhantomData<fn(&mut W)>,
 }
@@ -198,8 +198,8 @@ impl<W> Context<W> {
         self.stop_signal.is_stopping() || self.spawner.is_stopping()
     }
 
-    /// Waits until [`Self::is_stopping`] is true, or this instance has failed.
-    /// The future can be used in `select!`, or moved into a task.
+    /// Waits until [`Self::is_stopping`] is true, or this instance has crashed. The future can be used in `select!`, or
+    /// moved into a task.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + use<W> {
         let stops = self.stop_signal.stopping();
         let ends = self.spawner.tasks().signal().stopping();

@@ -58,8 +58,8 @@ pub trait Worker: Sized + Send + 'static {
     }
 
     /// Called when the worker stops gracefully, because its partition is moving or its node is stopping. The method is
-    /// not called if the worker panicked, its handler exceeded a limit, or its process died. It is cancelled after the
-    /// stop timeout in [`Self::SUPERVISION`].
+    /// not called if the worker crashed, for example because it panicked or its handler exceeded a limit, or if its
+    /// process died. It is cancelled after the stop timeout in [`Self::SUPERVISION`].
     fn on_stop(&mut self, cx: &mut Context<Self>) -> impl Future<Output = ()> + Send {
         let _ = cx;
         async {}
@@ -100,9 +100,9 @@ pub trait Handle<M: Message>: Worker {
     /// Return [`Error::rejected`](crate::Error::rejected) to tell the caller that nothing changed. The caller
     /// receives the reason.
     ///
-    /// If a nested call from the handler fails, the caller receives that error as text, and tumen doesn't
-    /// retry the message. If the handler panics, the caller receives
-    /// [`CallError::WorkerFailed`](crate::CallError::WorkerFailed), and the worker is restarted.
+    /// If a nested call from the handler fails, the caller receives that error as text, and tumen doesn't retry the
+    /// message. If the handler panics, the caller receives [`CallError::WorkerFailed`](crate::CallError::WorkerFailed),
+    /// and the worker crashes and is restarted.
     fn handle(&mut self, message: M, cx: &mut Context<Self>)
     -> impl Future<Output = Result<M::Reply>> + Send;
 }

@@ -39,7 +39,7 @@ use crate::message::{AnyHandler, Message, decode_message, encode, reply_to};
 use crate::methods::describe_route;
 use crate::node::Application;
 
-/// Answers a message of one type without changing the worker.
+/// Handles a message of one type without changing the worker.
 pub(super) type AnswerQuery<W> = fn(&W, &UnknownData, Bytes, Encoding) -> Reply;
 
 /// The messages that a worker handles. The builder passes this list to your closure:

@@ -256,7 +256,7 @@ impl Replicated for Kv {
         });
     }
 
-    /// Only the handler knows the value that a change replaces, so it checks the room itself.
+    /// Only the handler knows the value that a change replaces, so it checks the capacity itself.
     fn needs_room(_: &Change) -> bool {
         false
     }

@@ -276,7 +276,7 @@ impl<W: Replicated> Context<W> {
         committed.map_err(|why| Error::refused(why.to_string()))
     }
 
-    /// Refuses the present message if a replica of the partition is on a full node.
+    /// Rejects the current message if a replica of the partition is on a full node.
     pub(crate) fn check_room(&self) -> Result<()> {
         if !self.is_handling_message {
             return Ok(());
@@ -294,7 +294,8 @@ impl<W: Replicated> Context<W> {
         self.changes.as_ref().map_or(0, ChangeBuffer::number_floor)
     }
 
-    /// Returns the changes that replace a row of the key-value store, if its partition and its nodes have room for them.
+    /// Returns the changes that replace a row of the key-value store, if its partition and its nodes have capacity for
+    /// them.
     pub(crate) fn prepare_value(&self, former: Option<&Row>, row: Row, mut room: usize) -> Result<Changes> {
         let mut transaction = self.changes.as_ref().ok_or_else(not_replicated)?.begin(&mut room);
         transaction.replace_value(former, row)?;

@@ -5,7 +5,7 @@
 //! | in the state, or in a value that a change stores | the state, merged with the data | receive the data that they would replace |
 //! | elsewhere in a change, so its effect is unknown | a [`Replay`] | continue until that is too long |
 //! | in a worker with its [own format](own_format) | a [`Replay`] | continue until that is too long |
-//! | in a state that is too large to merge | a [`Replay`] | are refused |
+//! | in a state that is too large to merge | a [`Replay`] | are rejected |
 
 mod own_format;
 
@@ -26,13 +26,14 @@ use crate::stored_state::{Reading, with_encoding};
 const STATE_LEN_MAX: usize = 4 << 20;
 /// Length of a state up to which a doubt about unknown data is settled by a search of all of it, in bytes.
 const SEARCHED_LEN_MAX: usize = 4 * STATE_LEN_MAX;
-/// Memory of a replay's changes at which a primary refuses further ones, in bytes. Other replicas take twice as much, because a
-/// primary of the other version refuses nothing.
+/// Memory of a replay's changes at which a primary rejects further ones, in bytes. Other replicas take twice as much,
+/// because a primary of the other version rejects nothing.
 const REPLAY_LEN_MAX: usize = 32 << 20;
 /// Maximum number of remembered paths. Further ones are checked each time.
 const PATHS_MAX: usize = 1024;
 
-/// How a replay ends. A migration does not do for a field of a change, because changes have no version.
+/// How an operator resolves a replay. A migration doesn't help for a field of a change, because changes have no
+/// version.
 const ADVICE: &str = "deploy a version that knows this data; to drop a field of the state, raise STATE_VERSION; to drop one \
                       of a change, declare it with #[serde(default, skip_serializing)]";
 
@@ -65,7 +66,8 @@ pub(super) struct UnknownData {
     is_too_large: bool,
 }
 
-/// The last state that lacks nothing, and all changes since. The version that knows them computes the true state from it.
+/// The last state that is missing nothing, and all changes since. The version that knows them computes the true state
+/// from it.
 #[derive(Clone)]
 struct Replay {
     state: StoredState,
@@ -123,7 +125,7 @@ impl UnknownData {
         data
     }
 
-    /// Fails if `worker` lacks data of another version now. It may read the whole state.
+    /// Fails if `worker` is now missing data of another version. It may read the whole state.
     pub(super) fn check_complete(&self, worker: &dyn AnyState) -> Result<(), UnknownDataError> {
         // Later changes may have deleted all values that had any.
         let is_left = |kept: &KeptData| {
@@ -201,7 +203,8 @@ impl UnknownData {
         self.write_state(worker, Encoding::Named).ok()
     }
 
-    /// Begins a replay from the former state, unless the present one has a place for the unknown data of the change.
+    /// Begins a replay from the previous state, unless the current state has a place for the unknown data of the
+    /// change.
     #[cold]
     fn handle_unknown_applied(
         &mut self,

@@ -177,7 +177,7 @@ pub(crate) struct StreamEvent {
     pub(super) data: String,
 }
 
-/// The events of a stream, until the connection ends.
+/// The events of a stream, until the connection closes.
 pub(super) type Events = Box<dyn Iterator<Item = Result<StreamEvent, CliError>>>;
 
 /// An additional header of a request.
@@ -383,7 +383,7 @@ impl Client {
         self.parse_response(request.call(), true)
     }
 
-    /// Opens a stream of events and returns them until the connection ends.
+    /// Opens a stream of events and returns them until the connection closes.
     pub(super) fn events(&self, path: &str) -> Result<Events, CliError> {
         let request = self.with_token(self.agent.get(self.url(path)).header("accept", "text/event-stream"));
         let response = request
@@ -549,7 +549,7 @@ struct EventData<R, F> {
 impl<R: io::Read, F: Fn(String) -> CliError> Iterator for EventData<R, F> {
     type Item = Result<StreamEvent, CliError>;
 
-    /// Joins the `data:` lines up to the empty line that ends the event. Comments and unknown fields are skipped.
+    /// Joins the `data:` lines up to the empty line that terminates the event. Comments and unknown fields are skipped.
     fn next(&mut self) -> Option<Self::Item> {
         let mut event = StreamEvent::default();
         loop {

@@ -1,4 +1,4 @@
-//! Asks the operator to type a word before a command gives data up.
+//! Asks the operator to type a word before a command abandons data.
 
 use std::io::{self, IsTerminal, Write};
 

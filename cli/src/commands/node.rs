@@ -138,8 +138,8 @@ fn start_again() -> std::io::Error {
     }
 }
 
-/// Ends the process on a stop signal during the start, which may take long because a store may have to be checked. The node
-/// serves nothing yet, so the store is at worst in the state after a crash.
+/// Exits the process on a stop signal during the start, which may take long because a store may have to be checked. The
+/// node serves nothing yet, so the store is at worst in the state after a crash.
 async fn end_while_starting(mut signals: Signals) {
     signals.stop().await;
     tracing::info!("node stopped by a signal before it had started");

@@ -1,4 +1,5 @@
-//! The threads of a node. The allocator returns a thread's freed memory to the system only when that thread asks it to, or ends.
+//! The threads of a node. The allocator returns a thread's freed memory to the system only when that thread requests
+//! it, or exits.
 
 use std::cell::Cell;
 use std::io;

@@ -13,7 +13,7 @@ pub enum Trouble {
     Blocking,
     /// A handler or hook has not returned within its kind's `stuck_after`.
     Stuck,
-    /// Actors of this kind fail repeatedly.
+    /// Actors of this kind crash repeatedly.
     KeepsFailing,
     /// The actor's mailbox is full, or calls expire in the mailbox.
     Overloaded,
@@ -29,8 +29,7 @@ pub enum Trouble {
     Undeclared,
     /// The actor requires labels, and no node that could run the actor has them.
     WaitsForNode,
-    /// The actor's saved state or schedules were deleted, because a failure was escalated or the actor was
-    /// replaced.
+    /// The actor's saved state or schedules were deleted, because a crash was escalated or the actor was replaced.
     StateDropped,
     /// The actor is a singleton that a member declares, but it was terminated.
     Stopped,

@@ -124,7 +124,8 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Checks that this certificate may issue a chain with `below` further authorities. A `root` is trusted and ends the chain.
+    /// Checks that this certificate may issue a chain with `below` further authorities. A `root` is trusted and
+    /// terminates the chain.
     pub(super) fn check_authority(&self, is_root: bool, below: u64) -> Result<(), CertificateError> {
         let usage = self.key_usage()?;
         let is_authority = match self.extension(rfc5280::ID_CE_BASIC_CONSTRAINTS) {

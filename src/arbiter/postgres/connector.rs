@@ -77,7 +77,8 @@ impl Connector {
 
         loop {
             self.begin_next(&mut waiting);
-            // A server that has refused may be promoted at any time, so a silent one must not hold up its next turn.
+            // A server that has rejected the connection may be promoted at any time, so a silent server must not delay
+            // the next attempt on it.
             let is_overdue = waiting.is_empty() && !failures.is_empty() && begun.elapsed() >= self.window / 8;
             if self.attempts.is_empty() || is_overdue {
                 failures.extend(self.attempts.iter().map(|it| self.describe(it.target, "no answer yet")));
@@ -197,7 +198,7 @@ async fn look_up(server: &Server) -> Result<Vec<IpAddr>, String> {
     Ok(addresses)
 }
 
-/// Logs in with or without TLS. The modes `allow` and `prefer` try the other way if the server refuses the first.
+/// Logs in with or without TLS. The modes `allow` and `prefer` try the other way if the server rejects the first.
 async fn negotiate(
     config: &mut Config,
     tls: &MakeRustlsConnect,

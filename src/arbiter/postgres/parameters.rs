@@ -12,7 +12,7 @@ use crate::arbiter::url::starts_with_keyword;
 pub(super) struct Parameters(BTreeMap<String, Vec<u8>>);
 
 impl Parameters {
-    /// Parses `USER:PASSWORD@HOST:PORT,…/DATABASE` and `NAME=VALUE&…`. The query replaces what the base says.
+    /// Parses `USER:PASSWORD@HOST:PORT,…/DATABASE` and `NAME=VALUE&…`. The query overrides the base.
     pub(super) fn from_url(base: &str, query: &str) -> Result<Self, UrlError> {
         let (login, place) = base.split_once('@').unwrap_or(("", base));
         let (user, password) = login.split_once(':').unwrap_or((login, ""));
@@ -75,7 +75,7 @@ impl Parameters {
         self.take_bytes(name).map(|value| String::from_utf8_lossy(&value).into_owned())
     }
 
-    /// Removes a parameter that has one of a few values. An empty one is refused, because the default may be weaker.
+    /// Removes a parameter that has one of a few values. An empty value is rejected, because the default may be weaker.
     pub(super) fn choose(
         &mut self,
         name: &'static str,

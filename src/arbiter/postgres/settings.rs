@@ -1,4 +1,4 @@
-//! The meaning of a connection string. Each parameter of libpq 18 works, or is refused by its name.
+//! The meaning of a connection string. Each parameter of libpq 18 either works, or is rejected with its name.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -76,7 +76,7 @@ impl DatabaseUrl {
         let tls = tls::Settings::take(&mut parameters, home)?;
         let servers = take_servers(&mut parameters, tls.mode);
         let password_file = parameters.take("password_file").map(PathBuf::from);
-        // The parameter `service` explains a missing host, so it is refused first.
+        // The parameter `service` explains a missing host, so it is rejected first.
         let config = client_config(parameters)?;
         let servers = servers?;
 

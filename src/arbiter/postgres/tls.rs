@@ -177,7 +177,7 @@ fn take_identity(parameters: &mut Parameters) -> Result<Option<(PathBuf, PathBuf
     }
 }
 
-/// rustls would compare the certificate with the key too, but refuses one of version 1.
+/// rustls would compare the certificate with the key too, but rejects a certificate of version 1.
 fn read_identity(
     certificate: &Path,
     key: &Path,

@@ -1,4 +1,5 @@
-//! The variables with which libpq protects a connection. Each supplies a parameter that the string lacks, or causes a warning.
+//! The variables with which libpq protects a connection. Each supplies a parameter that the connection string omits, or
+//! causes a warning.
 
 use super::parameters::Parameters;
 use crate::arbiter::error::UrlError;

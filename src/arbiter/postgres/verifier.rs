@@ -17,7 +17,7 @@ use super::certificate::Certificate;
 /// Limits the signatures that a server can make the node check.
 const INTERMEDIATES_MAX: usize = 16;
 
-/// Checks as much of the server's certificate as the URL asks for.
+/// Checks as much of the server's certificate as the URL requires.
 #[derive(Debug)]
 pub(super) struct Verifier {
     /// `None` accepts any certificate.
@@ -97,8 +97,9 @@ impl Verifier {
     }
 }
 
-/// Returns whether webpki refuses these certificates below an anchor for a form that libpq accepts: version 1, critical policies,
-/// an authority's certificate on the server, a path length above 255, or one that holds because a new key doesn't count.
+/// Returns whether webpki rejects these certificates below an anchor for a form that libpq accepts: version 1, critical
+/// policies, an authority's certificate on the server, a path length above 255, or a path length that is met only
+/// because a new key doesn't count.
 fn is_beyond_webpki(issued: &[Certificate<'_>]) -> bool {
     let is_unreadable = issued.iter().any(|it| ParsedCertificate::try_from(&it.der.into()).is_err());
     let has_odd_length = (0..).zip(&issued[1..]).any(|(below, it)| {

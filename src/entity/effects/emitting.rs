@@ -114,7 +114,7 @@ impl EffectContext {
         let router = self.node_handle().runtime().router();
         let options = CallOptions { within: EMIT_WITHIN, ..CallOptions::default() };
         let mut pause = PAUSES.first;
-        // The time limit of the attempt ends this loop.
+        // The attempt's time limit terminates this loop.
         loop {
             match router.call(self.key.as_bytes(), CALL, body.clone(), options).await {
                 Ok(_) => return Ok(()),

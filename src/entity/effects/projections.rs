@@ -1,4 +1,4 @@
-//! Projections: effects that tumen starts by itself, and that get an entity's changes in batches.
+//! Projections: effects that tumen starts automatically, and that get an entity's changes in batches.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,4 +1,4 @@
-//! Reads the records of a subject from a cut.
+//! Reads the records of a subject from a consistent snapshot.
 
 use bytes::{Buf, Bytes};
 use tumen_core::backup::{DirectoryPage, DirectoryQuery};
@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::http::shapes::MissingData;
 use crate::node::Node;
 
-/// As [`Page::read`]. `without` has the partitions that the cut lacks.
+/// As [`Page::read`]. `without` has the partitions that are missing from the consistent snapshot.
 pub(super) async fn read_page(
     node: &Node,
     cut: u64,

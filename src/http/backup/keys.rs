@@ -1,7 +1,8 @@
 //! The idempotency keys of a backup.
 //!
-//! The row of a key doesn't say to which entity it belongs, only in which partition it was. So a restore gives it to each
-//! partition that now has some of that one's entities. It does no harm in the others, because a key answers only its owner.
+//! The row of a key doesn't state to which entity it belongs, only in which partition it was. So a restore gives the
+//! row to each partition that now has some of that partition's entities. It does no harm in the wrong partitions,
+//! because a key applies only to its owner.
 
 use std::collections::BTreeMap;
 

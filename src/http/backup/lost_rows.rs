@@ -1,4 +1,4 @@
-//! Turns the rows that a cluster has lost, and that its nodes have set aside, into the records of a backup.
+//! Turns the rows that a cluster has lost, and that its nodes have quarantined, into the records of a backup.
 
 use std::fs::File;
 use std::io::{self, Read, Write};

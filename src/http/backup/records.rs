@@ -29,9 +29,9 @@ const PAGE_RECORDS: usize = 4096;
 pub(super) enum Subject {
     /// The state of one kind of worker, in one partition.
     Worker(Kind, PartitionId),
-    /// The entities and messages of one partition, in a cut beside older nodes.
+    /// The entities and messages of one partition, in a consistent snapshot of a cluster with older nodes.
     Messages(u64, PartitionId),
-    /// The idempotency keys. Only a cut has them.
+    /// The idempotency keys. Only a consistent snapshot has them.
     Keys,
     Config,
     Meta,
@@ -239,7 +239,7 @@ impl Page {
                     if children {
                         let table = node.names().table();
                         let in_tree = table.tree_entry(name).map(|entry| entry.record);
-                        // A child that has ended since the page was selected would be restored without its owner.
+                        // A child that has exited since the page was selected would be restored without its parent.
                         if let Some(child) = ChildRecord::of(name, claim, in_tree)
                             && table.claim(name).is_some()
                         {

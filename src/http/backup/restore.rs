@@ -143,7 +143,7 @@ pub(crate) async fn begin_children(
     commit(&app, Some(restore.id), Restore { stage: Stage::Children, ..restore }).await
 }
 
-/// Ends a restore. Without an id it abandons whichever one is unfinished.
+/// Finishes a restore. Without an id it abandons whichever restore is unfinished.
 pub(crate) async fn end(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     let restore = requested(&app, &uri)?.or_else(|| app.node.restores().restore());
     let restore = restore.ok_or_else(|| ErrorResponse::not_found("no restore is unfinished"))?;
@@ -164,7 +164,7 @@ pub(crate) async fn end(State(app): State<AppState>, uri: Uri) -> Result<StatusC
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Checks that records may be written, if the request names its restore. A restore that another client has ended or
+/// Checks that records may be written, if the request names its restore. A restore that another client has finished or
 /// continued must write nothing more.
 pub(crate) fn check_piece(app: &AppState, uri: &Uri, stage: Stage) -> Result<(), ErrorResponse> {
     match requested(app, uri)? {

@@ -269,7 +269,7 @@ async fn wait_for_ending_children(node: &Node, existing: Existing) -> Result<()>
     }
 }
 
-/// Refuses a set whose saved states would reach shards that own other keys.
+/// Rejects a set whose saved states would reach shards that own other keys.
 fn check_mapping(node: &Node, record: &ValueRecord) -> Result<()> {
     let restored =
         Name::new(&record.key.0).ok().and_then(|key| shards::Record::decode(&key, &record.value.0));
@@ -367,7 +367,8 @@ async fn restore_child(
     }
 }
 
-/// Ends a child that the backup lacks. Its owner restarts, because only the owner's `start` knows whether it needs the child.
+/// Terminates a child that is not in the backup. Its parent restarts, because only the parent's `start` knows whether
+/// it needs the child.
 async fn remove_child(node: &Node, name: &Name) -> Result<()> {
     // The owner goes first: a repeated restore no longer finds the child.
     if let Some(link) = node.names().table().tree_entry(name).and_then(|it| it.record.link) {

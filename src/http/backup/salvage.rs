@@ -64,7 +64,7 @@ pub struct Report {
     pub snapshot: Option<Arc<Snapshot>>,
     /// The damaged files, for people.
     pub damage: Vec<String>,
-    /// The data that the pieces may lack.
+    /// The data that may be missing from the pieces.
     pub missing: Vec<MissingData>,
 }
 

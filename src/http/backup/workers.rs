@@ -94,7 +94,7 @@ impl Target<'_> {
         Ok(written)
     }
 
-    /// Replaces each entity and deletes its keys in one step, because its handlers may run meanwhile.
+    /// Replaces each entity and deletes its keys in one step, because its handlers may run concurrently.
     async fn replace_running_entities(&self, parts: &[Part]) -> Result<()> {
         for own in parts.chunk_by(|one, next| one.key == next.key) {
             let backup = InBackup::of(&String::from_utf8_lossy(&own[0].key), &[], false);
@@ -127,7 +127,8 @@ impl Target<'_> {
             .map_err(|why| self.unreadable(why))
     }
 
-    /// Reads the state of an entity. That of a kind which this program lacks is only stored, and waits for a deploy.
+    /// Reads the state of an entity. If this program doesn't have the kind, the state is only stored, and waits for a
+    /// deploy.
     fn check_entity(&self, part: &[u8]) -> Result<()> {
         let Some(ExportPart::Record(record)) = ExportPart::decode(part) else { return Ok(()) };
         let Ok(kind) = self.node.entity_client().entity_kinds().get(record.kind_and_key().0) else {

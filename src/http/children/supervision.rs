@@ -1,4 +1,4 @@
-//! `/cluster/actors`: the actors that hang, fail or do not run, and their restart. `/cluster/tree`: all actors.
+//! `/cluster/actors`: the actors that hang, crash or do not run, and their restart. `/cluster/tree`: all actors.
 //! `/cluster/top`: the busiest ones.
 
 use axum::Json;

@@ -30,7 +30,7 @@ use crate::node::Node;
 /// Time after which a browser connects again.
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
 
-/// Maximum number of streams: five eighths of the connections, so that other requests find room.
+/// Maximum number of streams: five eighths of the connections, so that connections remain for other requests.
 pub(crate) fn watchers_max(node: &Node) -> usize {
     Limits::of(node).connections_allowed() * 5 / 8
 }

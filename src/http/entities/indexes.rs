@@ -193,7 +193,7 @@ fn for_client(error: Error, request: &Request) -> Error {
 }
 
 impl Parameters {
-    /// Refuses each unknown word, because it may be a condition, and a lookup that ignores one finds too much.
+    /// Rejects each unknown word, because it may be a condition, and a lookup that ignores a condition finds too much.
     fn of(uri: &Uri) -> Result<Self, ErrorResponse> {
         let mut all = Self::default();
         for query::Parameter { name, encoded, .. } in query::all(uri) {

@@ -31,7 +31,7 @@ pub(crate) async fn show(State(app): State<AppState>, uri: Uri) -> Result<Respon
         reminders.iter().map(|it| json!({ "name": it.name, "due_unix_ms": it.due.0 })).collect();
     let partition = app.node.partition_for_key(key).ok();
 
-    // Collections that are too large to read at once are shown as their handles.
+    // Collections that are too large to read in one go are shown as their handles.
     let copy = app.node.entity_copies().copy_entity(record.clone(), READ_LEN_MAX).await.ok().flatten();
     let item_bytes: Option<usize> =
         copy.as_ref().map(|copy| copy.items.values().flatten().map(|item| item.as_bytes().len()).sum());

@@ -28,7 +28,7 @@ pub(crate) async fn answer(
 
     let mut response = match app.node.waiting_queries().wait(key, envelope, within).await {
         Ok(Ok(reply)) if reply == encoding::NONE => not_yet(),
-        // The client asks again as after any 202, so a deploy causes no error.
+        // The client retries as after any 202, so a deploy causes no error.
         Err(Error::Stopped) if !had_ended => not_yet(),
         Ok(reply) => respond(route, reply, Encoding::Named, None).into_response(),
         Err(why) => ErrorResponse::from(why).into_response(),

@@ -129,8 +129,8 @@ impl Viewer {
         frame + "}"
     }
 
-    /// Asks the leader for the counted replicas while some seem to be joining. A node would learn that they have joined only
-    /// from the next snapshot, which may never come.
+    /// Requests the counted replicas from the leader while some seem to be joining. A node would learn that they have
+    /// joined only from the next snapshot, which may never come.
     async fn count_replicas(&mut self, view: LocalView<'_>) {
         let known = view.snapshot();
         let continues = |other: &Snapshot| {

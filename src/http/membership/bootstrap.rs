@@ -1,5 +1,5 @@
 //! `POST /cluster/found` and `/cluster/rejoin`: decisions that a node must leave to an operator.
-//! `/cluster/arbiter/former-copies` has the copies that a founding has set aside.
+//! `/cluster/arbiter/former-copies` has the arbiter's copies that were quarantined when a new cluster was bootstrapped.
 
 use axum::Json;
 use axum::extract::State;

@@ -1,4 +1,4 @@
-//! `GET /cluster/storage`: the stored bytes and the room of each node.
+//! `GET /cluster/storage`: the stored bytes and the free capacity of each node.
 
 use axum::Json;
 use axum::extract::State;

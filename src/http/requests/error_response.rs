@@ -93,14 +93,16 @@ impl ErrorResponse {
         response
     }
 
-    /// Changes a refusal to say that the request's handler has run. Its code changes too, because clients repeat `overloaded`.
+    /// Changes a rejection to state that the request's handler has run. Its code changes too, because clients retry
+    /// after `overloaded`.
     pub(crate) fn after_handler(mut self) -> Self {
         "stream_refused".clone_into(&mut self.body.error.code);
         self.body.error.changed = None;
         self
     }
 
-    /// Names the receiver of a call that was refused for its load. An error that its handler has passed on names its own actor.
+    /// Names the receiver of a call that was shed because of load. An error that the receiver's handler has passed on
+    /// names its own actor.
     pub(crate) fn refused_by(mut self, receiver: impl FnOnce() -> ActorName) -> Self {
         let error = &mut self.body.error;
         if matches!(&*error.code, "overloaded" | "queue_full") && self.cause.is_none() && self.typed.is_none()

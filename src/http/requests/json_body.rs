@@ -1,6 +1,6 @@
-//! Reads the JSON bodies of tumen's routes. It accepts a byte-order mark, and refuses a field that looks like a real one,
-//! because a request that ignores `dryRun` does something else than its client meant. Other unknown fields pass: they may come
-//! from another version.
+//! Reads the JSON bodies of tumen's routes. It accepts a byte-order mark, and rejects a field that looks like a
+//! misspelling of a real one, because a request that ignores `dryRun` doesn't do what its client meant. Other unknown
+//! fields pass: they may come from another version.
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
@@ -75,7 +75,7 @@ impl<T: DeserializeOwned> Parser<T> {
     }
 }
 
-/// Why a body is refused.
+/// Why a body is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InvalidBody {
     #[error("there is no field {name:?}; {advice}")]
@@ -117,7 +117,7 @@ fn check_object(real: &Map<String, Value>, json: &[u8]) -> Result<(), InvalidBod
         }
 
         let Some(spelling) = Spelling::of(name) else { continue };
-        // Beside `restart`, a client means something else by `restarts`.
+        // If the body also has `restart`, the client means something else by `restarts`.
         let is_meant = |it: &&String| {
             spelling.is_variant_of(it) || spelling.resembles(it) && !given.contains_key(it.as_str())
         };

@@ -1,5 +1,5 @@
-//! Refuses a parameter that nearly is one of its route's, because a request that ignores it does something else than its
-//! client meant. Unrelated parameters pass: proxies and libraries add their own.
+//! Rejects a parameter that looks like a misspelling of one of its route's parameters, because a request that ignores
+//! it doesn't do what its client meant. Unrelated parameters pass: proxies and libraries add their own.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ pub(crate) fn with_unused_body(request: &Request) -> Option<Operation> {
     (!is_message && operation.request.is_empty() && !operation.parameters.is_empty()).then_some(operation)
 }
 
-/// Takes such a body, and refuses it if it has a parameter as a field.
+/// Takes such a body, and rejects it if it has a parameter as a field.
 pub(crate) async fn check_unused_body(
     request: &mut Request,
     operation: Operation,

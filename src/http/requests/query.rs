@@ -1,7 +1,7 @@
 //! Reads the parameters in the query of a request, by one rule for all routes.
 //!
-//! A route asks for its parameters by name, and so ignores all others: proxies and libraries add their own, such as `?_=1`.
-//! [`parameters`](super::parameters) has already refused those that look like a misspelt one.
+//! A route reads its parameters by name, and so ignores all others: proxies and libraries add their own, such as
+//! `?_=1`. [`parameters`](super::parameters) has already rejected those that look misspelt.
 //!
 //! Values are decoded as browsers do: `+` is a space, and a `%` without two hexadecimal digits stands for itself.
 
@@ -80,7 +80,8 @@ pub(crate) fn parsed<T: FromStr>(uri: &Uri, name: &str, expected: &str) -> Resul
     value.transpose().map_err(|_| invalid(name, &format!("must be {expected}")))
 }
 
-/// Returns whether a parameter is `true`. Its name alone is refused, because that client does not mean `false`.
+/// Returns whether a parameter is `true`. Its name without a value is rejected, because that client does not mean
+/// `false`.
 pub(crate) fn flag(uri: &Uri, name: &str) -> Result<bool, ErrorResponse> {
     Ok(parsed(uri, name, "true or false")?.unwrap_or(false))
 }

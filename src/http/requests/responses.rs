@@ -23,7 +23,7 @@ use crate::http::shapes;
 use crate::node::{Partition, PartitionStats};
 
 /// Responds with data that depends only on the snapshot and this node's view of it. The tag changes after any change of
-/// ownership, after a loss, and when the node is cut off. If the client has the current tag, the response is not even
+/// ownership, after a loss, and when the node is isolated. If the client has the current tag, the response is not even
 /// computed.
 pub(crate) fn tagged_by_view<T: Serialize>(
     view: Option<LocalView<'_>>,

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
     use crate::http::operations::OPERATIONS;
 
-    /// An older node would refuse a new name that looks like one of its own.
+    /// An older node would reject a new name that looks like one of its own.
     #[test]
     fn no_two_names_of_a_route_look_alike() {
         for operation in OPERATIONS.iter() {

@@ -378,7 +378,7 @@ impl Target {
             Receiver::Child => Role::Child,
             Receiver::EntityHandler | Receiver::EntityQuery => Role::Entity,
         };
-        // The handler refuses invalid parameters.
+        // The handler rejects invalid parameters.
         let delay = sending_delay(route, uri).unwrap_or_default();
         Some(Self {
             role,
@@ -396,7 +396,7 @@ impl Target {
         let name = segment(uri, 2).ok()?;
         let (kind, index) =
             node.indexes().all().find(|(own, it)| it.is_http && *own == kind && it.name == name)?;
-        // The handler refuses invalid parameters.
+        // The handler rejects invalid parameters.
         let lookup =
             Some(LookupTarget { index: index.name, values: indexes::values(uri).unwrap_or_default() });
         Some(Self {
@@ -426,7 +426,7 @@ impl AccessRules {
     pub(crate) const NONE: Self =
         Self { origins: Vec::new(), hook: None, delay_max: None, allows_lookups: false };
 
-    /// Refuses an origin that no browser would send.
+    /// Rejects an origin that no browser would send.
     pub(crate) fn check(&self) -> Result<()> {
         let Some(wrong) = self.origins.iter().find(|origin| !is_origin(origin)) else { return Ok(()) };
         Err(Error::Registration(format!(

@@ -66,7 +66,7 @@ pub(crate) async fn handle_and_audit(
     response
 }
 
-/// Writes an audit line if a request that was refused for its content is an order.
+/// Writes an audit line if an operator's command was rejected for its content.
 pub(crate) fn audit_refused(
     identity: ClientIdentity,
     required: &[Role],

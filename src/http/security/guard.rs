@@ -26,7 +26,8 @@
 //! 2. its token, if the node has tokens;
 //! 3. `operate`, if it certainly comes from a program on this machine.
 //!
-//! Only then are its parameters checked, so that a stranger learns nothing from their errors. Each refusal is logged, within a limit.
+//! Only then are its parameters checked, so that a stranger learns nothing from their errors. Each rejection is logged,
+//! within a limit.
 
 mod browsers;
 mod found_entities;
@@ -157,7 +158,8 @@ impl Guard {
         guard.authorize(request, required).is_ok()
     }
 
-    /// Checks a request's client and then its content, for the router and for the shortcut. It logs and returns a refusal.
+    /// Checks a request's client and then its content, for the router and for the shortcut. It logs and returns any
+    /// rejection.
     pub(crate) fn admit(
         &self,
         request: &mut Request,

@@ -23,8 +23,8 @@ pub(crate) struct BodyBuffer {
 }
 
 impl BodyBuffer {
-    /// Creates the buffer of a body with at most `len_max` bytes. A declared length that has no room at present is refused
-    /// before the client sends the body.
+    /// Creates the buffer of a body with at most `len_max` bytes. If there is currently no capacity for the declared
+    /// length, the request is rejected before the client sends the body.
     pub(crate) fn new(
         memory: &Arc<Semaphore>,
         declared_len: Option<usize>,

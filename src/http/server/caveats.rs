@@ -1,4 +1,4 @@
-//! Marks the answers of a node that has not joined its cluster, or does not know its present state.
+//! Marks the responses of a node that has not joined its cluster, or does not know the cluster's current state.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderName, HeaderValue, Method, StatusCode};

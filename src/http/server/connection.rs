@@ -1,8 +1,8 @@
 //! The connection of a client. It closes if the client vanishes or does not read, and it sends an error as JSON if the client's bytes
 //! are no request.
 //!
-//! The HTTP library answers unreadable requests with a bare status line and calls none of our code. This module therefore
-//! replaces such an answer when it is written to the socket.
+//! The HTTP library responds to unreadable requests with a bare status line and calls none of our code. This module
+//! therefore replaces such a response when it is written to the socket.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -28,7 +28,7 @@ use crate::http::shapes::ErrorBody;
 /// A connection without TLS, or with it.
 pub(crate) type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
-/// Number of bytes that are read from a rejected client, so that it receives the response before the connection ends.
+/// Number of bytes that are read from a rejected client, so that it receives the response before the connection closes.
 const LINGER_LEN_MAX: usize = 16 << 20;
 /// Maximum time for that.
 const LINGER_WITHIN: Duration = Duration::from_secs(2);
@@ -39,8 +39,9 @@ const VANISHED_AFTER: Duration = Duration::from_secs(40);
 const PROBED_EVERY: Duration = Duration::from_secs(5);
 const PROBES_MAX: u32 = 4;
 
-/// A client's system reports room only after the client has read much of its buffer, which grows with the traffic. So a stall may
-/// last one `stalled_after` for this many bytes that the client has received, up to [`STALL_FACTOR_MAX`] of them.
+/// A client's system opens its receive window only after the client has read much of its buffer, which grows with the
+/// traffic. So a stall may last one `stalled_after` for this many bytes that the client has received, up to
+/// [`STALL_FACTOR_MAX`] of them.
 const BYTES_PER_STALL: f64 = 90_000.0;
 const STALL_FACTOR_MAX: f64 = 6.0;
 const CHECKS_PER_STALL: u32 = 10;
@@ -55,7 +56,7 @@ pub(crate) struct Socket {
     received: Arc<AtomicU64>,
 }
 
-/// A write that waits for room.
+/// A write that waits for buffer space.
 struct Stall {
     /// Number of bytes that the client has acknowledged, unchanged `since` then.
     acknowledged: u64,
@@ -83,9 +84,10 @@ impl SharedSocket {
         self.is_upgraded.store(true, Ordering::Relaxed);
     }
 
-    /// Waits until the client's system no longer answers.
+    /// Waits until the client's system no longer responds.
     ///
-    /// Keepalive covers only a connection without data under way. `TCP_USER_TIMEOUT` would also end that of a slow reader.
+    /// Keepalive covers only a connection without data in flight. `TCP_USER_TIMEOUT` would also close the connection of
+    /// a slow reader.
     pub(crate) async fn vanished(&self) {
         // Short connections end before they cost a system call.
         tokio::time::sleep(PROBED_EVERY).await;
@@ -93,7 +95,7 @@ impl SharedSocket {
             tracing::debug!(%error, "keepalive of an HTTP connection not set");
         }
 
-        // The answer to a single probe may be on its way.
+        // The response to a single probe may still be in flight.
         while !self.progress().is_some_and(|it| it.unanswered > 1 && it.silence >= VANISHED_AFTER) {
             tokio::time::sleep(PROBED_EVERY).await;
         }
@@ -113,7 +115,8 @@ impl SharedSocket {
     }
 }
 
-/// Ends a connection when it is dropped, whoever owns the [`Socket`]. The owner then reads the end of the stream.
+/// Closes a connection when it is dropped, even while other code owns the [`Socket`]. That code then reads the end of
+/// the stream.
 pub(crate) struct Closer(pub(crate) Arc<SharedSocket>);
 
 impl Drop for Closer {
@@ -274,8 +277,8 @@ impl AsyncWrite for Socket {
     }
 }
 
-/// Returns the complete response that replaces `bytes` if they are one of the library's own answers: a client error with an
-/// empty body.
+/// Returns the complete response that replaces `bytes` if they are one of the library's own responses: a client error
+/// with an empty body.
 fn with_error_body(bytes: &[u8]) -> Option<Bytes> {
     let head = bytes.strip_prefix(b"HTTP/1.1 4")?;
     if !bytes.ends_with(b"\r\n\r\n") {
@@ -297,7 +300,7 @@ fn with_error_body(bytes: &[u8]) -> Option<Bytes> {
     Some(format_response(&line, &error))
 }
 
-/// Formats a response with its head. The connection ends after it.
+/// Formats a response with its head. The connection closes after it.
 fn format_response(status_line: &str, error: &ErrorBody) -> Bytes {
     let body = serde_json::to_string(error).expect("an error consists of text");
     let len = body.len();

@@ -31,7 +31,7 @@ const PROBES: [&str; 4] = ["/health", "/ready", "/health/cluster", "/metrics"];
 const OPERATOR_STREAMS: [&str; 2] = ["/events", "/console/stream"];
 /// A request that takes longer is not short.
 const SHORT: Duration = Duration::from_secs(1);
-/// Shortest time for which health shows a refusal.
+/// Shortest time for which health shows a rejection.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
 
 /// Marks the response of a route whose own share of the connections is used up.
@@ -93,7 +93,7 @@ impl Slots {
         ServingTerms::Short(ShortRequest { slots: Arc::clone(self), is_get, may_stream, is_timed })
     }
 
-    /// Records a refusal, and returns its response.
+    /// Records a rejection, and returns its response.
     pub(crate) fn refuse(&self) -> ErrorResponse {
         self.record_refusal();
         let message = format!(
@@ -107,7 +107,7 @@ impl Slots {
         self.refused.notify_one();
     }
 
-    /// Keeps the limit in health from each refusal until there is room again. It never returns.
+    /// Reports the limit to the health check from each rejection until there is capacity again. It never returns.
     pub(crate) async fn report_to(self: Arc<Self>, health: Health) {
         loop {
             self.refused.notified().await;
@@ -153,7 +153,7 @@ impl Slots {
 }
 
 impl ShortRequest {
-    /// Runs the route, and refuses or ends a response that turns out to last.
+    /// Runs the route, and rejects or closes a response that turns out to be long-lived.
     pub(crate) async fn serve(self, route: BoxFuture<'_, Response>) -> Response {
         let mut needed = Arc::clone(&self.slots).wait_until_needed().boxed();
         let response = tokio::select! {
@@ -186,7 +186,7 @@ impl ShortRequest {
     }
 }
 
-/// Returns whether a request shows that it will last, so that it can be refused before its handler runs.
+/// Returns whether a request shows that it will be long-lived, so that it can be rejected before its handler runs.
 fn asks_for_stream<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     is_web_socket(request.headers())

@@ -51,7 +51,7 @@ impl Timer for HeadTimer {
     }
 }
 
-/// The wait for the head of one request. It ends when the connection must be closed.
+/// The wait for the head of one request. It completes when the connection must be closed.
 struct HeadWait {
     timer: HeadTimer,
     /// Number of bytes received when the wait began. 0 if the connection has had no request yet.

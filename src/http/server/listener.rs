@@ -307,7 +307,7 @@ async fn make_room(surplus: &mut VecDeque<JoinHandle<()>>) {
         && let Some(oldest) = surplus.pop_front()
     {
         oldest.abort();
-        // Its file is free only when the task has ended.
+        // The connection's file descriptor is free only when the task has exited.
         drop(oldest.await);
     }
 }

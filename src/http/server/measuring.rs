@@ -15,7 +15,7 @@ use tumen_core::trace_context::TraceContext;
 use crate::http::security::role::is_data_path;
 use crate::node::Node;
 
-/// Marks the response of a query that has waited. Its time says nothing about the node's speed.
+/// Marks the response of a query that has waited. Its latency doesn't reflect the node's speed.
 #[derive(Clone, Copy)]
 pub(crate) struct Waited;
 

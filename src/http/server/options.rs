@@ -15,7 +15,7 @@ pub(crate) struct HttpOptions {
 impl HttpOptions {
     pub(crate) const NONE: Self = Self { own_routes: OwnRoutes::NONE, access: AccessRules::NONE };
 
-    /// Refuses an invalid origin, and a route that takes one of tumen's paths.
+    /// Rejects an invalid origin, and a route that takes one of tumen's paths.
     pub(crate) async fn check(&self) -> Result<()> {
         self.access.check()?;
         self.own_routes.check().await

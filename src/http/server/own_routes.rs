@@ -51,8 +51,8 @@ impl OwnRoutes {
         self.0 = Some(self.0.take().unwrap_or_default().merge(routes));
     }
 
-    /// Refuses routes that take one of tumen's paths, because no request would reach them there. A route that begins with a
-    /// parameter is meant for the remaining paths.
+    /// Rejects routes that take one of tumen's paths, because no request would reach them there. A route that begins
+    /// with a parameter is meant for the remaining paths.
     pub(crate) async fn check(&self) -> Result<()> {
         let Some(routes) = self.0.clone().filter(Router::has_routes) else { return Ok(()) };
         // axum doesn't list a router's routes. This copy returns the route of a request, and runs none of the application's code.

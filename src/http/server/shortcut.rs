@@ -38,7 +38,7 @@ impl Shortcut {
             && !trace::is_enabled()
     }
 
-    /// Checks, answers and counts a request that it accepts, as the router would.
+    /// Checks, serves and counts a request that it accepts, as the router would.
     pub(crate) async fn serve(&self, mut request: Request) -> Response {
         let begun = Instant::now();
         let required = required_roles(request.method(), request.uri(), &self.app.node.json().routes);

@@ -84,7 +84,7 @@ struct Terms {
     _counted: TaskTrackerToken,
 }
 
-/// The connection's ends of a [`Socket`].
+/// The connection's side of a [`Socket`]'s channels.
 struct Channels {
     to_handler: mpsc::Sender<Message>,
     from_handler: mpsc::Receiver<Message>,
@@ -100,7 +100,7 @@ impl<S: Send + Sync> FromRequestParts<S> for SocketUpgrade {
             WebSocketUpgrade::from_request_parts(parts, state).await.map_err(IntoResponse::into_response)?;
         let login = SocketLogin::check(&node, parts).await.map_err(|refusal| *refusal)?;
 
-        // The socket counts first, so a stop that begins now either waits for it or refuses it.
+        // The socket is counted first, so a stop that begins now either waits for it or rejects it.
         let counted = node.sockets().open.token();
         if node.stopping().now_or_never().is_some() {
             return Err(ErrorResponse::from(Error::Stopped).into_response());

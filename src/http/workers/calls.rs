@@ -137,7 +137,7 @@ async fn answer_on(
 
     let key = key.as_bytes();
     if route.waits {
-        // The primary limits the memory of waits, and other requests need the room for their bodies.
+        // The primary limits the memory of waits, and other requests need this capacity for their bodies.
         drop(permit);
         return Ok(Box::pin(waiting_queries::answer(app, route, key, body, options.within)).await);
     }

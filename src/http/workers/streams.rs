@@ -1,6 +1,6 @@
 //! A streamed reply as server-sent events. The last event is `end` or `failed`, so a client notices a lost connection.
 //!
-//! Many clients post again by themselves, with the last id that they have seen. Such a request runs no handler:
+//! Many clients post again automatically, with the last id that they have seen. Such a request runs no handler:
 //!
 //! ```text
 //!  a number ─▶ 200, `failed`   generated clients repeat any other status, and stop when a body ends
@@ -37,7 +37,7 @@ const OPENING: &str = ": open\nid: 0\n\n";
 /// npm's `eventsource` keeps only the id of an event with data. Clients that yield each `data:` skip a field without a colon.
 const OPENING_AS_EVENT: &str = ": open\nevent: start\ndata\nid: 0\n\n";
 
-/// Room for one response. It is taken before the call, so that a refusal has changed nothing.
+/// Capacity for one response. It is taken before the call, so that a rejection has changed nothing.
 pub(crate) struct StreamSlot {
     node: Node,
     opening: &'static str,
@@ -85,7 +85,7 @@ pub(crate) fn opening_for(headers: &HeaderMap) -> &'static str {
     if headers.get(CACHE_CONTROL).is_some_and(|it| it == "no-cache") { OPENING_AS_EVENT } else { OPENING }
 }
 
-/// Answers a client that wants to continue a stream. `None`: the request opens a new one.
+/// Responds to a client that wants to continue a stream. Returns `None` if the request opens a new stream.
 pub(crate) fn answer_reconnect(headers: &HeaderMap) -> Option<Response> {
     let last = headers.get("last-event-id").filter(|id| !id.is_empty())?;
     if last == CLOSED {

@@ -1,5 +1,5 @@
-//! Finds out which JSON a type expects at one place. A deserializer leads the type's `Deserialize` along a path, and ends
-//! with an error that contains the request at its end.
+//! Finds out which JSON a type expects at one place. A deserializer leads the type's `Deserialize` along a path, and
+//! then fails with an error that contains what the type has requested at the end of that path.
 //!
 //! No value is completed, so recursion and validation have no effect. Fields and variants are chosen by name.
 

@@ -1,4 +1,5 @@
-//! Makes up a small value of a type, for a probe that must pass one on its way. It fails for a type that rejects the value.
+//! Makes up a small value of a type, for a probe that must get past such a value. It fails for a type that rejects the
+//! value.
 
 use std::cell::Cell;
 
@@ -7,7 +8,7 @@ use serde::de::{DeserializeSeed, Deserializer, EnumAccess, SeqAccess, VariantAcc
 
 use super::probe::Outcome;
 
-/// Number of nested values that a sample may have. It ends a recursion.
+/// Number of nested values that a sample may have. This bounds recursion.
 const VALUES_MAX: usize = 64;
 
 /// Texts of which common types accept one: numbers, ids, times and addresses.
@@ -26,7 +27,7 @@ pub(super) const TEXTS: [&str; 10] = [
 
 /// Makes up a value whose strings are all `text`.
 pub(super) fn of<'de, S: DeserializeSeed<'de>>(seed: S, text: &str) -> Result<S::Value, Outcome> {
-    // A field that the sample lacks is none of the probed type.
+    // A field that is missing from the sample doesn't belong to the probed type.
     seed.deserialize(Sample { text, values_left: &Cell::new(VALUES_MAX) }).map_err(|_| Outcome::Unknown)
 }
 
@@ -123,7 +124,7 @@ impl<'de> Deserializer<'de> for Sample<'_> {
         visitor: V,
     ) -> Result<V::Value, Outcome> {
         let sample = self.nested()?;
-        // The variant changes with the depth, so that a recursive enum reaches one that ends the recursion.
+        // The variant changes with the depth, so that a recursive enum reaches one that terminates the recursion.
         let at = sample.values_left.get().checked_rem(variants.len()).ok_or(Outcome::Unknown)?;
         visitor.visit_enum(Variant { name: variants[at], sample })
     }

@@ -256,8 +256,9 @@ impl Driver {
         }
     }
 
-    /// Returns the child's name for reports, if this node's table has it here. Claim and record share a log, so a table with the
-    /// present number has all writes of earlier instances. The directory refuses any other number.
+    /// Returns the child's name for reports, if this node's table has the child here. Claim and record share a log, so
+    /// a table with the current fencing token has all writes of earlier instances. The directory rejects any other
+    /// token.
     fn own_actor(&mut self) -> Option<ActorName> {
         let claim =
             self.node.names().table().claim(&self.child).filter(|claim| claim.node() == Some(&self.boot))?;
@@ -342,7 +343,8 @@ impl Driver {
             if times.is_of_job() {
                 progress.results.job.get_or_insert_with(JobHistory::default);
             }
-            // The directory ends the attempts of a previous instance, unless it was restored or has an older version.
+            // The directory completes the attempts of a previous instance, unless it was restored or has an older
+            // version.
             if !self.known.contains_key(name) {
                 progress.finish_unreported_attempt(now);
             }
@@ -414,8 +416,8 @@ impl Driver {
         job.is_run_requested.then_some(job.last_request)
     }
 
-    /// Repeats the same write until its outcome is known, so that an attempt counts once. `None`: the number is outdated, or a
-    /// restore has begun.
+    /// Retries the same write until its outcome is known, so that an attempt counts once. Returns `None` if the fencing
+    /// token is outdated, or a restore has begun.
     async fn store(&self, actor: &ActorName, record: &Record) -> Option<()> {
         let value = ScheduleRecord(record.clone()).encode();
         let within = self.node.config().call_deadline;
@@ -470,7 +472,7 @@ impl Driver {
         self.pending.insert(pending.run.schedule().to_owned(), pending);
     }
 
-    /// Ends each run whose schedule was cancelled, or whose reply was sent or dropped.
+    /// Completes each run whose schedule was cancelled, or whose reply was sent or dropped.
     fn review_pending(&mut self) {
         for (name, mut pending) in std::mem::take(&mut self.pending) {
             let serial = self.board.state.lock().declared.get(&name).map(|declared| declared.serial);

@@ -167,7 +167,7 @@ impl From<String> for Schedule {
     }
 }
 
-/// Why a schedule is refused. The text continues a sentence about it.
+/// Why a schedule is rejected. The text continues a sentence about the schedule.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum InvalidTimes {
     #[error("it would skip runs that are on time; allow a lateness of at least {PERIOD_MIN:?}")]

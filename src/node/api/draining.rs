@@ -73,7 +73,7 @@ impl Admin<'_> {
         if !self.node.orders().supports_node_orders(node) {
             let orders = self.node.orders().clone();
             let node = node.clone();
-            // A leader with an older version answers only after the drain is complete. It rejects an invalid request
+            // A leader with an older version responds only after the drain is complete. It rejects an invalid request
             // immediately.
             let request = task::spawn(async move { orders.request_departure(node, leave).await });
             return match tokio::time::timeout(Duration::from_secs(1), request).await {
@@ -96,7 +96,7 @@ impl Admin<'_> {
     /// No member has this name, or there is no snapshot yet.
     pub async fn drain_progress(self, node: &NodeName) -> Result<Progress> {
         let snapshot = self.node.cluster().counted_snapshot().await?;
-        // After a caller has learned that a node is drained, other answers of this node must show it, too.
+        // After a caller has learned that a node is drained, other responses of this node must show it, too.
         self.node.orders().await_snapshot(|known| known.version >= snapshot.version).await;
         let progress =
             Progress::of(&snapshot, self.node.runtime().configuration().view().configuration(), node);

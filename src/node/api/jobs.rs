@@ -42,8 +42,8 @@ impl Admin<'_> {
     /// Requests one attempt of a scheduled job, and returns the id of the request. The attempt begins immediately, or
     /// after the run in progress. The schedule stays as it is.
     ///
-    /// If the job's last run has failed, the attempt repeats that run with its due time and id. Otherwise it is an extra
-    /// run, which is due now and is not retried.
+    /// If the job's last run has failed, the attempt retries that run with its due time and id. Otherwise it is an
+    /// extra run, which is due now and is not retried.
     ///
     /// ```no_run
     /// # async fn f(node: tumen::Node) -> tumen::Result<()> {
@@ -62,7 +62,7 @@ impl Admin<'_> {
         requested
     }
 
-    /// Waits until the attempt for a request from [`Self::run_job`] has ended, and returns that attempt.
+    /// Waits until the attempt for a request from [`Self::run_job`] has finished, and returns that attempt.
     ///
     /// # Errors
     /// A pause or a deploy cancelled the request before its attempt began, or this node has stopped.

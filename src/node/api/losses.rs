@@ -23,7 +23,7 @@ use crate::reports::losses::{FoundReplica, LossPreview, LossState};
 /// Maximum time for the leader to accept a loss. The primary has to answer and release the partition, and the voters have to
 /// commit a snapshot.
 const ACCEPT_WITHIN: Duration = Duration::from_secs(14);
-/// Delay before the request is repeated if another snapshot was committed meanwhile.
+/// Delay before the request is retried if another snapshot was committed first.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Maximum number of concurrent requests for reports.
@@ -84,7 +84,7 @@ impl Admin<'_> {
     pub(crate) async fn give_up(self, partition: PartitionId) -> Result<GivenUp> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
         check_versions(&snapshot)?;
-        // The leader answers first, so that no row is given up in a cluster without a majority.
+        // The leader is consulted first, so that no row is abandoned in a cluster without a majority.
         let why = match self.give_up_replicas(partition).await {
             Err(Error::Refused(AskError::NotLost { why, .. })) => why,
             result => return result.map(|replicas| GivenUp { replicas, rows: Vec::new() }),
@@ -112,7 +112,7 @@ impl Admin<'_> {
             match self.node.cluster().request_leader(ClusterRequest::AcceptLoss { partition }, within).await {
                 Ok(ClusterReply::LossAccepted(accepted)) => return Ok(accepted),
                 Ok(other) => return Err(unexpected_answer(&other)),
-                // Another snapshot was committed meanwhile, and nothing was given up. The partition may still be lost.
+                // Another snapshot was committed first, and nothing was abandoned. The partition may still be lost.
                 Err(Error::Refused(AskError::Overtaken(_))) if Instant::now() + RETRY_DELAY < deadline => {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -181,14 +181,14 @@ impl Admin<'_> {
     }
 }
 
-/// Refuses while an older node runs, because it would overlook or overwrite replicas that don't count.
+/// Fails while an older node runs, because that node would overlook or overwrite replicas that don't count.
 fn check_versions(snapshot: &Snapshot) -> Result<()> {
     let mut older = snapshot.members_without(Feature::Repairs);
     older.retain(|node| snapshot.member(node.as_str()).is_some_and(|member| member.status.may_serve()));
     if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older).into()) }
 }
 
-/// Returns the unreadable rows of a partition if there are any. `not_lost` is the reason why no replica is given up.
+/// Returns the unreadable rows of a partition if there are any. `not_lost` is the reason why no replica is abandoned.
 fn rows_or_refusal(
     partition: PartitionId,
     rows: std::result::Result<Vec<String>, RowsNotGivenUp>,

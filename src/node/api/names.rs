@@ -68,8 +68,8 @@ impl Node {
 /// # Children and their saved states
 impl Admin<'_> {
     /// Moves a child to another node, if another one can run it. The child can hand data over
-    /// ([`Child::on_handover`](crate::Child::on_handover)), and calls to it wait meanwhile. The method returns when the move is
-    /// decided, before it is complete.
+    /// ([`Child::on_handover`](crate::Child::on_handover)), and calls to it wait during the move. The method returns
+    /// when the move is decided, before it is complete.
     ///
     /// # Errors
     /// There is no child with this name, or the name's directory does not respond. If moving a shard would make the

@@ -1,4 +1,4 @@
-//! An operator's view of supervision: the trees of all nodes, the troubled actors, and restarts.
+//! An operator's view of supervision: the trees of all nodes, the unhealthy actors, and restarts.
 
 mod owners;
 mod shard_sets;

@@ -1,4 +1,4 @@
-//! Takes and reads a [cut](tumen_core::backup): all data of the cluster at one moment.
+//! Takes and reads a [consistent snapshot](tumen_core::backup): all data of the cluster at one moment.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,8 +29,8 @@ use crate::node::workers::partition_client::{PartitionClient, is_transient};
 
 /// Number of partitions that are asked concurrently. Writes wait until all were asked twice.
 const CONCURRENCY: usize = 4096;
-/// For each attempt, the part of the calls' deadline for which writes may wait. The first is short, because only a node that
-/// has failed makes them wait that long. The last leaves room for slow links.
+/// For each attempt, the fraction of the calls' deadline for which writes may wait. The first is short, because only a
+/// node that has failed makes them wait that long. The last allows for slow links.
 const HELD_PARTS: [u32; 4] = [10, 5, 2, 2];
 
 /// The part of a node that takes cuts.
@@ -60,7 +60,7 @@ impl Cuts {
         places
     }
 
-    /// Takes a cut of these partitions and directories, and returns its id.
+    /// Takes a consistent snapshot of these partitions and directories, and returns its id.
     pub(crate) async fn take(&self, places: &[PartitionId]) -> Result<u64> {
         let mut attempts = HELD_PARTS.into_iter().peekable();
         loop {
@@ -84,7 +84,8 @@ impl Cuts {
         }
     }
 
-    /// Waits until the directories among these places serve. A primary answers no request before it has the arbiter's copy.
+    /// Waits until the directories among these places serve. A primary serves no request before it has the arbiter's
+    /// copy.
     pub(crate) async fn wait_for_directories(&self, places: &[PartitionId]) -> Result<()> {
         let names = self.partitions.runtime().names();
         let within = self.partitions.call_options().within;
@@ -126,7 +127,8 @@ impl Cuts {
         let runtime = self.partitions.runtime();
         self.ask_all(places, |place| self.tell(cut, place, &Step::Hold { within }, within)).await?;
 
-        // Only now, because a change that was acknowledged before the last hold may have caused a write in the cut.
+        // The configuration is brought up to date only now, because a change that was acknowledged before the last
+        // partition paused may have caused a write in the snapshot.
         runtime.write_note(Note::Nothing, None, within).await?;
         self.partitions.check_not_restoring()?;
         Ok(self.present_configuration())
@@ -138,12 +140,12 @@ impl Cuts {
         entries.map(|(key, entry)| (key.as_str().to_owned(), entry.value.as_str().to_owned())).collect()
     }
 
-    /// Keeps the copies of a cut for five more minutes.
+    /// Keeps the copies of a consistent snapshot for five more minutes.
     pub(crate) async fn keep(&self, cut: u64) {
         self.tell_everywhere(cut, &Step::Keep).await;
     }
 
-    /// Frees the copies of a cut. Those of primaries that don't answer expire.
+    /// Frees the copies of a consistent snapshot. The copies on primaries that don't respond expire.
     pub(crate) async fn end(&self, cut: u64) {
         self.tell_everywhere(cut, &Step::End).await;
     }
@@ -196,7 +198,7 @@ impl Cuts {
         }
     }
 
-    /// Returns the answers in the order of the places.
+    /// Returns the responses in the order of the places.
     async fn ask_all<T, F>(&self, places: &[PartitionId], ask: impl Fn(PartitionId) -> F) -> Result<Vec<T>>
     where
         F: Future<Output = Result<T>>,
@@ -235,7 +237,7 @@ impl Cuts {
     }
 }
 
-/// Returns whether another cut may succeed at once.
+/// Returns whether an immediate retry of the consistent snapshot may succeed.
 fn is_worth_repeating(error: &Error) -> bool {
     let Error::Call(failure) = error else { return false };
     let failure = failure.clone().into();

@@ -1,4 +1,5 @@
-//! Begins, advances and ends a restore, and keeps the notes about backups and restores. See [`tumen_core::cluster::backup::restore`].
+//! Begins, advances and finishes a restore, and keeps the notes about backups and restores. See
+//! [`tumen_core::cluster::backup::restore`].
 
 use std::time::Duration;
 
@@ -23,10 +24,10 @@ const CONCURRENCY: usize = 64;
 const RENEWED_AT_ONCE: usize = 1024;
 /// Pauses while a child stops.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(200));
-/// Maximum wait until all primaries know that a restore has ended. Calls wait for a slower one by themselves.
+/// Maximum wait until all primaries know that a restore has finished. Calls to a slower primary wait automatically.
 const ENDED_WITHIN: Duration = Duration::from_secs(2);
 
-/// The part of a node that begins and ends restores.
+/// The part of a node that begins and finishes restores.
 pub(crate) struct Restores {
     partitions: PartitionClient,
 }
@@ -69,7 +70,8 @@ impl Restores {
     /// Waits until the primaries of all partitions follow this version of the configuration.
     pub(crate) async fn confirm_everywhere(&self, version: ConfigVersion) -> Result<()> {
         let mut places = self.partitions.of_users();
-        // Their primaries refuse the saves of children during a restore. Those of older releases don't.
+        // The directories' primaries reject the saves of children during a restore. Primaries with an older version
+        // don't.
         if self.partitions.snapshot().is_some_and(|snapshot| snapshot.all_have(Feature::Cuts)) {
             places.extend(self.partitions.directories());
         }
@@ -133,7 +135,7 @@ impl Restores {
             let epoch = snapshot.assignment(partition).map_or(Epoch::ZERO, |it| it.epoch);
             self.partitions.call_until_served("a restart", partition, RENEW, codec::encode(&epoch))
         };
-        // All at once, so that one snapshot has the next epochs of many.
+        // All requests run concurrently, so that one snapshot has the next epochs of many partitions.
         let places = [self.partitions.directories(), self.partitions.of_users()].concat();
         let renewed: Vec<_> = places.into_iter().map(renew).collect();
         stream::iter(renewed).buffer_unordered(RENEWED_AT_ONCE).map_ok(drop).try_collect::<()>().await?;
@@ -146,7 +148,7 @@ impl Restores {
         stream::iter(restarted).buffer_unordered(CONCURRENCY).try_collect().await
     }
 
-    /// Ends the instance with this number. Its successor starts once the restore has written its records.
+    /// Stops the instance with this fencing token. Its successor starts once the restore has written its records.
     async fn restart_child(&self, name: Name, number: FencingToken, within: Duration) -> Result<()> {
         let names = self.partitions.runtime().names();
         names.relocate(&name, self.partitions.call_options().within).await?;

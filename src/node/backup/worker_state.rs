@@ -78,12 +78,12 @@ impl Backups {
         &self.replicated_kinds
     }
 
-    /// Returns the kinds that the program lacks, and whose data this node or any primary keeps.
+    /// Returns the kinds that the program doesn't have, and whose data this node or any primary keeps.
     pub(crate) async fn unregistered_kinds(&self) -> BTreeSet<Kind> {
         let mut kinds = self.partitions.runtime().replication().cluster_kinds().unregistered();
         let Some(snapshot) = self.partitions.snapshot() else { return kinds };
         let lost = self.partitions.runtime().lost_partitions();
-        // A primary answers for all replicas on its node.
+        // A primary responds for all replicas on its node.
         let mut by_node = BTreeMap::new();
         for (partition, assignment) in (0..).map(PartitionId::user).zip(&snapshot.users().assignments) {
             if let Some(primary) = snapshot.primary(assignment)
@@ -153,8 +153,8 @@ impl Backups {
         self.partitions.write_durably(kind, partition, Clear::id(kind.as_str()), clear.encode()).await
     }
 
-    /// Deletes the idempotency keys of the entities or keys that these parts replace. They would answer a client that repeats a
-    /// request which the restore takes back.
+    /// Deletes the idempotency keys of the entities or keys that these parts replace. Otherwise a client that retries a
+    /// request which the restore rolls back would get the stored reply.
     pub(crate) async fn forget_keys(&self, kind: &Kind, parts: &[Part]) -> Result<()> {
         let mut owners = BTreeMap::<PartitionId, Vec<u64>>::new();
         for part in parts {

@@ -60,7 +60,8 @@ impl ChildState {
     }
 }
 
-/// Deletes the kept states of a kind whose children ended at least `older_than` ago. Returns the number of these children.
+/// Deletes the kept states of a kind whose children exited at least `older_than` ago. Returns the number of these
+/// children.
 pub(crate) async fn delete_kept(node: &Node, kind: &Kind, older_than: Duration) -> Result<usize> {
     unavailability::check_all_names(node.runtime())?;
     let names = node.names();
@@ -88,7 +89,7 @@ pub(crate) async fn delete_kept(node: &Node, kind: &Kind, older_than: Duration) 
             )));
         }
     }
-    // An order has no effect if a new child has taken the name meanwhile.
+    // A command has no effect if a new child has taken the name first.
     Ok(orders.iter().filter(|order| !names.table().has_state(&order.name)).count())
 }
 
@@ -98,7 +99,7 @@ pub(crate) async fn delete_expired(node: Node) {
     while !retentions.is_empty() {
         upkeep::pause(EXPIRE_EVERY).await;
         for (kind, retention) in &retentions {
-            // One node is enough, and the primary of a directory may lack the kind.
+            // One node is enough, and the primary of a directory may not have the kind.
             let Some(snapshot) = node.snapshot() else { break };
             let serves =
                 |host: &NodeName| snapshot.member(host.as_str()).is_some_and(|it| it.status.may_serve());
@@ -127,7 +128,7 @@ pub(crate) async fn report_to_health(node: Node) {
 
         let mut before = std::mem::take(&mut reported);
         let Some(snapshot) = node.snapshot() else { continue };
-        // An older node drops a whole report if it doesn't know one of its troubles.
+        // An older node drops a whole report if it doesn't know one of the problems in it.
         if ending::older_member(&snapshot).is_some() {
             continue;
         }

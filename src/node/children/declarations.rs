@@ -62,7 +62,7 @@ pub(crate) struct Declarations {
     others: Mutex<BTreeMap<NodeBoot, Arc<Declared>>>,
     /// The declarations that this node does not apply, because they can't start.
     held_back: Mutex<Vec<Name>>,
-    /// The singletons whose first request has not ended.
+    /// The singletons whose first request has not completed.
     unrequested: Mutex<Vec<Name>>,
 }
 
@@ -206,7 +206,8 @@ impl Declarations {
         members.iter().all(|member| member.hash_of(name).is_none())
     }
 
-    /// Returns the declarations of the members that serve. `None`: one is silent or older, or this node is cut off.
+    /// Returns the declarations of the members that serve. `None` if a member is silent or older, or this node is
+    /// isolated.
     async fn of_members(&self) -> Option<Vec<Arc<Declared>>> {
         let snapshot = self.cluster.snapshot()?;
         if !snapshot.all_have(Feature::Singletons) || !self.cluster.runtime().lease_guard().is_open() {
@@ -241,7 +242,7 @@ fn build_id() -> u64 {
     if has_id { stable_hash(&head) } else { program_id() }
 }
 
-/// Refuses a name that the builder uses twice.
+/// Rejects a name that the builder uses twice.
 pub(crate) fn check_names(sets: &[DeclaredSet], singletons: &[Singleton]) -> Result<()> {
     for (at, DeclaredSet { name, .. }) in sets.iter().enumerate() {
         if sets[..at].iter().any(|it| it.name == *name) || singletons.iter().any(|it| it.name == *name) {

@@ -128,7 +128,7 @@ impl NameClient {
         self.read_args.get(kind).copied()
     }
 
-    /// `None`: the child has started, and has already ended.
+    /// Returns `None` if the child has started, and has already exited.
     pub(crate) async fn start(
         &self,
         name: &Name,
@@ -339,7 +339,7 @@ impl NameClient {
         };
         let troubles = reports.values().flat_map(|report| &report.kinds);
         let cases = troubles.filter_map(|kind| Some((kind.trouble, kind.cases().find(is_meant)?)));
-        // The troubles of a former instance are reported for a while. They sort before those that prevent a start.
+        // The problems of a previous instance are reported for a while. They sort before those that prevent a start.
         let (trouble, case) = cases.max_by_key(|(trouble, _)| *trouble)?;
         Some((trouble, case.detail.clone()))
     }

@@ -6,7 +6,8 @@
 //!     └────────────── a pause, in which health reports it ───┘
 //! ```
 //!
-//! Each node that declares it remembers the former version, and the eldest of them acts. So the next one continues after a crash.
+//! Each node that declares the singleton or set remembers the previous version, and the oldest of these nodes acts. So
+//! the next node continues after a crash.
 
 mod first_start;
 mod subject;
@@ -31,7 +32,7 @@ const REVIEW_EVERY: Duration = Duration::from_millis(500);
 /// Pauses before a declaration is tried again. Each attempt interrupts actors that work.
 const RETRIES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 
-/// The way from a former version to the declared one.
+/// The change from a previous version to the declared one.
 struct Change<'a> {
     node: &'a Node,
     subject: &'a Subject,
@@ -40,7 +41,7 @@ struct Change<'a> {
     is_tried: bool,
     failures: u32,
     last_error: String,
-    /// An operator's restart ends the pause.
+    /// An operator's restart cancels the pause.
     retry_at: Arc<Mutex<Instant>>,
     reported: Option<Reported>,
 }
@@ -122,7 +123,7 @@ impl Change<'_> {
         node.inquiries().declarations.all_agree_on(&subject.key).await
     }
 
-    /// Returns to the former version, if fewer than `failed` of its children fail.
+    /// Returns to the previous version, if fewer than `failed` of its children fail.
     async fn take_back(&mut self, former: &Version, failed: usize) -> Result<()> {
         let Self { node, subject, .. } = *self;
         self.count_failure();
@@ -131,7 +132,8 @@ impl Change<'_> {
 
         let Some(failed_before) = subject.failed_starts(node, former).await else { return Ok(()) };
         if failed_before.len() >= failed.min(former.wanted.max(1) as usize) {
-            // As in an outage of a database. The former version must not be the one that runs after it.
+            // Both versions fail, as in an outage of a database. The previous version must not be the one that runs
+            // after the outage.
             tracing::warn!(name = %subject.name, "former declaration fails too, the new one applies");
             *self.retry_at.lock() = Instant::now();
             subject.apply(node, &subject.declared).await?;

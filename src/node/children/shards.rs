@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `declaration` | the sets of the builder |
 //! | `sets` | reads the sets from the node's table, and sends orders to their directories |
-//! | `client` | refuses the messages that a set can't take |
+//! | `client` | rejects the messages that a set can't take |
 //!
 //! The task in `shard_keeper.rs` creates the sets and completes resizes, and `api/shards.rs` has the methods for operators.
 

@@ -45,7 +45,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Pauses between requests.
 const RETRIES: Supervision = Supervision::new().pauses(RETRY_DELAY, Duration::from_secs(10));
 
-/// Adds a former name to a singleton of the builder.
+/// Adds a previous name to a singleton of the builder.
 pub(crate) fn add_former_name(
     singletons: &mut [Result<Singleton, Error>],
     from: &[u8],
@@ -80,7 +80,7 @@ pub(crate) fn factory_of(kind: &ChildKind, singletons: &[Singleton]) -> ChildFac
     })
 }
 
-/// Keeps the singleton running. Returns when it has decided not to run, or the node has ended.
+/// Keeps the singleton running. Returns when the singleton has decided not to run, or the node has terminated.
 pub(crate) async fn keep_running(node: Node, singleton: Singleton) {
     if node.serving().await.is_ok() {
         tokio::select! {

@@ -1,4 +1,4 @@
-//! A node's part in [supervision](crate::supervision): its tree, its troubled actors, and an operator's restarts.
+//! A node's part in [supervision](crate::supervision): its tree, its unhealthy actors, and an operator's restarts.
 
 pub(crate) mod restart;
 pub(crate) mod tree;

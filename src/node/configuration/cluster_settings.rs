@@ -182,8 +182,8 @@ const fn is_replicated(group: &GroupPlan) -> bool {
     group.spec.replicated
 }
 
-/// Logs each change of a setting, and each setting with which this node was started differently. The node ends if it cannot
-/// take part in the cluster with its own settings.
+/// Logs each change of a setting, and each setting with which this node was started differently. The node shuts down if
+/// it cannot take part in the cluster with its own settings.
 pub(crate) async fn watch_settings(
     settings: ClusterSettings,
     mut snapshots: Subscription<AssignmentsUpdated>,

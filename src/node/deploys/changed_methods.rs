@@ -1,7 +1,8 @@
 //! Queries during a deploy that changes a method between `&self` and `&mut self`.
 //!
-//! A primary answers a call with its query of that name. It can't run a handler for a query, because a query has no identity
-//! by which its repetition is recognised. So the caller repeats such a query as a call.
+//! If a call's method is a query in the primary's version, the primary runs that query. But it can't run a handler for
+//! a query, because a query has no identity by which a retry is recognised. So the caller resends such a query as a
+//! call.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -16,7 +17,8 @@ use crate::message::KeyedContent;
 use crate::node::handle::Node;
 use crate::node::workers::message_names::{Forms, Payload, is_unknown_type};
 
-/// Repeats the envelope of a query that its receiver didn't know. `None`: it is no handler either.
+/// Resends as a call the envelope of a query that its receiver didn't know. Returns `None` if the receiver has no such
+/// handler either.
 #[cold]
 pub(crate) fn call_instead<'a>(
     node: &'a Node,

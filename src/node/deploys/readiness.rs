@@ -24,7 +24,7 @@ const SHORT_CHANGE_WITHIN: Duration = Duration::from_millis(500);
 /// Maximum wait of a ready node for the names. A directory that is stalled must not keep the program from running.
 const NAMES_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a request for `GET /ready` asks for, besides a node that serves.
+/// What a request for `GET /ready` requires, besides a node that serves.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Probe {
     /// The next node can stop.

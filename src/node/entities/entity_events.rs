@@ -1,8 +1,8 @@
 //! Reads the events of an entity from its primary, page by page, without knowing their type.
 //!
-//! Each request names the last event that its reader has, so it can go to any later primary. Readers on this node that are at
-//! the same event share one request. It waits on a [line](super::wait_channels). Beside older nodes, and beyond the limits of lines,
-//! it waits at the primary for a few seconds and is then repeated.
+//! Each request names the last event that its reader has, so it can go to any later primary. Readers on this node that
+//! are at the same event share one request. It waits on a [subscription](super::wait_channels). With older nodes, and
+//! beyond the limits of subscriptions, it waits at the primary for a few seconds and is then resent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,8 +30,8 @@ use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::workers::partition_client::PartitionClient;
 
-/// Number of requests without a line that may wait at primaries. They count toward the limit of calls under way. Further
-/// readers ask again after a pause.
+/// Number of requests without a subscription that may wait at primaries. They count toward the limit of calls in
+/// flight. Further readers retry after a pause.
 const WAITING_MAX: usize = 4096;
 /// Pauses after requests that failed. The first also follows one that couldn't wait.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
@@ -41,7 +41,7 @@ const SILENT_MAX: Duration = Duration::from_secs(30);
 /// `None`: ask again.
 type PageFuture = BoxFuture<'static, Result<Option<Arc<EventPage>>, CallError>>;
 
-/// The requests that are under way, by entity and last event.
+/// The requests in flight, by entity and last event.
 type UnderWay = foldhash::HashMap<RequestKey, WeakShared<PageFuture>>;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -50,7 +50,7 @@ struct RequestKey {
     after: EventId,
 }
 
-/// Removes a request when it has ended, or has no reader left.
+/// Removes a request when it has completed, or has no reader left.
 struct Listed {
     requests: EventRequests,
     key: RequestKey,
@@ -120,7 +120,7 @@ impl EventRequests {
         pages.flat_map(stream::iter).boxed()
     }
 
-    /// Repeats a request until it is answered.
+    /// Retries a request until it gets a response.
     async fn next_page(&self, id: &str, after: Option<EventId>) -> Result<Arc<EventPage>> {
         let mut begun = Instant::now();
         let mut pause = PAUSES.first;
@@ -160,7 +160,7 @@ impl EventRequests {
         }
         let listed = Listed { requests: self.clone(), key: key.clone() };
         let request = async move {
-            // The whole guard moves into the request, so that it ends with it.
+            // The whole guard moves into the request, so that it is dropped with the request.
             let Listed { requests, key } = &listed;
             requests.wait_for_events(&key.entity, after).await
         };

@@ -1,4 +1,4 @@
-//! Asks all partitions about an index, with one request to each node.
+//! Queries an index in all partitions, with one request to each node.
 //!
 //! ```text
 //!  lookup ─▶ each node ─▶ the partitions that it leads ─▶ it merges their rows ─▶ the caller merges those of the nodes
@@ -35,7 +35,7 @@ use crate::node::membership::peer_query::PeerQuery;
 use crate::node::workers::message_names::is_unknown_type;
 use crate::node::workers::partition_client::PartitionClient;
 
-/// Number of partitions that one node asks concurrently.
+/// Number of partitions that one node queries concurrently.
 const CONCURRENCY: usize = 256;
 
 /// The part of a node that reads indexes. Cheap to clone.
@@ -68,7 +68,8 @@ impl IndexClient {
         Ok(self.partitions.snapshot().ok_or(RouteError::NoPlan)?.users().spec.partitions)
     }
 
-    /// Returns the merged answers of all partitions. They are not ready if a primary's values differ from this program's.
+    /// Returns the merged responses of all partitions. They are not ready if a primary's values differ from this
+    /// program's.
     pub(crate) fn find<'a>(&'a self, find: &'a Find, within: Duration) -> BoxFuture<'a, Result<Findings>> {
         Box::pin(async move {
             let deadline = Instant::now() + within;
@@ -106,7 +107,7 @@ impl IndexClient {
         Ok(self.call::<Option<Checked>>(partition, CHECK, &check, deadline).await?.flatten())
     }
 
-    /// Answers an [`Inquiry`]. `None`: it has failed, and its sender finds out why.
+    /// Responds to an [`Inquiry`]. Returns `None` if it has failed, and its sender then finds out why.
     pub(crate) async fn answer(&self, request: &[u8]) -> Option<Vec<u8>> {
         let Inquiry { find, partitions, within } = decode(request, Encoding::Positional).ok()?;
         let deadline = Instant::now().checked_add(within)?;
@@ -154,7 +155,7 @@ impl IndexClient {
         self.ask_partitions(&inquiry.partitions, find, deadline).await
     }
 
-    /// Asks each partition for its share of a page, and for further rows only if all of that share is on the page.
+    /// Requests from each partition its share of a page, and further rows only if all of that share is on the page.
     async fn ask_partitions(
         &self,
         partitions: &[PartitionId],
@@ -253,7 +254,7 @@ impl IndexClient {
     }
 }
 
-/// An answer repeats its question, because an older node answers with its load.
+/// A response echoes its request, because an older node responds with its load instead.
 fn pack(value: &impl Serialize) -> Option<Vec<u8>> {
     Some(questions::encode(PeerQuery::Find, &encode(value, Encoding::Positional).ok()?))
 }

@@ -1,4 +1,4 @@
-//! Purges deleted data. Each node does so by itself, for the partitions of which it has a replica.
+//! Purges deleted data. Each node does so independently, for the partitions of which it has a replica.
 //!
 //! ```text
 //!  the ends of the logs ─ running calls end ─▶ primaries erase stored replies ─ a write quorum has that ─▶ files are rewritten
@@ -28,12 +28,12 @@ use crate::reports::purge::{ClusterPurge, NodePurge};
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 const ERASE_WITHIN: Duration = Duration::from_secs(15);
-/// Number of primaries that a node asks at a time.
+/// Number of primaries to which a node sends requests concurrently.
 const CONCURRENCY: usize = 32;
 /// Number of places that a node names as left.
 const LEFT_MAX: usize = 32;
 
-/// The part of a node that purges its data, and asks the others to. Cheap to clone.
+/// The part of a node that purges its data, and requests a purge from the other nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Purges {
     cluster: ClusterClient,
@@ -84,7 +84,7 @@ impl Purges {
         answer.unwrap_or_else(|| not_purged("it did not answer, or runs a version before 0.1.7"))
     }
 
-    /// Answers any of the requests.
+    /// Responds to any of the requests.
     pub(crate) fn answer(&self, request: PeerQuery) -> NodePurge {
         let mut progress = self.progress.lock();
         if let PeerQuery::BeginPurge { has_all_keys } = request {
@@ -133,7 +133,7 @@ impl Purges {
 
         let starts = partitions.iter().map(|partition| (*partition, LogPosition::ZERO)).collect();
         let ends = self.erase_all(starts, has_all_keys, &mut report).await;
-        // A call that is under way may still need its stored reply.
+        // A call in flight may still need its stored reply.
         tokio::time::sleep(self.partitions.call_options().within).await;
         let ends = self.erase_all(ends, has_all_keys, &mut report).await;
         report.left.extend(replication.purge_files(&ends).await);
@@ -145,7 +145,8 @@ impl Purges {
         report
     }
 
-    /// Erases the replies up to these positions. Returns the ends of the logs in which that succeeded, and reports the rest.
+    /// Erases the replies up to these positions. Returns the last positions of the logs in which that succeeded, and
+    /// reports the rest.
     async fn erase_all(
         &self,
         through: BTreeMap<PartitionId, LogPosition>,
@@ -194,7 +195,7 @@ impl Purges {
         if confirmed == epoch { Ok(erased) } else { Err(CallError::Fenced { changed: true }.into()) }
     }
 
-    /// Names what this node has set aside. It may be the last copy of some writes, so only an operator removes it.
+    /// Lists what this node has quarantined. It may be the last copy of some writes, so only an operator removes it.
     async fn set_aside(&self) -> Vec<String> {
         let Some(dir) = self.cluster.runtime().replication().data_dir().map(Path::to_owned) else {
             return Vec::new();

@@ -1,6 +1,8 @@
-//! This node's ends of the [lines](tumen_core::entities::watches::waits) on which its readers wait for entities.
+//! This node's side of the [subscriptions](tumen_core::entities::watches::waits), or *lines*, on which its readers wait
+//! for entities.
 //!
-//! A partition's line opens with its first wait. A task collects the answers, and ends the line when it has no waits left.
+//! A partition's subscription opens with its first wait. A task collects the results, and closes the subscription when
+//! it has no waits left.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,9 +30,10 @@ use crate::node::workers::partition_client::PartitionClient;
 
 /// Deadline of a request. It is longer than a primary lets one wait.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(6);
-/// Number of lines. Each has a request open, which counts toward the limit of calls under way.
+/// Maximum number of subscriptions. Each has a request open, which counts toward the limit of calls in flight.
 const LINES_MAX: usize = 4096;
-/// Number of waits that are on their way to primaries. After a failover all begin again, and must leave room for calls.
+/// Maximum number of waits that are being sent to primaries. After a failover all begin again, and must leave capacity
+/// for calls.
 const SENDING_MAX: usize = 2048;
 /// The same for one line, so that a partition that doesn't answer can't take all.
 const SENDING_ON_LINE_MAX: usize = 32;
@@ -51,7 +54,7 @@ struct WaitChannel {
     /// It has no permits until the primary has opened the line.
     sending: Arc<Semaphore>,
     last_number: u64,
-    /// A reader whose channel is dropped asks again.
+    /// A reader whose channel is dropped retries.
     readers: BTreeMap<u64, oneshot::Sender<Reply>>,
     /// Waits without a reader that the primary may still have.
     dropped: Vec<u64>,
@@ -74,7 +77,7 @@ struct Place {
     number: u64,
 }
 
-/// One wait on its line. Dropping it ends the wait.
+/// One wait on its subscription. Dropping it cancels the wait.
 struct Ticket<'a> {
     lines: &'a WaitChannels,
     place: Place,
@@ -82,7 +85,7 @@ struct Ticket<'a> {
     answer: oneshot::Receiver<Reply>,
 }
 
-/// Collects the answers of one line. Dropping it ends the line.
+/// Collects the results of one subscription. Dropping it closes the subscription.
 struct Collector {
     lines: Arc<WaitChannels>,
     partition: PartitionId,
@@ -156,7 +159,7 @@ impl WaitChannels {
         line.readers.insert(line.last_number, reader);
         let place = Place { partition, line: line.id, number: line.last_number };
         let sending = Arc::clone(&line.sending);
-        // A runtime that has ended drops the collector at once, which takes this lock.
+        // A runtime that has shut down drops the collector immediately, which takes this lock.
         drop(lines);
 
         if is_new {
@@ -167,7 +170,7 @@ impl WaitChannels {
         Ok(Ticket { lines: self, place, sending, answer })
     }
 
-    /// Runs `act` on a line, unless that has ended.
+    /// Runs `act` on a subscription, unless that is closed.
     fn with_line<T>(
         &self,
         partition: PartitionId,
@@ -233,9 +236,10 @@ impl WaitChannel {
         }
     }
 
-    /// Passes the answers to their readers. Returns the dropped waits to report next, or `None` if the line is unused.
+    /// Passes the results to their readers. Returns the dropped waits to report next, or `None` if the subscription is
+    /// unused.
     fn deliver(&mut self, Collected { answers, again }: Collected) -> Option<Vec<u64>> {
-        // A reader that has just got events asks for the next ones, so its line stays for another round.
+        // A reader that has just got events requests the next ones, so its subscription stays for another round.
         if self.readers.is_empty() && self.dropped.is_empty() {
             return None;
         }

@@ -63,7 +63,8 @@ impl WaitingQueries {
             match self.lines.ask(question, progress).await {
                 Ok(Some(reply)) => return Ok(Ok(reply)),
                 Ok(None) => pause = PAUSES.first,
-                // As for any call, a refusal is quick. A wait that has begun outlasts it.
+                // As for any call, these errors are returned immediately. But a wait that has already begun outlasts
+                // them.
                 Err(refusal @ (CallError::Overloaded | CallError::NoQuorum)) if !progress.was_parked => {
                     return Ok(Err(refusal));
                 }

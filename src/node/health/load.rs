@@ -32,7 +32,7 @@ impl Loads {
         Self { cluster, entity_kinds }
     }
 
-    /// The loads of the live nodes that answer. An older node may lack this service.
+    /// The loads of the live nodes that respond. An older node may not have this service.
     pub(crate) async fn all(&self) -> BTreeMap<String, Value> {
         let requests = self.cluster.live_nodes().into_iter().map(|name| async move {
             if name == *self.cluster.own_name() {

@@ -1,7 +1,7 @@
-//! Follows the cluster's [margin](tumen_core::cluster::health::margin), and asks the leader about it.
+//! Follows the cluster's [margin](tumen_core::cluster::health::margin), and requests it from the leader.
 //!
-//! Only voters learn which replicas count between two snapshots, and the leader learns it first. So the leader answers, and
-//! each voter keeps figures of its own for the metrics.
+//! Only voters learn which replicas count between two snapshots, and the leader learns it first. So the leader responds
+//! to requests, and each voter keeps figures of its own for the metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,12 +55,12 @@ impl Margins {
         }
     }
 
-    /// Returns the margin as this node sees it. `None`: it doesn't vote, or is cut off.
+    /// Returns the margin as this node sees it. `None` if the node doesn't vote, or is isolated.
     pub(crate) fn own(&self) -> Option<Margin> {
         self.with_present_facts(|watch| watch.margin(self.cluster.runtime().lease_guard().now()))
     }
 
-    /// Asks the leader for the margin.
+    /// Requests the margin from the leader.
     pub(crate) async fn margin(&self) -> Result<Margin> {
         match self.ask_leader(&Query::Margin).await? {
             Answer::Margin(margin) => Ok(margin),
@@ -76,7 +76,7 @@ impl Margins {
         }
     }
 
-    /// Answers another node. A query of a later version gets no answer that it could read.
+    /// Responds to another node. A query of a later version gets no response that it could read.
     pub(crate) fn answer(&self, query: &[u8]) -> Vec<u8> {
         let Ok(query) = serde_json::from_slice(query) else { return Vec::new() };
         serde_json::to_vec(&self.answer_as_leader(&query)).unwrap_or_default()

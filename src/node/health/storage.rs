@@ -1,4 +1,4 @@
-//! The stored bytes and the room of this node, for operators.
+//! The stored bytes and the free capacity of this node, for operators.
 
 use tumen_actors::node::Runtime;
 use tumen_core::cluster::replication::capacity::{Budget, Level};

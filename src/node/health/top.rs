@@ -1,7 +1,7 @@
 //! Collects the busiest actors, keys and methods of all nodes.
 //!
-//! A receiver counts handlers and refusals. A sender counts keys, and the casts for which it has no room. So the figures of
-//! one actor can come from several nodes, and are added up.
+//! A receiver counts handlers and rejections. A sender counts keys, and the casts for which it has no capacity. So the
+//! figures of one actor can come from several nodes, and are added up.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ const LIMIT_MAX: usize = 1000;
 /// A node sends up to this many entries of a list even for a lower limit, because small parts can add up to a large sum.
 const SENT_MIN: usize = 100;
 
-/// The part of a node that reports its busiest actors, and asks for those of the others.
+/// The part of a node that reports its busiest actors, and requests those of the other nodes.
 pub(crate) struct Tops {
     cluster: ClusterClient,
 }
@@ -58,7 +58,7 @@ impl Tops {
         Self { cluster }
     }
 
-    /// Asks these members, and adds up their answers.
+    /// Queries these members, and adds up their responses.
     pub(crate) async fn collect(&self, members: Vec<NodeName>, query: &TopQuery) -> ClusterTop {
         let questions: Vec<_> = members.iter().map(|name| self.ask(name, query)).collect();
         let answers = task::join_all(questions).await;
@@ -194,7 +194,7 @@ fn busiest(mut entries: Vec<TopEntry>, query: &TopQuery) -> Vec<TopEntry> {
     entries.retain(|entry| query.kind.as_ref().is_none_or(|kind| *kind == entry.kind));
     sort(&mut entries, query.sort);
 
-    // A refusal here may belong to an actor that is among the busiest of another node.
+    // A rejection here may belong to an actor that is among the busiest of another node.
     let len = limit_of(query).max(SENT_MIN).min(entries.len());
     let rest = entries.split_off(len);
     entries.extend(rest.into_iter().filter(|entry| entry.refused_per_second > 0.0).take(len));

@@ -143,7 +143,7 @@ impl HttpDiscovery {
 }
 
 impl HttpInterface {
-    /// Marks a request as begun. Returns `false` if an earlier request is still under way.
+    /// Marks a request as begun. Returns `false` if an earlier request is still in flight.
     fn begin(&self, clock: &Clock) -> bool {
         let mut state = self.state.lock();
         state.tries.handle_started(clock.now());

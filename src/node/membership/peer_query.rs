@@ -1,4 +1,4 @@
-//! What one node asks another, for an operator or for a lookup in an index.
+//! The queries that one node sends to another, for an operator or for a lookup in an index.
 
 /// A request to the [`PeerQueryHandler`](super::peer_query_handler::PeerQueryHandler) of a node. Each has its words in `compat::questions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(crate) enum PeerQuery {
     Singletons,
     /// Its view of the cluster.
     View,
-    /// The data that it has set aside.
+    /// The data that the node has quarantined.
     ListSetAside,
     /// Removes the entry that the argument names.
     RemoveSetAside,

@@ -1,4 +1,4 @@
-//! Answers the questions that other nodes ask for an operator, and their lookups in indexes.
+//! Responds to the queries that other nodes send for an operator, and to their lookups in indexes.
 
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(crate) struct PeerQueryHandler {
 }
 
 impl PeerQueryHandler {
-    /// Answers other nodes for as long as this value exists.
+    /// Responds to other nodes for as long as this value exists.
     pub(crate) fn serve(self: &Arc<Self>, runtime: &Runtime) {
         // The parts hold the runtime, so a strong reference would never be freed.
         let inquiries = Arc::downgrade(self);
@@ -52,7 +52,7 @@ impl PeerQueryHandler {
         runtime.transport().serve(questions::SERVICE, Arc::new(serve));
     }
 
-    /// The connection's reader must not wait, so answers that take locks or read files get a task.
+    /// The connection's reader must not wait, so responses that take locks or read files get a task.
     fn answer(self: Arc<Self>, clock: Clock, IncomingRequest { body, reply, .. }: IncomingRequest) {
         let (question, argument) = questions::decode(&body);
         let argument = argument.to_vec();

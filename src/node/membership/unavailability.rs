@@ -1,4 +1,5 @@
-//! Keeps a node's answers true while it serves nothing: a refusal names its cause, and a miss needs complete tables.
+//! Keeps a node's responses accurate while it serves nothing: a rejection names its cause, and "not found" is reported
+//! only if the node's tables are complete.
 
 use tumen_actors::node::{Runtime, Uninformed};
 use tumen_core::PartitionId;
@@ -8,7 +9,7 @@ use tumen_core::partitions::routing::RouteError;
 
 use crate::error::{Error, Result};
 
-/// The codes of the refusals that an outage of the arbiter can cause.
+/// The codes of the rejections that an outage of the arbiter can cause.
 const CAUSED_BY_OUTAGE: [&str; 4] = ["no_quorum", "not_ready", "no_leader", "no_plan"];
 
 /// Checks that this node would know a name, or metadata under this key.
@@ -47,7 +48,7 @@ fn refusal(runtime: &Runtime, why: Uninformed) -> Error {
     explain(runtime, error)
 }
 
-/// Names the arbiter in place of a refusal that its outage has caused.
+/// Replaces a rejection that an outage of the arbiter has caused with an error that names the arbiter.
 #[cold]
 pub(crate) fn explain(runtime: &Runtime, error: Error) -> Error {
     if matches!(error, Error::Handler(_)) {
@@ -56,11 +57,11 @@ pub(crate) fn explain(runtime: &Runtime, error: Error) -> Error {
     caused_by_arbiter(runtime, error.code()).unwrap_or(error)
 }
 
-/// Returns the error for a refusal with this code, if the arbiter has caused it.
+/// Returns the error for a rejection with this code, if the arbiter has caused it.
 #[cold]
 pub(crate) fn caused_by_arbiter(runtime: &Runtime, code: &str) -> Option<Error> {
     let code = CAUSED_BY_OUTAGE.into_iter().find(|it| *it == code)?;
-    // A caller keeps its lease, and only receives the refusals of the paused members.
+    // A caller node keeps its lease, and only receives the rejections of the paused members.
     if runtime.lease_guard().is_open() && code != "no_quorum" {
         return None;
     }

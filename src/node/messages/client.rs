@@ -350,7 +350,7 @@ fn parse_id(id: &str) -> Result<(u32, Number)> {
     id.split_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
 }
 
-/// The id of a delayed message ends in its due time, by which it is stored.
+/// The last part of a delayed message's id is its due time, by which it is stored.
 fn parse_delayed_id(id: &str) -> Result<(u32, (UnixMillis, Number))> {
     let parse = |(plain, due): (&str, &str)| {
         let (index, number) = parse_id(plain).ok()?;

@@ -125,7 +125,7 @@ impl NodeOrders {
         .await
     }
 
-    /// Ends a drain. Returns whether the node was drained.
+    /// Cancels a drain. Returns whether the node was drained.
     pub(crate) async fn undrain(&self, node: &NodeName) -> Result<bool> {
         // The node's pins are ignored but still stored, and would count again once it is up.
         self.commit_order(|snapshot, all| Pins::of(all, &snapshot.members).to_order(all)).await?;
@@ -164,7 +164,7 @@ impl NodeOrders {
         if older.is_empty() { Ok(()) } else { Err(AskError::OlderNodes(older).into()) }
     }
 
-    /// Sends the order to the leader, which answers once the node has no primaries.
+    /// Sends the command to the leader, which responds once the node has no primaries.
     pub(crate) async fn request_departure(&self, node: NodeName, leave: bool) -> Result<Version> {
         let what = drain_text(&node, leave);
         let request = ClusterRequest::Depart { node, departure: Departure::Drain { leave } };

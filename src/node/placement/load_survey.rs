@@ -30,7 +30,7 @@ const REPORTED_MAX: f64 = 1e9;
 
 type ReportedLoads = Arc<Mutex<SortedMap<(Name, FencingToken), f64>>>;
 
-/// The part of a node that takes and answers surveys of the load.
+/// The part of a node that takes surveys of the load, and responds to them.
 pub(crate) struct LoadSurveys {
     cluster: ClusterClient,
     reported: ReportedLoads,
@@ -51,7 +51,8 @@ impl LoadSurveys {
         ReportedLoad { all: Arc::clone(&self.reported), instance: (name, number) }
     }
 
-    /// Returns the reports of the members that answer, sorted by node. Callers count too, because they refuse calls.
+    /// Returns the reports of the members that respond, sorted by node. Caller nodes count too, because they shed
+    /// calls.
     pub(crate) async fn take(&self, snapshot: &Snapshot) -> Vec<(NodeBoot, Report)> {
         let members =
             snapshot.members.iter().filter(|it| it.status.may_serve() && it.info.has(Feature::Pins));

@@ -1,4 +1,4 @@
-//! Lists, reads and removes the data that the nodes have set aside.
+//! Lists, reads and removes the data that the nodes have quarantined.
 
 pub(crate) mod restoring;
 
@@ -19,7 +19,7 @@ use crate::reports::set_aside::{SetAside, SetAsideList, SetAsideRemoval};
 const LIST_WITHIN: Duration = Duration::from_secs(1);
 const REMOVE_WITHIN: Duration = Duration::from_secs(10);
 
-/// The part of a node that reaches the data that it or another node has set aside.
+/// The part of a node that accesses the data that it or another node has quarantined.
 pub(crate) struct SetAsideData {
     cluster: ClusterClient,
 }
@@ -53,7 +53,7 @@ impl SetAsideData {
         self.ask(node, PeerQuery::RemoveSetAside, name.as_bytes(), REMOVE_WITHIN).await
     }
 
-    /// An older node answers with its load, which parses as neither answer.
+    /// An older node responds with its load, which parses as neither of the expected responses.
     async fn ask<T: DeserializeOwned>(
         &self,
         node: &NodeName,
@@ -68,7 +68,7 @@ impl SetAsideData {
         self.cluster.ask_json(node, question, argument, within).await
     }
 
-    /// Answers any of the requests.
+    /// Responds to any of the requests.
     pub(crate) async fn answer(&self, question: PeerQuery, argument: &[u8]) -> Vec<u8> {
         if question == PeerQuery::ReadSetAside {
             return self.answer_for_restore(argument).await;

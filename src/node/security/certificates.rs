@@ -25,7 +25,7 @@ const EXPIRY_EVERY: Duration = Duration::from_secs(1);
 /// Interval between two log lines about the same expiry.
 const REMIND_EVERY: Duration = Duration::from_secs(24 * 3600);
 
-/// Runs until it is cancelled. It ends immediately on a node without a certificate.
+/// Runs until it is cancelled. It returns immediately on a node without a certificate.
 pub(crate) async fn watch(node: Node) {
     if let Some((tls, files)) = node.secrets().tls().zip(node.config().tls_files()) {
         tokio::join!(report_expiry(&node, tls), reload_changes(&node, tls, files));

@@ -15,7 +15,7 @@ tokio::task_local! {
     static LAST_READ: Cell<CallChain>;
 }
 
-/// Adds the present trace to a message, if there is one, all nodes read it, and it has room.
+/// Adds the current trace to a message, if there is a trace, all nodes can read it, and it fits into the message.
 pub(crate) fn wrap(runtime: &Runtime, body: Bytes) -> Bytes {
     let cause = call_chain::cause();
     if cause.is_empty()

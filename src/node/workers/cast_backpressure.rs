@@ -1,4 +1,4 @@
-//! The wait of a cast for room at its receiver.
+//! Lets a cast wait for capacity at its receiver.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use tumen_core::partitions::public_error::CallError;
 
 use crate::error::{Error, Result};
 
-/// Pauses of a sender without room. The receiver has a full mailbox to work on meanwhile.
+/// Backoff of a sender while there is no capacity. The receiver has a full mailbox to work on during that time.
 const PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(32));
 
-/// Repeats a cast while it finds no room, for at most `within`.
+/// Retries a cast while there is no capacity for it, for at most `within`.
 pub(crate) async fn wait_for_room(within: Duration, cast: impl Fn() -> Result<()>) -> Result<()> {
     // A loop of casts would otherwise keep its thread from the tasks that carry them.
     tokio::task::coop::consume_budget().await;

@@ -165,7 +165,7 @@ pub(crate) fn is_unknown_type(error: &CallError) -> bool {
     Refusal::unknown_type(error).is_some()
 }
 
-/// Puts the message's name into the refusal of an unknown type. The receiver knows only its id.
+/// Puts the message's name into the rejection of an unknown type. The receiver knows only its id.
 #[cold]
 pub(crate) fn with_message_name(error: CallError, name: &str) -> CallError {
     let CallError::Rejected(why) = &error else { return error };

@@ -1,4 +1,4 @@
-//! Sends encoded requests to the users' partitions, and turns their refusals into the errors of the API.
+//! Sends encoded requests to the users' partitions, and turns their rejections into the errors of the API.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -111,8 +111,8 @@ impl PartitionClient {
         Ok(reply?)
     }
 
-    /// Repeats a request until the partition has a primary that answers. The request must do no harm if it is repeated.
-    /// Returns the reply with its position.
+    /// Retries a request until the partition has a primary that responds. The request must be idempotent. Returns the
+    /// reply with its position.
     pub(crate) async fn call_until_served(
         &self,
         kind: &str,
@@ -125,7 +125,7 @@ impl PartitionClient {
         if is_in_doubt { result.map_err(after_write) } else { result }
     }
 
-    /// Sets `is_in_doubt` if it repeats a call that may have changed something.
+    /// Sets `is_in_doubt` if it retries a call that may have changed something.
     async fn repeat_call(
         &self,
         kind: &str,
@@ -173,7 +173,7 @@ impl PartitionClient {
         }
     }
 
-    /// Repeats a write until a write quorum has it. In the mode `async` a failover could otherwise lose it.
+    /// Retries a write until a write quorum has it. In the mode `async` a failover could otherwise lose it.
     pub(crate) async fn write_durably(
         &self,
         kind: &Kind,

@@ -1,4 +1,4 @@
-//! Ends and restarts of nodes, and faults of their disks.
+//! Stops, kills and restarts of nodes, and faults of their disks.
 
 use tokio::time::sleep;
 use tumen_actors::store::{SimulatedDisk, TableWork};
@@ -141,7 +141,7 @@ impl TestCluster {
         (self.has_disks || member.node.config().data_dir.is_some()).then(|| member.disk.clone())
     }
 
-    /// Ends those of these nodes that run, before any other task continues.
+    /// Kills those of these nodes that run, before any other task continues.
     async fn end_at_once(
         &self,
         how: &str,
@@ -158,7 +158,7 @@ impl TestCluster {
         futures_util::future::join_all(endings).await;
     }
 
-    /// Marks a node as ended, and returns it if it ran.
+    /// Marks a node as no longer running, and returns it if it ran.
     fn end(&self, how: &str, number: usize) -> Option<Node> {
         let was_running = std::mem::take(&mut self.state.lock().members[number].is_running);
         was_running.then(|| {

@@ -22,7 +22,7 @@ pub enum Operation {
     /// Replaces the nodes one at a time. Each replacement starts before the old node stops, with a new number
     /// and the same labels and zone.
     SurgeDeploy,
-    /// Stops all nodes together, and then starts them again. Calls fail meanwhile.
+    /// Stops all nodes together, and then starts them again. Calls fail during that time.
     RecreateDeploy,
     /// Adds a node.
     ScaleUp,
@@ -31,7 +31,7 @@ pub enum Operation {
     ScaleDown,
     /// Drains a node, and then cancels the drain.
     Drain,
-    /// Pauses a set of shards for up to 2 s. Calls to it fail meanwhile.
+    /// Pauses a set of shards for up to 2 s. Calls to it fail during the pause.
     PauseSet,
     /// Resizes a set of shards to a count between 1 and twice the declared count.
     ResizeSet,

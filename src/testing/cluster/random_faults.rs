@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use super::TestCluster;
 
-/// Smallest number of replicas with which a cluster continues by itself after the loss of a disk.
+/// Smallest number of replicas with which a cluster continues automatically after the loss of a disk.
 const REPLICAS_FOR_LOSS: u32 = 3;
 
 #[derive(Clone, Copy)]

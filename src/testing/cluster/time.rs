@@ -80,7 +80,7 @@ impl TestCluster {
         self.standstill_ended.notify_waiters();
     }
 
-    /// A cluster looks settled until it has noticed a cut link or a stalled disk.
+    /// A cluster looks settled until it has noticed a broken link or a stalled disk.
     fn is_at_rest(&self, is_settled: bool) -> bool {
         // The window has to pass.
         let has_outage = self.arbiter.as_ref().is_some_and(|arbiter| arbiter.has_outage());

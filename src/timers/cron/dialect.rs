@@ -49,7 +49,7 @@ pub(super) fn read(expression: &str) -> Result<Reading, CronError> {
         return Ok(Reading { cron: plain, remark: Some(Remark::Refused(why)) });
     }
 
-    // Quartz has six or seven fields, and needs a `?` beside a day of the week.
+    // Quartz has six or seven fields, and needs a `?` as the day of the month if a day of the week is given.
     let has_question_mark = fields[DAY] == "?";
     if (count == 7 || count == 6 && has_question_mark)
         && let Some(why) = two_numberings(fields[WEEKDAY])

@@ -24,7 +24,7 @@ pub(super) const WEEK: Cycle =
 pub(super) const CYCLES: [Cycle; 6] = [SIXTY, SIXTY, HOURS, DAYS, MONTHS, WEEK];
 
 impl Cycle {
-    /// Returns a field, given in capitals, without ranges that wrap. Invalid entries stay, so that croner refuses them.
+    /// Returns a field, given in capitals, without ranges that wrap. Invalid entries stay, so that croner rejects them.
     pub(super) fn split_ranges(&self, field: &str) -> String {
         let list = field.trim_start_matches('+');
         let plus = &field[..field.len() - list.len()];

@@ -48,7 +48,7 @@ impl Values {
         self.table.replace_values(&other.table);
     }
 
-    /// The runtime takes the handler's changes. It logs them, or ends the worker.
+    /// The runtime takes the handler's changes. It logs them, or stops the worker.
     pub(crate) fn handle_taken(&mut self) {
         self.unlogged.clear();
     }
@@ -152,7 +152,7 @@ impl Values {
         merge(stored, unlogged.into_iter(), false).filter(|row| !row.is_deletion())
     }
 
-    /// Fails if the rows of [`Self::after`] ended early since the last call.
+    /// Fails if the rows of [`Self::after`] have stopped early since the last call.
     pub(crate) fn take_failure(&self) -> Result<(), CallError> {
         self.failure().take().map_or(Ok(()), |error| Err(error.into()))
     }

@@ -4,7 +4,7 @@
 
 use crate::worker::any_state::AnyState;
 
-/// Returns whether `worker`, which was just restored from `stored`, seems to lack a part of it.
+/// Returns whether `worker`, which was just restored from `stored`, seems to be missing a part of it.
 pub(super) fn has_shrunk(worker: &dyn AnyState, stored: &[u8]) -> bool {
     worker.write_snapshot().is_ok_and(|known| known.len() < stored.len()) && !has_unsteady_len(worker)
 }

@@ -32,7 +32,7 @@ const FORMAT: u32 = 3;
 const FORMAT_WITHOUT_CUT: u32 = 2;
 /// Format of such a backup without gaps and salvaged states, which all versions can restore.
 const PLAIN_FORMAT: u32 = 1;
-/// File name of the manifest of a backup that lacks data. No script or older version takes it for a whole one.
+/// File name of the manifest of an incomplete backup. No script or older version mistakes it for a complete one.
 pub(crate) const INCOMPLETE: &str = "incomplete.json";
 /// File name of the manifest.
 const MANIFEST: &str = "backup.json";
@@ -73,7 +73,7 @@ pub(crate) struct Manifest {
     /// The data that could not be read.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) missing: Vec<MissingData>,
-    /// Kinds that the program no longer registers. The cluster keeps their data, and the backup lacks it.
+    /// Kinds that the program no longer registers. The cluster keeps their data, but the backup doesn't contain it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) unregistered: Vec<String>,
     /// `true` if it has only rows that the cluster has lost, so that the cluster's messages stay.
@@ -246,7 +246,7 @@ impl NewArchive {
         Ok(NewFile { path, state: Mutex::new(state) })
     }
 
-    /// Writes the manifest, which ends the backup.
+    /// Writes the manifest, which completes the backup.
     pub(crate) fn complete(&self, manifest: &Manifest) -> Result<(), CliError> {
         let (partial, mut file) = self.create("backup.json.partial")?;
         let checksum = checksum_of(serde_json::to_value(manifest).map_err(io::Error::from)?);
@@ -262,7 +262,7 @@ impl NewArchive {
 
     /// Removes the files written so far.
     pub(super) fn clear(&self) {
-        // A file that cannot be removed does no harm: a restore refuses a directory without a manifest.
+        // A file that cannot be removed does no harm: a restore rejects a directory without a manifest.
         for path in self.written.lock().drain(..) {
             drop(fs::remove_file(path));
         }

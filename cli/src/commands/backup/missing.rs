@@ -85,7 +85,7 @@ impl<'a> Missing<'a> {
         Ok(())
     }
 
-    /// The partitions that were given up, with commas.
+    /// The partitions that the backup has skipped, separated by commas.
     pub(crate) fn unserved(&self) -> String {
         self.found.lock().unserved.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
@@ -100,7 +100,9 @@ pub(crate) fn is_unavailable(error: &CliError) -> bool {
     matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code)) && !needs_new_cut(error)
 }
 
-/// Returns whether a primary lacks the cut. If its predecessor has left the request unanswered, the error only quotes that refusal.
+/// Returns whether the error means that a primary doesn't have the backup's consistent snapshot, so that a new one is
+/// needed. If an earlier attempt got no response from the previous primary, the error only quotes the reason for the
+/// rejection.
 pub(crate) fn needs_new_cut(error: &CliError) -> bool {
     let quoted = CUT_LOST.split_once(';').map_or(CUT_LOST, |(reason, _)| reason);
     matches!(error, CliError::Rejected(why) if asks_for_cut(&why.message) || why.message.contains(quoted))

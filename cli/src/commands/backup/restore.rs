@@ -255,7 +255,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
                 abandoning::note_missing(client, unfinished.id, &unfinished.source, &files)?;
             }
             replacement.delete(&scope, unfinished.id)?;
-            // Under the next id the primaries refuse a deletion that arrives late.
+            // Under the next id the primaries reject a deletion that arrives late.
             unfinished = begin()?;
         }
         write_files(client, &archive, &files, &scope, unfinished, &counts)
@@ -299,7 +299,7 @@ fn source_of(archive: &Archive) -> String {
     std::path::absolute(&archive.dir).unwrap_or_else(|_| archive.dir.clone()).display().to_string()
 }
 
-/// Refuses a backup with gaps, unless the operator accepts them.
+/// Rejects a backup with gaps, unless the operator accepts them.
 fn check_whole(archive: &Archive, args: &RestoreArgs) -> Result<(), CliError> {
     for kind in &archive.manifest.unregistered {
         print_error(&format!("the backup lacks the data of {kind}, which the program no longer registered"));
@@ -340,7 +340,7 @@ fn check_records(
             } else {
                 ""
             };
-            // A check changes nothing, whatever its error says of that.
+            // A check changes nothing, whatever its error claims.
             let why = if let CliError::Rejected(why) = why { why.message } else { why.to_string() };
             CliError::Backup(format!(
                 "{} cannot be restored: {why}. The restore has not begun{advice}",
@@ -451,7 +451,7 @@ fn confirm(args: &RestoreArgs, replacement: Option<&Replacement<'_>>) -> Result<
     args.consent.ask(&format!("The restore{scope} {loss}."))
 }
 
-/// Writes the files that a restore still lacks, and ends it.
+/// Writes the remaining files of a restore, and finishes the restore.
 fn write_files(
     client: &Client,
     archive: &Archive,
@@ -505,7 +505,7 @@ fn has_entities(file: &FileInfo) -> bool {
     file.records > 0 && file.kind.as_deref() == Some(WORKER_KIND)
 }
 
-/// Checks that no entity of the cluster has sent a message. One could be on its way when the restore begins.
+/// Checks that no entity of the cluster has sent a message. A message could be in flight when the restore begins.
 fn check_no_messages(client: &Client) -> Result<(), CliError> {
     match client.get::<MessageBacklog>("/cluster/messages").map(|backlog| backlog.value) {
         Ok(MessageBacklog { is_used: true, waiting, delayed, dead, .. }) => Err(CliError::Backup(format!(

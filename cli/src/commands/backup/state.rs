@@ -19,7 +19,7 @@ use crate::commands::output::{print_error, print_line};
 /// Approximate maximum number of bytes of keys and values per piece of an import. A piece has at least one entry.
 const PIECE_LEN: usize = 1 << 20;
 
-/// Format of an export that lacks data. Readers that don't expect gaps refuse it.
+/// Format of an incomplete export. Readers that don't expect gaps reject it.
 const INCOMPLETE_FORMAT: u32 = 2;
 
 /// An export, or one of its pieces, with the data that could not be read.
@@ -141,7 +141,7 @@ fn export(client: &Client, file: Option<&Path>, no_data: bool) -> Result<(), Cli
 
 /// Returns a summary.
 fn write_file(export: &WithGaps<ClusterState>, path: &Path) -> Result<String, CliError> {
-    // The former export may be the last copy of what is missing.
+    // The previous export may be the last copy of what is missing.
     let mut path = path.to_owned();
     while !export.missing.is_empty() && path.exists() && path.add_extension("incomplete") {}
     let at = |why: io::Error| CliError::File { path: path.clone(), why: why.to_string() };

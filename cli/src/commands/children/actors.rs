@@ -1,4 +1,4 @@
-//! `tumen actors`: lists the actors that hang, fail or do not run, and restarts one.
+//! `tumen actors`: lists the actors that hang, crash or do not run, and restarts one.
 
 use clap::{Args, Subcommand};
 use tumen::http::shapes::{ActorRestarted, TroubledActors};

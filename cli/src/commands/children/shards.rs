@@ -13,7 +13,8 @@ use crate::commands::confirmation;
 use crate::commands::output::{print_line, show, table};
 
 const PATH: &str = "/cluster/shards";
-/// Longer than a node waits for the shards by default, so that its error, which says why one doesn't run, arrives.
+/// Longer than a node waits for the shards by default, so that the node's error arrives, which explains why a shard
+/// doesn't run.
 const CHANGE_WITHIN: Duration = Duration::from_secs(40);
 
 /// Options of `tumen shards`.

@@ -121,7 +121,7 @@ pub(crate) fn run(client: &Client, json: bool, command: &ConfigCommand) -> Resul
         ConfigCommand::Check(args) => return check::run(args),
         ConfigCommand::Watch { prefix, count, .. } => {
             let path = format!("/config?watch=true&prefix={}", encoded(prefix));
-            // After a reconnect the stream repeats the current values, which are skipped by their versions.
+            // After a reconnect the stream sends the current values again, which are skipped by their versions.
             let mut last_version = 0;
             return watch::follow(client, &path, *count, |data| {
                 match serde_json::from_str::<ConfigNews>(&data) {

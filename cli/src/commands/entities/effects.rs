@@ -90,7 +90,7 @@ pub(crate) fn hold(client: &Client, all: bool) -> Result<(), CliError> {
     client.order("PUT", &format!("{HOLD}?all={all}"))
 }
 
-/// Says what is held, if anything is. Nodes of older versions hold nothing.
+/// Describes what is paused, if anything is. Nodes of older versions pause nothing.
 pub(crate) fn held(client: &Client) -> Result<Option<String>, CliError> {
     let hold = match client.get::<Hold>(HOLD) {
         Ok(hold) if hold.value.held || hold.value.all => hold.value,

@@ -66,7 +66,7 @@ struct Page {
     /// Each is a [`Found`]. Replies stay text, because they may be nested more deeply than a JSON value can be parsed.
     found: Vec<Box<RawValue>>,
     next: Option<String>,
-    /// Number of entities whose query the application's hook has refused.
+    /// Number of entities whose query the application's hook has denied.
     #[serde(default, skip_serializing_if = "is_zero")]
     refused: u64,
 }

@@ -41,7 +41,7 @@ pub(crate) fn run(client: &Client, args: &PurgeArgs) -> Result<ExitCode, CliErro
     missed.retain(|_, node| !node.running);
     while purge.nodes.values().any(|node| node.running) {
         std::thread::sleep(CHECK_EVERY);
-        // This stays only for a node that the next answer lacks.
+        // This stays only for a node that is missing from the next response.
         for node in purge.nodes.values_mut().filter(|node| node.running) {
             node.running = false;
             node.left.push("all its files: it has left the cluster".into());

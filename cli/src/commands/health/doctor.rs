@@ -108,7 +108,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     comparison::correct(&mut found, &cluster, &survey);
     add_unstable_links(client, &mut found)?;
 
-    // A cut link is the cause of other problems, so it precedes them.
+    // A broken link is the cause of other problems, so it precedes them.
     found.splice(..0, links::findings(&survey));
     found.splice(..0, differences);
     found.splice(..0, stalled_disks(&survey));
@@ -246,7 +246,7 @@ pub(crate) fn run(client: &Client, json: bool) -> Result<ExitCode, CliError> {
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// A node that has left knows nothing about its former cluster, and all other checks would take it for cut off.
+/// A node that has left knows nothing about its previous cluster, and all other checks would mistake it for isolated.
 fn report_departure(message: &str, json: bool) -> Result<ExitCode, CliError> {
     let advice = "An operator has removed it with `tumen drain NODE --leave`. To check the cluster, pass a member's address to --http.";
     let finding = Finding::new("node_left", format!("Health: {message}."), advice);

@@ -1,4 +1,4 @@
-//! `tumen ready`: asks a node's `GET /ready`, for health checks and deploy scripts.
+//! `tumen ready`: requests a node's `GET /ready`, for health checks and deploy scripts.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -44,7 +44,7 @@ impl ReadyArgs {
     }
 }
 
-/// Succeeds once the node is ready. Meanwhile it prints why it isn't.
+/// Succeeds once the node is ready. Until then it prints why the node isn't.
 pub(crate) fn run(args: &ReadyArgs) -> Result<ExitCode, CliError> {
     let client = Client::new(&args.common)?;
     let begun = Instant::now();

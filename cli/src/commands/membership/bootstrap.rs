@@ -57,7 +57,7 @@ pub(crate) fn found_cluster(client: &Client, args: &FoundArgs) -> Result<(), Cli
     })
 }
 
-/// Lists the copies that foundings have set aside, or deletes one.
+/// Lists the arbiter's copies that were quarantined when a new cluster was bootstrapped, or deletes one.
 pub(crate) fn former_copies(client: &Client, args: &FormerCopiesArgs) -> Result<(), CliError> {
     let Some(place) = args.delete else {
         return show(&client.get(FORMER_COPIES)?, args.common.json, copy_table);

@@ -1,8 +1,8 @@
 //! `tumen messages check`: compares outboxes and inboxes. Commands that give up data end with it too.
 //!
-//! The node asks each partition three times, because messages keep flowing during the check: what it has received, what it has
-//! sent, and again what it has received. With a single count, a message in flight would look lost or without a cause. See
-//! `Admin::check_messages`.
+//! The node queries each partition three times, because messages keep flowing during the check: what it has received,
+//! what it has sent, and again what it has received. With a single count, a message in flight would look lost or
+//! without a cause. See `Admin::check_messages`.
 
 use std::process::ExitCode;
 use std::time::{Duration, Instant};

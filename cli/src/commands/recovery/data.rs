@@ -98,7 +98,7 @@ fn check(Source { dir, json }: &Source) -> Result<(), CliError> {
     )))
 }
 
-/// Refuses a backup inside the directory that is read, also by way of links.
+/// Rejects a backup inside the directory that is read, also by way of links.
 fn check_outside(dir: &Path, to: &Path) -> Result<(), CliError> {
     let dir = dir.canonicalize().map_err(file_error(dir))?;
     let absolute = std::path::absolute(to).map_err(file_error(to))?;

@@ -1,4 +1,4 @@
-//! The stored bytes and the room of the nodes, for `tumen status`.
+//! The stored bytes and the free capacity of the nodes, for `tumen status`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub(crate) fn of_cluster(client: &Client) -> Result<ClusterStorage, CliError> {
     }
 }
 
-/// Labels and texts: the data of the cluster, and the nodes with the least room.
+/// Labels and texts: the data of the cluster, and the nodes with the least free capacity.
 pub(crate) fn lines(storage: &ClusterStorage) -> Vec<(&'static str, String)> {
     let nodes = || storage.nodes.values();
     let mut kinds = BTreeMap::<&str, u64>::new();

@@ -51,7 +51,7 @@ async fn a_frozen_primary_does_not_hold_up_its_promoted_standby() {
     for target in ["any", "primary"] {
         let first = Mock::start("first", Behaviour::Primary, None).await;
         let second = Mock::start("second", Behaviour::Standby, None).await;
-        // No attempt at the frozen server ever ends.
+        // No attempt at the frozen server ever completes.
         let query =
             format!("port={},{}&connect_timeout=3600&target_session_attrs={target}", first.port, second.port);
         let arbiter = open(&format!("//shop@127.0.0.1,127.0.0.1?{query}"), WINDOW);

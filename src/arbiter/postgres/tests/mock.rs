@@ -19,9 +19,9 @@ const TLS_REQUEST: [u8; 4] = 80_877_103_u32.to_be_bytes();
 pub(super) enum Behaviour {
     Primary,
     Standby,
-    /// It accepts connections, and never answers on them.
+    /// It accepts connections, and never responds on them.
     Frozen,
-    /// It answers all but the arbiter's statements.
+    /// It responds to all but the arbiter's statements.
     Stuck,
     /// It takes this long to accept a login.
     Slow(Duration),
@@ -41,7 +41,7 @@ trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 impl Mock {
-    /// The server ends with the test's runtime.
+    /// The server stops with the test's runtime.
     pub(super) async fn start(
         name: &'static str,
         behaviour: Behaviour,

@@ -1,4 +1,4 @@
-//! Metrics of stored bytes, and of the room on the disk and in memory.
+//! Metrics of stored bytes, and of the free capacity on the disk and in memory.
 
 use super::page::{Kind, Page};
 use crate::http::shapes::{NodeStorage, ResourceRoom};

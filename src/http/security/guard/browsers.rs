@@ -38,7 +38,7 @@ const PREFLIGHT_VALID_FOR: Duration = Duration::from_secs(600);
 /// Interval at which the hook decides again on an open stream, whose user may have logged out.
 pub(super) const DECIDE_AGAIN_EVERY: Duration = Duration::from_secs(30);
 
-/// Middleware outside the guard, so that a page can also read its refusals.
+/// Middleware outside the guard, so that a page can also read the guard's rejections.
 pub(crate) async fn cors(
     State((options, node)): State<(Arc<HttpOptions>, Node)>,
     request: Request,
@@ -141,7 +141,8 @@ pub(super) async fn serve(
     refuse(decision.err(), is_trusted, is_watch, |rejection| guard.reject(&request, rejection))
 }
 
-/// Returns the response to a request that the hook has not admitted, with its error if it has failed. `reject` logs a refusal.
+/// Returns the response to a request that the hook has not admitted, with the hook's error if it has failed. `reject`
+/// logs a rejection.
 pub(super) fn refuse(
     error: Option<Error>,
     is_trusted: bool,
@@ -174,7 +175,7 @@ pub(super) fn refuse(
     reject(rejection)
 }
 
-/// Runs the handler for an admitted client, unless the request's content is refused.
+/// Runs the handler for an admitted client, unless the request's content is rejected.
 async fn run_checked(mut request: Request, next: Next) -> Response {
     if let Err(rejection) = content::check(&mut request) {
         return rejection.into_response();
@@ -195,7 +196,8 @@ fn is_of_other_page(headers: &HeaderMap) -> bool {
     }
 }
 
-/// Ends a watch or a streamed reply once the hook no longer allows it. A watcher then connects again, with its present cookies.
+/// Closes a watch or a streamed reply once the hook no longer allows it. A watcher then connects again, with its
+/// current cookies.
 fn while_allowed(response: Response, access: Access) -> Response {
     let is_stream = access.target.is_stream;
     // In a task, because the stream of a client that doesn't read is not polled.

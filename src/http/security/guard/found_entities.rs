@@ -15,7 +15,7 @@ use crate::index::FoundRow;
 use crate::json::JsonRoute;
 use crate::node::security::token_role::Role;
 
-/// Number of decisions on one page that are under way together.
+/// Number of decisions on one page that run concurrently.
 const CONCURRENCY: usize = 64;
 
 /// Marks a lookup that the hook has admitted. Its client may know only the entities that it finds.
@@ -26,7 +26,8 @@ pub(crate) struct AdmittedByHook {
 }
 
 impl AdmittedByHook {
-    /// Removes the rows whose query the hook refuses, and returns their number. The others get the identities that it names.
+    /// Removes the rows whose query the hook denies, and returns their number. The others get the identities that the
+    /// hook returns.
     pub(crate) async fn retain_admitted(
         &self,
         request: &mut Request,
@@ -42,7 +43,7 @@ impl AdmittedByHook {
         {
             match decision {
                 Ok(is_admitted) => decisions.push(is_admitted),
-                // The hook has asked an entity that was deleted meanwhile.
+                // The hook has called an entity that has since been deleted.
                 Err(Error::NoSuchEntity) => decisions.push(false),
                 Err(why) => failure = Some(why),
             }

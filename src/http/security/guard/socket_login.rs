@@ -26,7 +26,7 @@ pub(crate) struct SocketLogin {
 }
 
 impl SocketLogin {
-    /// Checks a request's origin and asks the hook, or returns the refusal.
+    /// Checks a request's origin and consults the hook, or returns the rejection.
     pub(crate) async fn check(node: &Node, head: &Parts) -> Result<Self, Box<Response>> {
         let options: Arc<dyn Any + Send + Sync> = node.http_routers();
         let options = options.downcast::<HttpOptions>().expect("each node has these options");

@@ -1,5 +1,5 @@
-//! The limit on guessing tokens. Only different wrong tokens count, so a client that repeats an outdated one doesn't lock out
-//! the others behind its address.
+//! The limit on guessing tokens. Only different wrong tokens count, so a client that keeps sending an outdated one
+//! doesn't lock out the others behind its address.
 
 use std::collections::HashMap;
 use std::hash::BuildHasher;

@@ -1,8 +1,8 @@
 //! Passes the messages of one socket in both directions, and pings its client.
 //!
-//! A handler that is behind slows its client down, because nothing is read meanwhile. But pings and the close frame arrive behind
-//! the messages. So once a handler has stopped reading, its messages wait here, up to a limit. At that limit reading pauses, and
-//! only a failed send reveals a vanished client.
+//! A handler that is behind slows its client down, because nothing is read until it catches up. But pings and the close
+//! frame arrive behind the messages. So once a handler has stopped reading, its messages wait here, up to a limit. At
+//! that limit reading pauses, and only a failed send reveals a vanished client.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -21,10 +21,10 @@ const UNREAD_LEN_MAX: usize = 1 << 20;
 /// A handler that takes no message for this long has stopped reading.
 const STOPPED_AFTER: Duration = Duration::from_secs(1);
 
-/// The client's messages on their way to the handler.
+/// The client's messages that the handler has not read yet.
 pub(super) struct Unread {
     to_handler: mpsc::Sender<Message>,
-    /// Those for which the handler has no room yet, each with the length that it counts for.
+    /// The messages for which the handler has no capacity yet, each with the length that it counts for.
     messages: VecDeque<(Message, usize)>,
     len: usize,
     /// Time since which the first of them waits.
@@ -86,7 +86,7 @@ pub(super) async fn pass_messages(
             unread.is_connection_broken = true;
             return None;
         }
-        // Nothing was read meanwhile, so that time doesn't count against the client.
+        // Nothing was read during that time, so it doesn't count against the client.
         let later = next_ping.deadline() + began_at.elapsed();
         next_ping.as_mut().reset(later);
     }

@@ -13,11 +13,11 @@ use crate::node::children::supervision::tree::unescaped;
 use crate::node::children::supervision::troubled::TroubledActor;
 use crate::node::handle::Node;
 
-/// Lists children of any node within the limits of a query, the troubled ones first.
+/// Lists children of any node within the limits of a query, the unhealthy ones first.
 pub(super) struct Listing<'a> {
     node: &'a Node,
     troubled: Vec<TroubledActor>,
-    /// The troubled children and all their owners.
+    /// The unhealthy children and all their ancestors.
     listed_first: BTreeSet<Name>,
     limit: usize,
     entries_left: usize,

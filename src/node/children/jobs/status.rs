@@ -34,7 +34,7 @@ pub struct Job {
     pub nodes: Vec<String>,
     /// The end of the last successful run. An endless job has none.
     pub last_success_ms: Option<u64>,
-    /// The due time of the oldest run that hasn't ended. A time in the past means that the run is late, running or
+    /// The due time of the oldest run that hasn't finished. A time in the past means that the run is late, running or
     /// being retried.
     pub due_ms: Option<u64>,
     /// The time of the next attempt. `None` while a run is in progress or the job is paused.

@@ -19,7 +19,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Longest delay. A member that doesn't answer must not keep the child from running.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Adds the delay to the factory of a kind. The change ends the delayed instance before any of its code has run.
+/// Adds the delay to the factory of a kind. The change stops the delayed instance before any of its code has run.
 pub(crate) fn delay_outdated(
     kind: &ChildKind,
     subjects: &[Subject],

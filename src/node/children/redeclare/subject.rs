@@ -93,7 +93,7 @@ impl Subject {
         self.in_force(node).filter(|version| !version.matches(&self.declared) && is_declared())
     }
 
-    /// Returns false during a restore, and beside a member that is too old.
+    /// Returns false during a restore, and while a member's version is too old.
     pub(super) fn may_change(&self, node: &Node) -> bool {
         let mapping = || node.shard_client().sets.mapping_of(&self.name).unwrap_or_default();
         let is_halted =

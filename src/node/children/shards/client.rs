@@ -1,4 +1,4 @@
-//! Refuses the messages that a set can't take, and explains why. All others take the way of messages to names.
+//! Rejects the messages that a set can't take, and explains why. All others are delivered like messages to names.
 
 use std::time::Duration;
 
@@ -46,8 +46,8 @@ impl ShardClient {
         })
     }
 
-    /// As [`Self::find`]. Another node may have changed the set a moment ago, so this asks the directory before it refuses a
-    /// call, and takes the time for that from `within`.
+    /// As [`Self::find`]. Another node may have changed the set a moment ago, so this queries the directory before it
+    /// rejects a call, and takes the time for that from `within`.
     pub(crate) async fn find_for_call(
         &self,
         set: &Name,

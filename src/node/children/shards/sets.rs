@@ -214,7 +214,7 @@ impl Sets {
         indexes
     }
 
-    /// Refuses a count at which an older member would delete the state of the children that removed shards own.
+    /// Rejects a count at which an older member would delete the state of the children of removed shards.
     pub(crate) fn check_keeps_state(&self, set: &Name, count: u32) -> Result<()> {
         if let Some(older) = self.runtime.names().trees().older_member()
             && let Some(known) = self.get(set)

@@ -105,7 +105,8 @@ impl<'a> Deploys<'a> {
         Ok(true)
     }
 
-    /// Reviews the singleton for as long as it exists. `is_outdated` says whether it has other arguments than this node's.
+    /// Reviews the singleton for as long as it exists. `is_outdated` is true if it has other arguments than this
+    /// node's.
     pub(super) async fn follow(&self, is_outdated: &mut bool) -> Infallible {
         let Singleton { name, spec, .. } = self.singleton;
         loop {
@@ -177,7 +178,7 @@ impl<'a> Deploys<'a> {
             && !self.node.names().trees().has_saved_state_below(other)
     }
 
-    /// Ends the singleton under another name, and waits for that.
+    /// Stops the singleton under another name, and waits for that.
     async fn retire(&self, other: &Name, is_inherited: bool) -> Result<(), NameFailure> {
         let to = self.singleton.name.clone();
         if self.has_child(other) {

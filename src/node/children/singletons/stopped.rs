@@ -26,7 +26,7 @@ pub(super) async fn wait_for_restart(node: &Node, singleton: &Singleton) {
         }
         upkeep::pause(REVIEW_EVERY).await;
 
-        // An older node drops a whole report if it doesn't know one of its troubles.
+        // An older node drops a whole report if it doesn't know one of the problems in it.
         let is_known = node.snapshot().is_some_and(|it| it.all_have(Feature::Jobs));
         if !is_known
             || table.claim(&singleton.name).is_some()

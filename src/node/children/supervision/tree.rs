@@ -57,7 +57,7 @@ impl ClusterTree {
     }
 }
 
-/// The part of a node that surveys its supervision tree, and asks for those of the others. Cheap to clone.
+/// The part of a node that surveys its supervision tree, and requests those of the other nodes. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Trees {
     cluster: ClusterClient,
@@ -86,7 +86,7 @@ impl Trees {
     })
     }
 
-    /// Answers another node's request.
+    /// Responds to another node's request.
     pub(crate) async fn answer(&self, request: &[u8]) -> Vec<u8> {
         let query = serde_json::from_slice(request).unwrap_or_default();
         serde_json::to_vec(&self.own(query).await).unwrap_or_default()

@@ -1,11 +1,11 @@
-//! The list of the cluster's troubled actors.
+//! The list of the cluster's unhealthy actors.
 
 use serde::{Deserialize, Serialize};
 use tumen_actors::node::Runtime;
 use tumen_core::NodeName;
 use tumen_core::supervision::{Case, Role, Trouble};
 
-/// An actor that is hanging, failing or not running.
+/// An actor that is hanging, crashing or not running.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TroubledActor {

@@ -27,7 +27,7 @@ pub(crate) async fn report_own_failures(node: Node) {
         // After an outage, an only child has failed on all nodes but one.
         failing.retain(|family| running_in(&node, family, 2, |_, _| true).len() > 1);
 
-        // The former reports end last, so that their age stays.
+        // The previous reports are dropped last, so that the problems keep their age.
         let next = failing.iter().filter_map(|family| report(&node, family)).collect();
         drop(std::mem::replace(&mut reported, next));
     }

@@ -200,7 +200,7 @@ impl Trial {
         let can_arrive = snapshot.all_have(Feature::Mover) && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
         match node.runtime().lease_guard().overseer().own_starts().of(family) {
             Some(Starts::Succeeded) => return None,
-            // A child that starts nowhere says nothing about this node.
+            // A child that starts nowhere proves nothing about this node.
             Some(Starts::Failed { child, .. }) if is_tried && self.moved.is_none() => {
                 node.names().lookup(&child)?;
             }

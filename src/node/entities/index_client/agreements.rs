@@ -41,9 +41,9 @@ const ENOUGH: usize = 48;
 const TRUSTED_FOR_EACH: Duration = Duration::from_millis(250);
 /// Time after which a boot that differs is sampled again. It may have rebuilt the index.
 const DISTRUSTED_FOR: Duration = Duration::from_secs(1);
-/// Maximum duration of a sample. It continues after its lookup has given up, because it takes about 25 round trips.
+/// Maximum duration of a sample. It continues after its lookup has timed out, because it takes about 25 round trips.
 const SAMPLE_WITHIN: Duration = Duration::from_secs(30);
-/// Time for which health reports a lookup that was refused here.
+/// Time for which health reports a lookup that was rejected here.
 const REPORTED_FOR: Duration = Duration::from_secs(10);
 
 /// The samples that one node has taken of the others.
@@ -64,7 +64,7 @@ pub(crate) struct Agreement {
 struct Verdict {
     /// The key of an entity for which the boot has other values.
     wrong: Option<String>,
-    /// It holds for answers that have arrived before this time. `None`: for all.
+    /// It applies to responses that have arrived before this time, or with `None` to all.
     until: Option<Instant>,
 }
 

@@ -1,5 +1,5 @@
-//! Rebalances as this node sees them. A rebalance begins with a snapshot that moves something, and ends when all moves are
-//! complete.
+//! Rebalances as this node sees them. A rebalance begins with a snapshot that moves something, and is over when all
+//! moves are complete.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::node::health::cluster_event::{EventKind, RebalanceTrigger};
 /// them either follows soon, or never if rebalancing is manual.
 const EVEN_WITHIN: Duration = Duration::from_secs(10);
 
-/// The rebalance that is under way, if there is one.
+/// The rebalance in progress, if there is one.
 #[derive(Debug, Default)]
 pub(super) struct RebalanceTracker(Option<RunningRebalance>);
 
@@ -28,7 +28,7 @@ struct RunningRebalance {
 }
 
 impl RebalanceTracker {
-    /// Processes the moves of a new snapshot. If a rebalance is under way, they become a part of it.
+    /// Processes the moves of a new snapshot. If a rebalance is in progress, they become a part of it.
     pub(super) fn handle_snapshot(
         &mut self,
         now: Instant,

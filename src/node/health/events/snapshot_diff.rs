@@ -23,7 +23,7 @@ const NAMED_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct AbsentNodes {
     nodes: BTreeMap<NodeName, AbsentNode>,
-    /// Nodes that this node lost while it was cut off. No snapshot has reported them yet.
+    /// Nodes that this node lost while it was isolated. No snapshot has reported them yet.
     unreachable: BTreeSet<NodeBoot>,
 }
 
@@ -65,9 +65,9 @@ impl AbsentNodes {
         Some(Rejoined { away, primaries_held, replicas_held, primaries, replicas })
     }
 
-    /// Reports changes of the nodes that this node can reach. While the node is cut off, no snapshot reports lost members.
-    /// This method therefore reports each of them as down once, and as up when the same boot is reachable again. A member
-    /// that returned with a new boot is reported by the snapshot that admits it.
+    /// Reports changes of the nodes that this node can reach. While the node is isolated, no snapshot reports lost
+    /// members. This method therefore reports each of them as down once, and as up when the same boot is reachable
+    /// again. A member that returned with a new boot is reported by the snapshot that admits it.
     pub(super) fn handle_connectivity(
         &mut self,
         now: Instant,
@@ -238,7 +238,7 @@ fn partition_event(
     (Some(EventKind::PartitionCopies { partition, added, removed, copies_from, version }), count)
 }
 
-/// Returns the reason for a new primary, derived from the state of the former one.
+/// Returns the reason for a new primary, derived from the state of the previous one.
 fn move_reason(before: &Snapshot, after: &Snapshot, was: &Assignment, served: bool) -> MoveReason {
     let Some(old) = before.primary(was) else {
         return if served { MoveReason::ServedAgain } else { MoveReason::Unserved };

@@ -77,7 +77,7 @@ async fn a_plan_is_told_by_what_it_changed() {
         (moves.count, moves.trigger, &*moves.nodes),
         (1, RebalanceTrigger::NodeDown, &[node_name("node-2")][..])
     );
-    // The node returns with a new boot. Its former replicas and the time of its absence are remembered.
+    // The node returns with a new boot. Its previous replicas and the time of its absence are remembered.
     tokio::time::advance(Duration::from_secs(7)).await;
     let back = next(&lost, |plan| plan.members[1] = member("node-2", 77, Status::Up));
     let (told, _) = differences(Some(&lost), &back, &mut absent, Instant::now());

@@ -30,7 +30,7 @@ pub struct PendingEffect {
     pub is_running: bool,
     /// `true` if the effect may already have run. That is the case after an attempt, and after a restore.
     pub may_have_run: bool,
-    /// If the effect is waiting for a retry, the time at which its backoff ends, in milliseconds since 1970.
+    /// If the effect is waiting for a retry, the time at which its backoff expires, in milliseconds since 1970.
     pub paused_until_unix_ms: Option<u64>,
     /// The effect's last error.
     pub error: Option<String>,

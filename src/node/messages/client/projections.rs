@@ -1,4 +1,4 @@
-//! Asks all partitions how far their projections are behind.
+//! Collects from all partitions how far their projections are behind.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Reads the files that a node has set aside, piece by piece, and marks them as restored.
+//! Reads the files that a node has quarantined, piece by piece, and marks them as restored.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
@@ -138,7 +138,7 @@ fn names_in(dir: &Path, is_wanted: fn(&fs::FileType) -> bool) -> io::Result<Vec<
     Ok(names)
 }
 
-/// The next bytes of a file that was set aside.
+/// The next bytes of a quarantined file.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct FilePiece {
     /// Relative to its entry.

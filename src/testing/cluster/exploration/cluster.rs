@@ -38,7 +38,7 @@ pub struct ExploredCluster {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Phase {
     Faults,
-    /// The last fault of a node is still under way.
+    /// The last fault of a node is still in progress.
     Ending,
     Calm,
 }
@@ -176,7 +176,7 @@ impl ExploredCluster {
         drop(self.phase.subscribe().wait_for(|phase| is_wanted(*phase)).await);
     }
 
-    /// `None`: the test has ended the faults first.
+    /// Returns `None` if the test has stopped the faults first.
     pub(super) async fn unless_ending<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;

@@ -122,7 +122,7 @@ impl Journal {
         }
     }
 
-    /// A panic has ended the test itself.
+    /// A panic has aborted the test itself.
     pub(super) fn fail_with_last_panic(&self) {
         let panic = self.state.lock().last_panic.take();
         self.fail(panic.unwrap_or_else(|| "the test has panicked".to_owned()));
@@ -179,7 +179,7 @@ impl Journal {
     }
 }
 
-/// The subscriber writes each line at once.
+/// The subscriber writes each line in one call.
 impl io::Write for &Journal {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let node = task::node();

@@ -23,7 +23,7 @@ const LONG_MS: (u64, u64) = (4500, 7000);
 /// single freeze rarely makes that write a late one.
 const SERIES_ODDS: u64 = 3;
 const SERIES_LEN: usize = 4;
-/// Time for which the client still reaches a node that is cut off. Its lease lasts about as long.
+/// Time for which the client still reaches an isolated node. The node's lease lasts about as long.
 const CLIENT_STAYS_FOR: Duration = Duration::from_millis(500);
 /// Smallest number of nodes and replicas with which a cluster survives the loss of a node's memory.
 const SURVIVES_FROM: usize = 3;
@@ -50,7 +50,7 @@ impl ExploredCluster {
             let mut pause_max_ms = FIRST_PAUSE_MS;
             let mut pause_ms = self.saboteur.pick(&[0, 0, self.saboteur.draw(pause_max_ms)]);
 
-            // A test that ends before its first fault still gets one, which shows what was only in memory.
+            // A test that finishes before its first fault still gets one, which shows what was only in memory.
             let mut is_owed = true;
             loop {
                 self.unless_ending(sleep(Duration::from_millis(pause_ms))).await;
@@ -79,7 +79,7 @@ impl ExploredCluster {
         }
     }
 
-    /// Continues after the test has ended the faults, as long as children or workers keep running code.
+    /// Continues after the test has stopped the faults, as long as children or workers keep running code.
     async fn freeze_instances(&self) {
         for _ in 0..SERIES_LEN {
             let _turn = self.turn.lock().await;
@@ -149,8 +149,8 @@ impl ExploredCluster {
         aimed.map_or_else(|| found.try_recv().ok(), Result::ok)
     }
 
-    /// Returns the part of a fault that happens at its very moment. A process that ends or freezes runs no further step and
-    /// sends nothing more, and a node that is cut off reaches only the client.
+    /// Returns the part of a fault that happens immediately. A process that dies or freezes runs no further step and
+    /// sends nothing more, and an isolated node reaches only the client.
     fn strike(&self, fault: Fault) -> impl FnOnce(usize) + Send + use<> {
         let names: Vec<_> = (0..self.count()).map(|number| self.node(number).name().clone()).collect();
         let network = self.network.clone();
@@ -224,7 +224,7 @@ impl ExploredCluster {
         self.heal();
     }
 
-    /// Until its lease ends, a primary in the mode `async` acknowledges writes that no replica receives.
+    /// Until its lease expires, a primary in the mode `async` acknowledges writes that no replica receives.
     async fn cut_off_for(&self, number: usize, length: Duration) {
         self.note(format_args!("cut {number} off from all but the client"));
         let others = self.numbers().into_iter().filter(|other| *other != number);

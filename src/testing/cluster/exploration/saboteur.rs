@@ -1,8 +1,8 @@
 //! Chooses the faults of one seed that hit a single piece of work, and the moments of those that hit a node.
 //!
-//! Each seed gives each *site*, such as the second step of one method, odds of its own, and spares some sites. So seeds differ
-//! more than they would with one rate for all. A fault that has hit an actor's work hits it again a quarter as often. So
-//! rare work is hit too, busy work is hit early and late, and all work ends.
+//! Each seed gives each *site*, such as the second step of one method, odds of its own, and spares some sites. So seeds
+//! differ more than they would with one rate for all. A fault that has hit an actor's work hits it again a quarter as
+//! often. So rare work is hit too, busy work is hit early and late, and all work eventually completes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,8 +35,8 @@ const ODDS: [u64; 6] = [0, 0, 2, 3, 8, 32];
 const STEPS_APART: u32 = 4;
 /// Delays of a step, in milliseconds. The last one outlasts the default deadline of a call.
 const DELAYS_MS: [u64; 8] = [1, 2, 5, 10, 30, 100, 400, 5500];
-/// Times after which the request of an attempt that was given up arrives, in milliseconds. It does the most harm after
-/// all later ones, so most arrive when the faults end.
+/// Delays after which the request of an abandoned attempt arrives, in milliseconds. It does the most harm after all
+/// later requests, so most arrive when the faults stop.
 const LATENESS_MS: [u64; 6] = [20, 3000, 60_000, 60_000, 60_000, 60_000];
 /// A timed-out attempt still owns its locks until its late step runs, whereas a real one is dropped. So the late step runs early
 /// if other code waits this long, because that code may need one of the locks.
@@ -55,7 +55,7 @@ pub(in crate::testing::cluster) struct Saboteur {
     /// See [`Exploration::exhaust_effects`].
     exhausts_effects: Option<bool>,
     trails: Trails,
-    /// The steps of attempts that were given up.
+    /// The steps of abandoned attempts.
     late_steps: TaskTracker,
     late_steps_due: Notify,
     state: Mutex<State>,
@@ -63,7 +63,7 @@ pub(in crate::testing::cluster) struct Saboteur {
 
 #[derive(Default)]
 struct State {
-    /// Set during the faults. Their end cancels it, which ends the delays of steps.
+    /// Set during the faults. It is cancelled when they stop, which lifts the delays of steps.
     faults: Option<CancellationToken>,
     draws: u64,
     /// How often each sort of fault has hit each work of each actor.
@@ -155,7 +155,7 @@ impl Saboteur {
         self.fixed("clocks", 3) == 0
     }
 
-    /// Begins or ends the faults of single pieces of work.
+    /// Turns the faults of single pieces of work on or off.
     pub(super) fn set_on(&self, is_on: bool) {
         let former = std::mem::replace(&mut self.state.lock().faults, is_on.then(CancellationToken::new));
         former.inspect(|former| former.cancel());
@@ -214,7 +214,7 @@ impl Saboteur {
         self.state.lock().frozen.get_or_insert_with(|| (number, CancellationToken::new()));
     }
 
-    /// Ends a freeze. The steps that it has stopped run if the token is cancelled, and otherwise never.
+    /// Lifts a freeze. The steps that it has stopped run if the token is cancelled, and otherwise never.
     pub(super) fn end_freeze(&self) -> Option<CancellationToken> {
         self.state.lock().frozen.take().map(|(_, thaw)| thaw)
     }

@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::node::{MessageBacklog, PendingEffect};
 use crate::testing::cluster::CHECK_EVERY;
 
-/// Longest interval at which the wait asks again.
+/// Longest interval at which the wait checks again.
 const ASK_EVERY_MAX: Duration = Duration::from_secs(30);
 /// Time that stored work has after the faults. It exceeds the longest default pause between two attempts.
 const STORED_WORK_WITHIN: Duration = Duration::from_secs(600);

@@ -16,13 +16,13 @@ use crate::commands::backup::archive::{CHUNK_LEN, NewFile, next_line};
 use crate::commands::backup::missing::Missing;
 use crate::commands::client::{CliError, Client, encoded};
 
-/// Time for which a node may try to take a cut. It first waits for failovers.
+/// Time for which a node may try to take a consistent snapshot. It first waits for failovers.
 const CUT_WITHIN: Duration = Duration::from_secs(120);
 /// Number of partitions whose records wait in files of their own.
 const SPOOLS_MAX: usize = 16;
 /// Mean distance of the lines that can end a chunk, in bytes.
 const CHUNK_LEN_MEAN: u64 = 128 << 10;
-/// Interval at which a backup asks the primaries to keep its cut.
+/// Interval at which a backup tells the primaries to keep its consistent snapshot.
 const KEEP_CUT_EVERY: Duration = Duration::from_secs(60);
 
 /// Reads the data of one backup.
@@ -42,7 +42,7 @@ pub(super) struct Target<'a> {
 }
 
 impl Reader<'_> {
-    /// Fills the files from one cut. Returns whether they form a consistent snapshot.
+    /// Fills the files from one snapshot of the data. Returns whether that snapshot is consistent.
     pub(super) fn write_all(&self, targets: &[Target<'_>]) -> Result<bool, CliError> {
         let client = self.client;
         let without = self.missing.unserved();
@@ -73,7 +73,7 @@ impl Reader<'_> {
         let written = std::thread::scope(|scope| {
             scope.spawn(move || {
                 while ended.recv_timeout(KEEP_CUT_EVERY) == Err(RecvTimeoutError::Timeout) {
-                    // If the copies expire, the next read says so.
+                    // If the copies expire, the next read reports that.
                     drop(client.order("PUT", path));
                 }
             });

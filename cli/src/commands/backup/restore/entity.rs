@@ -193,8 +193,9 @@ impl Found {
             return Ok(Report::default());
         }
 
-        // As for a small entity, the record and the keys are replaced together, once the running handler has ended. Only the
-        // primary knows whether the key of a waiting message still protects something, so those keys can't follow later.
+        // As for a small entity, the record and the keys are replaced together, once the running handler has finished.
+        // Only the primary knows whether the key of a waiting message still protects something, so those keys can't
+        // follow later.
         let protects_letter =
             |line: &String| message_of_key(line.as_bytes()).is_some_and(|id| self.letter_ids.contains(&id));
         let (first_keys, other_keys): (Vec<_>, Vec<_>) = self.keys.iter().cloned().partition(protects_letter);
@@ -209,7 +210,7 @@ impl Found {
 
         // Messages are dropped only once the entity is whole. The items stay, because the record has their mark.
         let report = self.send(client, &[], None, &format!("{options}&{query}"))?;
-        // A restore that ends in its first stage counts as abandoned.
+        // A restore that is finished in its first stage counts as abandoned.
         let last = client.post_bytes::<UnfinishedRestore>(&format!("/restore/children?{query}"), b"")?;
         client.delete(&format!("/restore?restore={}", last.value.id))?;
         Ok(report)

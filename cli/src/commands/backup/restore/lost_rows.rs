@@ -1,4 +1,4 @@
-//! `tumen set-aside restore`: brings back the rows that were given up, from the directories of all nodes.
+//! `tumen set-aside restore`: brings back the abandoned rows, from the quarantined directories of all nodes.
 //!
 //! ```text
 //! download ─▶ pause ─▶ compare with the cluster's rows ─▶ a backup with only the differences ─▶ write it ─▶ end

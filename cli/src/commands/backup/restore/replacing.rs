@@ -106,7 +106,7 @@ impl<'a> Replacement<'a> {
         }
     }
 
-    /// Deletes the values or children that the file lacks. The others stay, so that no watcher sees them vanish.
+    /// Deletes the values or children that are not in the file. The others stay, so that no watcher sees them vanish.
     fn delete_later_records(&self, file: &FileInfo, scope: &Scope, id: u64) -> Result<(), CliError> {
         let key_of = |line: &[u8]| match serde_json::from_slice(line) {
             Ok(Keyed { key }) => Ok(key),

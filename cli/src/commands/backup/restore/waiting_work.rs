@@ -14,7 +14,7 @@ use crate::commands::backup::archive::{Archive, FileInfo};
 use crate::commands::backup::create::now_ms;
 use crate::commands::client::CliError;
 
-/// The work in a backup that begins when its restore ends.
+/// The work in a backup that begins when its restore finishes.
 #[derive(Default, Serialize)]
 pub(super) struct WaitingWork {
     /// Numbers of unfinished effects, by their names.
@@ -86,7 +86,7 @@ impl WaitingWork {
         }
     }
 
-    /// One line for each sort of work. `held` says what the cluster will hold.
+    /// One line for each sort of work. `held` describes what the cluster will keep paused.
     pub(super) fn lines(&self, held: Option<&str>) -> Vec<String> {
         let fate = held.unwrap_or("they run after the restore, unless you add --hold-effects");
         let mut lines = Vec::new();

@@ -58,7 +58,7 @@ const ADVICE: [(Trouble, &str); 12] = [
     (Trouble::CrashesNode, "Deploy a fix. `tumen actors restart kind KIND` lets the code run again."),
 ];
 
-/// Reports each trouble that any node knows of. The contacted node may have a version that knows none.
+/// Reports each problem that any node knows of. The contacted node may have a version that knows none.
 pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
     for (trouble, advice) in ADVICE {

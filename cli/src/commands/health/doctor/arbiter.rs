@@ -50,11 +50,11 @@ pub(crate) fn reasons(client: &Client) -> Result<Vec<HealthReason>, CliError> {
     cluster_health::reasons_where(client, |code| code.starts_with("arbiter_"))
 }
 
-/// Finds an arbiter that refuses the parts of the copy. That endangers nothing, so health has no reason for it.
+/// Finds an arbiter that rejects the parts of the copy. That endangers nothing, so health has no reason for it.
 pub(super) fn missing_rights(client: &Client) -> Result<Option<Finding>, CliError> {
     let refusal = match client.get::<ClusterArbiter>("/cluster/arbiter") {
         Ok(response) => response.value.parts_refused,
-        // Earlier releases lack the route.
+        // Earlier versions don't have the route.
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => None,
         Err(why) => return Err(why),
     };

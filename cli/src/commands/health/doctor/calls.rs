@@ -22,7 +22,7 @@ struct Path<'a> {
     calls: &'a RecentCalls,
     /// The end whose load explains failures, so that the link between them is no suspect.
     busy_node: Option<&'a str>,
-    /// The receiver's disk or memory is full, so it refuses writes.
+    /// The receiver's disk or memory is full, so it rejects writes.
     is_to_full_node: bool,
 }
 
@@ -107,7 +107,7 @@ fn finding(first: Suspect<'_>, others: &[Suspect<'_>], explained: &[Path<'_>]) -
         names.join(", or ")
     );
     let advice = match first {
-        // A full node refuses all its callers alike, so it doesn't explain a fault of links.
+        // A full node rejects all its callers alike, so it doesn't explain a fault of links.
         Suspect::Kind { .. } | Suspect::KindOnNode { .. } | Suspect::Node(_)
             if explained.iter().all(|path| path.is_to_full_node) =>
         {

@@ -33,7 +33,7 @@ pub(super) fn differences(cluster: &Cluster, survey: &Survey, version: u64) -> V
                 "Restore the connections between them, and run `tumen doctor` again.",
             );
         } else if is_cut(name) || !is_up(name) {
-            // The cut link or the node's state explains all other differences.
+            // The broken link or the node's state explains all other differences.
         } else if let Some(why) = &view.not_ready {
             let advice = "Retry in a moment. If the node does not become ready, read its log.";
             add("node_not_ready", format!("{name} is not ready: {why}."), advice);

@@ -1,4 +1,4 @@
-//! Findings about table files that are damaged, or that a disk refuses to read.
+//! Findings about table files that are damaged, or that a disk fails to read.
 
 use std::collections::BTreeMap;
 

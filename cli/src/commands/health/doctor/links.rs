@@ -14,7 +14,7 @@ const ADVICE: &str = "Check whether the network between them drops large packets
                       tunnel. Then check for packet loss, and for firewalls or proxies that forget connections.";
 
 pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
-    // Both ends count the same connections, but one may have restarted or sent no view.
+    // Both nodes count the same connections, but one may have restarted or sent no view.
     let mut links: BTreeMap<[&String; 2], u32> = BTreeMap::new();
     for (name, view) in &survey.views {
         for (peer, count) in &view.dead_connections {

@@ -1,4 +1,4 @@
-//! Findings about sent messages and effects: held, stuck, refused, failing or dead.
+//! Findings about sent messages and effects: paused, stuck, rejected, failing or dead.
 
 use std::collections::BTreeMap;
 

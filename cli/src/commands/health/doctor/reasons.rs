@@ -86,7 +86,7 @@ fn finding(reason: &HealthReason, reporters: &[&str]) -> Finding {
         _ => format!("{subject}, as seen by {named} and others: {}.", reason.message),
     };
 
-    // The command ends after it has printed its findings.
+    // The leak is harmless, because the command exits after it has printed its findings.
     let code = reason.code.clone().leak();
     Finding { code, what, advice: arbiter::advice(&reason.code).unwrap_or(ADVICE), node: reason.node.clone() }
 }

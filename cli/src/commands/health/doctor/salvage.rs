@@ -1,4 +1,4 @@
-//! The finding that files which were set aside may have lost rows.
+//! The finding that quarantined files may contain rows that the cluster has lost.
 
 use super::Finding;
 use crate::commands::client::{CliError, Client};
@@ -16,7 +16,7 @@ const FOR_PARTITIONS: &str = "After you have accepted the loss, `tumen set-aside
     writes them too. For messages and your own workers, first run `tumen data salvage PATH --to BACKUP` on the node with the newest \
     data, and `tumen restore BACKUP --incomplete --overwrite --partition ID` while the clients are stopped.";
 
-/// `None`: nothing is lost, or nothing of the lost partitions was set aside.
+/// Returns `None` if nothing is lost, or nothing of the lost partitions was quarantined.
 pub(super) fn finding(client: &Client, has_lost_partitions: bool) -> Result<Option<Finding>, CliError> {
     if !has_lost_partitions {
         let what = "Older files may still have some of the lost rows.".to_owned();

@@ -17,7 +17,7 @@ use crate::compat::view_of_older;
 /// Maximum wait for a response of a node other than the contacted one.
 const MEMBER_WITHIN: Duration = Duration::from_secs(3);
 
-/// The answers of the members, by name.
+/// The responses of the members, by name.
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// Name of the contacted node.
@@ -42,7 +42,7 @@ enum Answer {
 }
 
 impl Survey {
-    /// Asks the members of `cluster`. Only a failure of the contacted node is an error.
+    /// Queries the members of `cluster`. Only a failure of the contacted node is an error.
     pub(super) fn take(client: &Client, cluster: &Cluster) -> Result<Self, CliError> {
         let mut survey = Self::default();
         let views = match views_at(client) {

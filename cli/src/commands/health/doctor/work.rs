@@ -31,7 +31,7 @@ pub(super) fn findings(reasons: &[HealthReason]) -> Vec<Finding> {
     found
 }
 
-/// Returns what is no problem by itself: pauses, rejections, and failures between successes.
+/// Returns what is not a problem on its own: pauses, rejections, and failures between successes.
 pub(super) fn notes(client: &Client, cluster: &Cluster, survey: &Survey) -> Vec<String> {
     let mut notes = Vec::new();
     // An older node has no sets.

@@ -1,4 +1,4 @@
-//! `tumen partition accept-loss`: shows what would be given up, asks for confirmation, and gives it up.
+//! `tumen partition accept-loss`: shows what would be abandoned, asks for confirmation, and abandons it.
 
 use clap::Args;
 use serde_json::json;
@@ -43,7 +43,7 @@ pub(super) fn run(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<
     print_consequences(client, json, &[response.value])
 }
 
-/// One partition that is refused does not hold the others back. The command fails at its end then.
+/// If the request for one partition is rejected, the others still proceed. The command then fails at its end.
 fn run_for_all(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<(), CliError> {
     let mut failure = None;
     let mut previews: Vec<LossPreview> = Vec::new();
@@ -113,7 +113,7 @@ fn path(id: &str) -> String {
     format!("{}/accept-loss", partition_path(id))
 }
 
-/// Shows what would be given up, and asks the user to type `word`.
+/// Shows what would be abandoned, and asks the user to type `word`.
 fn confirm(previews: &[LossPreview], word: &str) -> Result<(), CliError> {
     confirmation::require_terminal("--yes")?;
     let losses: String = previews.iter().map(|preview| preview_text(preview) + "\n").collect();
