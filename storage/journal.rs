@@ -232,7 +232,7 @@ pub(crate) fn write_checksums(mut records: &mut [u8], mut number: u64, checksum:
 pub(crate) fn unless_out_of_files<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) => {
-            tracing::warn!(target: LOG_TARGET, %error, "journal continues in its present file, raise the limit of open files");
+            tracing::warn!(target: LOG_TARGET, %error, "journal cannot open a new file and continues in its current one; raise the limit of open files");
             Ok(None)
         }
         result => result.map(Some),

@@ -193,7 +193,7 @@ async fn start_node(
 fn adapt_to_build() {
     if cfg!(panic = "abort") {
         tracing::warn!(
-            "program built with panic = \"abort\", so a panic can't be supervised and ends the whole node; remove that \
+            "program built with panic = \"abort\", so a panic can't be supervised and terminates the whole node; remove that \
              setting from the Cargo profile"
         );
     }

@@ -189,7 +189,7 @@ fn load_into(slot: &mut dyn Slot, record: &EntityRecord, table: &Table) -> Resul
     let stored = record.state();
     let has_duplicates = reading.has_duplicates;
     if has_duplicates {
-        tracing::warn!(entity = ?record.id(), "state has a field under two names, one of its values is taken");
+        tracing::warn!(entity = ?record.id(), "state has a field under two names, only one of the two values is used");
     }
     let is_compared =
         record.version() == version && (stored.len() <= ALWAYS_COMPARED_LEN_MAX || reading.may_lack_data());

@@ -98,7 +98,7 @@ pub trait Child: Sized + Send + 'static {
     /// Return [`Error::ignore`](crate::Error::ignore) if the child should not run. Its name is then released. Any other
     /// error, or a panic, counts as a failed start. If a child's first start fails, every other node that has
     /// registered the kind tries once, and then the caller receives the error. A failed restart is handled like any
-    /// other failure of the child.
+    /// other crash of the child.
     fn start(args: Self::Args, cx: &mut ChildContext<Self>) -> impl Future<Output = Result<Self>> + Send;
 
     /// Called when the child moves gracefully to another node, because a move was requested or because this node is

@@ -335,7 +335,8 @@ impl<M: Message> RemoteRef<M> {
     ///
     /// - [`Reason::Normal`]: the actor was stopped.
     ///
-    /// - [`Reason::Crashed`]: the actor failed, panicked or was killed. The reason contains the error message.
+    /// - [`Reason::Crashed`]: the actor returned an error, panicked or was killed. The reason contains the error
+    ///   message.
     ///
     /// - [`Reason::NodeDown`]: the process in which the actor ran is no longer a member of the cluster.
     ///

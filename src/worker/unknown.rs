@@ -118,7 +118,7 @@ impl UnknownData {
             tracing::warn!(
                 kind = worker.kind(),
                 limit = REPLAY_LEN_MAX,
-                "`restore` has skipped a part of a state, all further changes are kept up to a limit and then refused: {ADVICE}"
+                "`restore` has skipped a part of a state, all further changes are kept up to a limit and then rejected: {ADVICE}"
             );
             data.begin_replay(copy_of(worker, stored)).recheck_after = Some(0);
         }
@@ -228,7 +228,7 @@ impl UnknownData {
                 kind = worker.kind(),
                 limit = REPLAY_LEN_MAX,
                 "a change has data that this version doesn't know, all further changes are kept up to a limit and then \
-                 refused: {ADVICE}"
+                 rejected: {ADVICE}"
             );
             self.begin_replay(former);
         }
@@ -245,7 +245,7 @@ impl UnknownData {
         tracing::error!(
             kind,
             limit = STATE_LEN_MAX,
-            "a large state has data that this version doesn't know, this node refuses to change it: {ADVICE}"
+            "a large state has data that this version doesn't know, this node rejects changes to it: {ADVICE}"
         );
         self.kept = None;
         self.is_too_large = true;

@@ -92,7 +92,7 @@ fn warn(error: &io::Error) {
         target: LOG_TARGET,
         file = FILE_NAME,
         %error,
-        "end of the journal cannot be marked, the node tries again with its next segment"
+        "cannot write the journal's end mark, retrying with the next segment"
     );
 }
 

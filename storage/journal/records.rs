@@ -486,7 +486,7 @@ pub fn complete_replica(
 ) -> Result<StoredReplica, ReadError> {
     let state = match named.map(|state| read_state(store, partition, state)).transpose() {
         Err(ReadError::Damaged(error)) if write.start == LogPosition::ZERO => {
-            tracing::warn!(target: LOG_TARGET, %partition, %error, "state snapshot is damaged, the log has all of its entries");
+            tracing::warn!(target: LOG_TARGET, %partition, %error, "state snapshot is damaged, but the log still has all of its entries");
             write.snapshot_position = LogPosition::ZERO;
             named = None;
             None

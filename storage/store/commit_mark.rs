@@ -93,7 +93,7 @@ impl MarkWriter {
             tracing::warn!(
                 target: LOG_TARGET,
                 file = %self.path.display(), %error,
-                "commit cannot be marked, the store tries again with each commit"
+                "cannot write the commit mark, retrying with each commit"
             );
         }
     }

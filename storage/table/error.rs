@@ -74,7 +74,7 @@ fn is_shortage(error: &io::Error) -> bool {
 /// The caller retries for as long as a repair or another replica can help.
 impl From<TableError> for CallError {
     fn from(error: TableError) -> Self {
-        tracing::debug!(target: LOG_TARGET, %error, "table not read");
+        tracing::debug!(target: LOG_TARGET, %error, "table read failed");
         match error {
             TableError::Lost(_) => Self::WorkerFailed(error.to_string().into()),
             _ => Self::NotReady,

@@ -155,11 +155,11 @@ pub(crate) struct ParsedResponse<T> {
 fn caveat(response: &Response<ureq::Body>) -> Option<&'static str> {
     match response.headers().get("x-tumen-caveat")?.to_str().ok()? {
         "not_joined" => {
-            Some("the contacted node is not a member of a cluster, so its answer may be incomplete")
+            Some("the contacted node is not a member of a cluster, so its reply may be incomplete")
         }
-        "cut_off" => Some("the contacted node reaches no majority, so its answer may be outdated"),
+        "cut_off" => Some("the contacted node reaches no majority, so its reply may be outdated"),
         "arbiter_away" => {
-            Some("the arbiter is unavailable, so the contacted node is paused and its answer may be outdated")
+            Some("the arbiter is unavailable, so the contacted node is paused and its reply may be outdated")
         }
         "names_lost" => {
             Some("name directories are lost, so names may be missing; see `tumen partitions --lost`")

@@ -114,7 +114,7 @@ impl Guard {
         let has_hook = options.access.hook.is_some();
         if has_hook && node.secrets().tokens(Role::Operate).is_none() {
             tracing::warn!(
-                "node has an authorize hook but no HTTP token, the command, the dashboard and metrics are closed until it has one"
+                "node has an authorize hook but no HTTP token; set one to use the tumen command, the dashboard and metrics"
             );
         }
 

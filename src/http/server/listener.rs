@@ -287,7 +287,7 @@ impl Acceptor {
 
         match (connection.into_parts().map(|parts| parts.io.into_inner()), ended) {
             (_, Err(error)) if !error.is_parse() && !error.is_parse_too_large() => {
-                tracing::debug!(%error, "HTTP connection ended");
+                tracing::debug!(%error, "HTTP connection closed");
             }
             // The client may still be sending a body that was rejected unread. Closing the connection now would lose the
             // response.

@@ -328,7 +328,7 @@ impl Driver {
     fn read(&self) -> Record {
         let Some(meta) = self.node.names().meta(&self.key) else { return Record::new() };
         ScheduleRecord::decode(&meta.value).map(|record| record.0).unwrap_or_else(|error| {
-            tracing::warn!(key = %self.key, %error, "record of schedules is unreadable, their waits begin again");
+            tracing::warn!(key = %self.key, %error, "stored schedule progress is unreadable, the schedules start over");
             Record::new()
         })
     }
@@ -404,7 +404,7 @@ impl Driver {
                 tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped");
             }
             Turn::GivenUp => {
-                tracing::warn!(name = %self.child, %schedule, "scheduled run given up, none of its attempts succeeded");
+                tracing::warn!(name = %self.child, %schedule, "scheduled run abandoned, none of its attempts succeeded");
             }
         }
         Some(Next::Wait(Duration::ZERO))
@@ -441,7 +441,7 @@ impl Driver {
 
             failures = failures.saturating_add(1);
             if failures == FAILURES_SHOWN {
-                tracing::warn!(name = %self.child, error = why, "schedules cannot be stored, their runs wait");
+                tracing::warn!(name = %self.child, error = why, "schedule progress cannot be stored, runs are delayed");
                 reported.replace(
                     self.report(actor.clone(), format!("its schedules wait until they can be stored: {why}")),
                 );
@@ -499,7 +499,7 @@ impl Driver {
         }
         let Some(actor) = self.own_actor() else { return };
 
-        tracing::warn!(name = %self.child, run = pending.run.id(), "scheduled run has not replied, the next one waits");
+        tracing::warn!(name = %self.child, run = pending.run.id(), "scheduled run has not replied, the next run is delayed");
         let detail = format!(
             "its schedule {} waits for the reply of its last run, which may hang. `tumen actors restart child {}` aborts \
              and retries that run, and a watchdog would do so automatically",

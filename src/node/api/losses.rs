@@ -199,7 +199,7 @@ fn rows_or_refusal(
         Ok(_) => not_lost,
         Err(RowsNotGivenUp::Refused(why)) => format!("{not_lost}; {why}"),
         Err(error) => {
-            tracing::warn!(%partition, %error, "unreadable rows may not be given up yet");
+            tracing::warn!(%partition, %error, "unknown whether the unreadable rows were abandoned");
             return Err(Error::NoAnswer);
         }
     };

@@ -112,7 +112,7 @@ impl Node {
         tokio::select! {
             () = &mut stopping => self.stop_outcome(),
             () = signals.stop() => {
-                tracing::warn!("process ended by a second signal before the node had stopped");
+                tracing::warn!("process terminated by a second signal before the node had stopped");
                 std::process::exit(130)
             }
         }

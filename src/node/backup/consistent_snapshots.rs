@@ -78,7 +78,7 @@ impl Cuts {
                 return Err(why);
             }
 
-            tracing::debug!(error = %why, "cut for a backup not taken, retrying");
+            tracing::debug!(error = %why, "consistent snapshot for a backup failed, retrying");
             // The waiting writes end first. Chance keeps two backups from meeting again.
             sleep(within + within.mul_f64((random_u64() % 1000) as f64 / 1000.0)).await;
         }

@@ -78,7 +78,7 @@ impl Change<'_> {
             if !self.may_apply().await {
                 return Ok(());
             }
-            tracing::info!(name = %subject.name, "singleton or set restarts as all nodes declare it");
+            tracing::info!(name = %subject.name, "singleton or set restarts with the declaration that all nodes agree on");
             subject.apply(node, &subject.declared).await?;
         }
 
@@ -134,7 +134,7 @@ impl Change<'_> {
         if failed_before.len() >= failed.min(former.wanted.max(1) as usize) {
             // Both versions fail, as in an outage of a database. The previous version must not be the one that runs
             // after the outage.
-            tracing::warn!(name = %subject.name, "former declaration fails too, the new one applies");
+            tracing::warn!(name = %subject.name, "previous declaration fails too, applying the new one");
             *self.retry_at.lock() = Instant::now();
             subject.apply(node, &subject.declared).await?;
             self.finish();

@@ -112,7 +112,7 @@ impl Purges {
         while let Some(has_all_keys) = self.take_request() {
             let partitions = self.cluster.runtime().replication().partitions();
             let report = self.purge(&partitions, has_all_keys).await;
-            tracing::info!(left = ?report.left, "purge of deleted data ended");
+            tracing::info!(left = ?report.left, "purge of deleted data finished");
             self.progress.lock().last = Some((report, BTreeSet::from_iter(partitions)));
         }
     }

@@ -166,6 +166,6 @@ impl ClusterClient {
 
 /// The leader runs a different build and sent an unexpected answer.
 pub(crate) fn unexpected_answer(answer: &ClusterReply) -> Error {
-    tracing::error!(?answer, "leader sent an unexpected answer");
+    tracing::error!(?answer, "leader sent an unexpected response");
     Error::NoAnswer
 }

@@ -165,7 +165,7 @@ impl HttpInterface {
             Ok(nodes) => {
                 state.nodes = nodes;
                 if state.tries.handle_reached() {
-                    tracing::info!(address = %self.address, "known node answered over HTTP");
+                    tracing::info!(address = %self.address, "known node responded over HTTP");
                 }
                 true
             }

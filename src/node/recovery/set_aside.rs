@@ -92,7 +92,7 @@ impl SetAsideData {
 
 fn list(dir: &Path, node: &NodeName) -> Option<Vec<SetAside>> {
     let entries = set_aside::list(dir)
-        .inspect_err(|error| tracing::warn!(%error, "data that was set aside not listed"));
+        .inspect_err(|error| tracing::warn!(%error, "quarantined data could not be listed"));
     let shape = |entry: set_aside::Entry| SetAside {
         node: node.to_string(),
         name: entry.name,
@@ -106,7 +106,7 @@ fn list(dir: &Path, node: &NodeName) -> Option<Vec<SetAside>> {
 fn remove(dir: &Path, name: &str) -> SetAsideRemoval {
     match set_aside::remove(dir, name) {
         Ok(true) => {
-            tracing::info!(name, "operator removed data that was set aside");
+            tracing::info!(name, "operator removed quarantined data");
             SetAsideRemoval::Removed
         }
         Ok(false) => SetAsideRemoval::Unknown,

@@ -165,7 +165,7 @@ impl PartitionClient {
                 }
                 Err(failure) if is_transient(&failure) && begun.elapsed() < RETRY_TIMEOUT => {
                     *is_in_doubt |= failure.maybe_changed();
-                    tracing::debug!(%kind, %partition, %failure, "partition did not answer, retrying");
+                    tracing::debug!(%kind, %partition, %failure, "partition did not respond, retrying");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(failure) => return Err(failure).explained(&self.runtime),

@@ -1,7 +1,7 @@
 //! Decides whether `tumen set-aside restore` writes one key.
 //!
 //! # Problem
-//! After an operator has accepted a loss, the application has continued with what was left. The replicas that were set aside, the
+//! After an operator has accepted a loss, the application has continued with what was left. The replicas that were quarantined, the
 //! *sources*, may still have the lost values. But a client may have written the key since, and its write must not be undone. No row
 //! says when it was written, so only the values can tell.
 //!

@@ -202,7 +202,7 @@ pub(crate) fn run(client: &Client, args: &RestoreArgs) -> Result<(), CliError> {
         let unknown_kinds = unknown_kinds(client, &waiting.entity_kinds)?;
         for kind in &unknown_kinds {
             eprintln!(
-                "warning: the program lacks the entity {kind}, so it has not read these states. They are restored, but \
+                "warning: the program doesn't have the entity {kind}, so it has not read these states. They are restored, but \
                  can't be called before a deploy"
             );
         }
@@ -368,7 +368,7 @@ fn written_text(counts: &[FileResult]) -> String {
 fn interrupted_text(counts: &FileResults, replaces: bool) -> String {
     let counts = counts.lock();
     let written = written_text(&counts);
-    let deleted = if replaces { ". Some or all of the former data is DELETED already" } else { "" };
+    let deleted = if replaces { ". Some or all of the previous data is DELETED already" } else { "" };
     format!(
         "the restore is unfinished, with {written} written, and the application pauses{deleted}; continue with the same command, or end it with `tumen restore --abandon`"
     )

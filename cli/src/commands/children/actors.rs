@@ -101,7 +101,7 @@ fn list(client: &Client, json: bool) -> Result<(), CliError> {
 
 fn list_text(actors: &[TroubledActor]) -> String {
     if actors.is_empty() {
-        return "no actor is stuck, failing or given up".to_owned();
+        return "no actor is stuck, failing or permanently failed".to_owned();
     }
     let rows = actors.iter().map(|it| {
         [

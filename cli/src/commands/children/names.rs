@@ -353,7 +353,7 @@ pub(crate) fn run_children(
         }
         Some(ChildrenCommand::Stop { one: NameArgs { name, .. }, consent }) => {
             consent.ask(&format!(
-                "This ends {name:?} and its children, and deletes their saved state and schedules."
+                "This terminates {name:?} and its children, and deletes their saved state and schedules."
             ))?;
             client.delete(&name_path(root, name))?;
             print_line(if json {
@@ -366,7 +366,7 @@ pub(crate) fn run_children(
         Some(ChildrenCommand::States(list)) => show(&client.get(&list.path(STATES_PATH))?, json, state_table),
         Some(ChildrenCommand::DeleteStates { kind, older_than, consent, .. }) => {
             consent.ask(&format!(
-                "This deletes the saved state and schedules of ended children of the kind {kind:?}."
+                "This deletes the saved state and schedules of exited children of the kind {kind:?}."
             ))?;
             let body = serde_json::json!({ "kind": kind, "older_than_ms": older_than.as_millis() });
             show(&client.post(&format!("{STATES_PATH}/delete"), &body)?, json, deleted_text)

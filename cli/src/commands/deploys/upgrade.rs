@@ -40,7 +40,7 @@ fn upgrade_text(done: &ClusterUpgraded) -> String {
     let ClusterUpgraded { format, version, changed, .. } = done;
     if *changed {
         format!(
-            "the data format is {format} since version {version}; nodes of tumen 0.1.1 or older are refused"
+            "the data format is {format} since version {version}; nodes of tumen 0.1.1 or older are rejected"
         )
     } else {
         format!("the data format is already {format}; nothing was changed (version {version})")

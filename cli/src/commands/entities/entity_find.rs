@@ -117,7 +117,7 @@ impl FindArgs {
 
         if all.refused > 0 {
             print_error(&format!(
-                "the application refused {} queries; use a token with the role read",
+                "the application denied {} queries; use a token with the role read",
                 all.refused
             ));
         }

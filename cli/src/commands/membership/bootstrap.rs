@@ -49,7 +49,7 @@ pub(crate) fn found_cluster(client: &Client, args: &FoundArgs) -> Result<(), Cli
     if client.get::<FormerCopies>(FORMER_COPIES).is_ok() {
         print_error(&FATE_OF_COPY);
     }
-    args.consent.ask("The node founds a new cluster without the data of the former one.")?;
+    args.consent.ask("The node bootstraps a new cluster without the data of the previous one.")?;
 
     let response = client.post("/cluster/found", &serde_json::json!({}))?;
     show(&response, args.common.json, |_: &GivenUp| {
@@ -64,7 +64,7 @@ pub(crate) fn former_copies(client: &Client, args: &FormerCopiesArgs) -> Result<
     };
 
     args.consent.ask(&format!(
-        "This deletes the former cluster's children, saved state and metadata in place {place} for good."
+        "This deletes the previous cluster's children, saved state and metadata in place {place} for good."
     ))?;
     client.delete(&format!("{FORMER_COPIES}/{place}"))?;
     if args.common.json {
@@ -75,7 +75,7 @@ pub(crate) fn former_copies(client: &Client, args: &FormerCopiesArgs) -> Result<
 
 fn copy_table(all: &FormerCopies) -> String {
     if all.copies.is_empty() {
-        return "the arbiter keeps no copy of a former cluster".to_owned();
+        return "the arbiter keeps no copy of a previous cluster".to_owned();
     }
     let rows = all.copies.iter().map(|copy| {
         let written = copy.written_unix_ms.and_then(|time| format_minute(time / 1000));

@@ -70,7 +70,7 @@ fn check_text(check: &MessageCheck) -> String {
     }
     if let Some(first) = unanswered.first() {
         lines.push(format!(
-            "not compared: {} partitions, such as {first}, that did not answer or run a version before 0.1.6; run \
+            "not compared: {} partitions, such as {first}, that did not respond or run a version before 0.1.6; run \
              `tumen messages check` later",
             unanswered.len()
         ));

@@ -123,7 +123,7 @@ fn comparison_table(sync: &FullSync) -> String {
 }
 
 fn unreachable_text(nodes: &[String]) -> String {
-    if nodes.is_empty() { String::new() } else { format!("\nno answer from {}", nodes.join(", ")) }
+    if nodes.is_empty() { String::new() } else { format!("\nno response from {}", nodes.join(", ")) }
 }
 
 fn megabytes(bytes: u64) -> f64 {

@@ -47,7 +47,7 @@ impl<'a> Deploys<'a> {
                 Ok(true) => return aliases.set(name, None),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::debug!(%name, %error, "directory of a singleton did not answer, retrying");
+                    tracing::debug!(%name, %error, "directory of a singleton did not respond, retrying");
                 }
             }
             upkeep::pause(REVIEW_EVERY).await;
@@ -113,7 +113,7 @@ impl<'a> Deploys<'a> {
             if let Some(child) = self.node.name_client().child_info(name) {
                 let differs = !is_same_child(&child.spec, spec);
                 if differs && !*is_outdated {
-                    tracing::info!(%name, "singleton has other arguments, until all nodes that declare it agree");
+                    tracing::info!(%name, "singleton runs with other arguments than this node declares, until all nodes that declare it agree");
                 }
                 *is_outdated = differs;
 

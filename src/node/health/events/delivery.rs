@@ -98,7 +98,7 @@ fn call(handle: &Handle, mut events: EventSource, mut callback: Callback, stoppi
             tracing::error!(
                 event = Event::from(&event.kind).name(),
                 why,
-                "event callback panicked, it receives the next event"
+                "event callback panicked, it still receives later events"
             );
         }
     }

@@ -44,7 +44,7 @@ pub(super) fn notes(client: &Client, cluster: &Cluster, survey: &Survey) -> Vec<
         notes.push(format!("the job {name} is paused until `tumen jobs resume {name}`"));
     }
     for name in cluster.nodes.iter().filter(|node| node.state == "leaving").map(|node| &node.name) {
-        notes.push(format!("{name} is drained or stopping; `tumen undrain {name}` ends a drain"));
+        notes.push(format!("{name} is drained or stopping; `tumen undrain {name}` cancels a drain"));
     }
 
     let of_nodes =

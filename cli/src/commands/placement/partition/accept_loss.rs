@@ -122,7 +122,7 @@ fn confirm(previews: &[LossPreview], word: &str) -> Result<(), CliError> {
 
 fn dry_run_text(previews: &[LossPreview]) -> String {
     if previews.is_empty() {
-        return "no partition is lost or stalled, or has rows to give up; nothing was changed".to_owned();
+        return "no partition is lost or stalled, or has rows to abandon; nothing was changed".to_owned();
     }
     let texts: Vec<String> = previews.iter().map(preview_text).collect();
     format!("{}\ndry run: nothing was changed", texts.join("\n"))
@@ -148,7 +148,7 @@ fn preview_text(preview: &LossPreview) -> String {
     let absent = if preview.state == LossState::Lost { preview.absent.join(", ") } else { String::new() };
     let details = [
         ("older replicas, which would catch up", replica_list(&preview.behind)),
-        ("missing replicas, which would be given up", preview.given_up.join(", ")),
+        ("missing replicas, which would be abandoned", preview.given_up.join(", ")),
         ("rows that would be lost", preview.given_up_rows.join("; ")),
         ("absent nodes, which may have more; start them first if you can", absent),
     ];
@@ -179,7 +179,7 @@ fn accepted_text(done: &LossReport) -> String {
     let begins =
         if *empty { "starts empty".to_owned() } else { format!("continues with {}", nodes(survivors)) };
     format!(
-        "version {version}: {partition} {begins} in epoch {epoch}; gave up the former replicas on {}",
+        "version {version}: {partition} {begins} in epoch {epoch}; abandoned the previous replicas on {}",
         nodes(given_up)
     )
 }
