@@ -126,7 +126,7 @@ fn read_copy_into(slot: &mut dyn Slot, EntityCopy { record, items }: EntityCopy)
     Ok(())
 }
 
-/// Converts a state into JSON. If this program can't read one of its items, or lacks one of its collections, the
+/// Converts a state into JSON. If this program can't read one of its items, or doesn't have one of its collections, the
 /// result is the state as it is stored.
 pub(super) fn state_as_json<E: Entity>(copy: EntityCopy) -> Result<Vec<u8>, Error> {
     let mut slot = None::<E>;
@@ -189,7 +189,7 @@ fn load_into(slot: &mut dyn Slot, record: &EntityRecord, table: &Table) -> Resul
     let stored = record.state();
     let has_duplicates = reading.has_duplicates;
     if has_duplicates {
-        tracing::warn!(entity = ?record.id(), "state has a field under two names, one of its values is taken");
+        tracing::warn!(entity = ?record.id(), "state has a field under two names, only one of the two values is used");
     }
     let is_compared =
         record.version() == version && (stored.len() <= ALWAYS_COMPARED_LEN_MAX || reading.may_lack_data());

@@ -1,4 +1,5 @@
-//! A small file beside each redb file that names its last commit.
+//! The commit mark: a small file next to each redb file, with the number of that file's last commit. It reveals when
+//! redb silently falls back to an earlier commit.
 //!
 //! ```text
 //!  copies.redb: commit with its number ─ fsync ─▶ copies.commit: the same number ─▶ the writes are acknowledged
@@ -92,7 +93,7 @@ impl MarkWriter {
             tracing::warn!(
                 target: LOG_TARGET,
                 file = %self.path.display(), %error,
-                "commit cannot be marked, the store tries again with each commit"
+                "cannot write the commit mark, retrying with each commit"
             );
         }
     }

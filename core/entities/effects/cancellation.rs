@@ -1,5 +1,5 @@
-//! A cancellation is a small letter among the effects, so one log entry can cancel any number of them. It applies to the
-//! earlier effects of its sender, and stays until they have ended.
+//! A cancellation is a small message among the effects, so one log entry can cancel any number of them. It applies to
+//! the earlier effects of its sender, and stays until they have finished.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::partitions::request::MessageId;
 pub(super) const CANCEL: &str = "tumen.cancel";
 pub(super) const DISCARD: &str = "tumen.discard";
 
-/// An entity's order to begin no further attempts.
+/// An entity's command to begin no further attempts.
 #[derive(Clone, Copy, Debug)]
 pub struct Cancellation<'a> {
     /// Id of the entity.
@@ -25,7 +25,7 @@ pub struct Cancellation<'a> {
 }
 
 impl<'a> Cancellation<'a> {
-    /// Reads the letter of an effect. `None`: it is no cancellation.
+    /// Reads the message of an effect. `None` if it is not a cancellation.
     pub fn of(letter: &Letter<'a>) -> Option<Self> {
         if letter.name != CANCEL && letter.name != DISCARD {
             return None;
@@ -34,7 +34,7 @@ impl<'a> Cancellation<'a> {
         Some(Self { entity: letter.from, target, drops_results: letter.name == DISCARD })
     }
 
-    /// Encodes its letter.
+    /// Encodes its message.
     pub fn encode(&self, since: UnixMillis) -> Bytes {
         let name = if self.drops_results { DISCARD } else { CANCEL };
         let to = &receiver(name, 0, split_id(self.entity).unwrap_or_default().1);

@@ -1,6 +1,7 @@
-//! The accepted letters of a partition by their receivers, and the pauses after a handler has failed.
+//! The accepted messages of a partition by their receivers, and the pauses after a handler has failed.
 //!
-//! An entity takes its letters in order. One that fails steps aside with the later ones of its sender, so it delays no others.
+//! An entity handles its messages in order. A message that fails is moved aside together with the later messages of its
+//! sender, so it delays no other sender.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -15,13 +16,13 @@ use crate::{Moment, UnixMillis};
 /// Pause after a failure.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
 
-/// The inboxes of the entities that have letters, at the end of a primary's log.
+/// The inboxes of the entities that have messages, at the end of a primary's log.
 #[derive(Debug, Default)]
 pub struct Inboxes {
     by_id: BTreeMap<Arc<str>, Inbox>,
-    /// Entities whose first letter may begin, and that no ending handler will look at.
+    /// Entities whose first message may begin, and that won't be checked anyway when a handler finishes.
     ready: VecDeque<Arc<str>>,
-    /// Ends of the pauses of one sender's letters, or of a whole inbox.
+    /// When the pauses expire, of one sender's messages or of a whole inbox.
     pauses: BTreeSet<(Moment, Arc<str>, Option<Sender>)>,
     full: BTreeMap<String, Fill>,
     count: usize,
@@ -31,7 +32,7 @@ pub struct Inboxes {
 #[derive(Debug, Default)]
 struct Inbox {
     id: Arc<str>,
-    /// The first one waits behind no failing letter.
+    /// The first of these messages waits behind no failing message.
     letters: VecDeque<(Number, Bytes)>,
     failing: BTreeMap<Sender, Failing>,
     count: usize,
@@ -40,7 +41,7 @@ struct Inbox {
     is_paused: bool,
 }
 
-/// The letters that keep their order.
+/// A group of messages that keep their order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Sender {
     /// Those of one entity. All that come from outside a handler have the empty id.
@@ -53,12 +54,12 @@ enum Sender {
 struct Failing {
     letter: (Number, Bytes),
     failure: Failure,
-    /// `None`: it is among its inbox's letters again.
+    /// `None` if the message is back in its inbox's queue.
     paused_until: Option<Moment>,
     behind: Vec<(Number, Bytes)>,
 }
 
-/// The failures of a letter under this primary.
+/// The failures of a message under this primary.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// Time of the first.
@@ -72,7 +73,7 @@ pub struct Failure {
 }
 
 impl Inboxes {
-    /// Adds a letter that was logged. Numbers must rise.
+    /// Adds a message that was logged. Numbers must rise.
     pub fn push(&mut self, number: Number, letter: &Bytes) {
         let Some(Letter { to, .. }) = Letter::decode(letter) else { return };
         if !self.by_id.contains_key(to) {
@@ -94,7 +95,8 @@ impl Inboxes {
         }
     }
 
-    /// Removes a letter whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer) it.
+    /// Removes a message whose deletion was logged. The caller must go on with the next one, or [defer](Self::defer)
+    /// it.
     pub fn remove(&mut self, id: &str, number: Number) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         let Some(letter) = inbox.take(number) else { return };
@@ -119,7 +121,7 @@ impl Inboxes {
         }
     }
 
-    /// The first letter of an entity could begin, but has to wait. [`Self::take_ready`] returns the entity again.
+    /// The first message of an entity could begin, but has to wait. [`Self::take_ready`] returns the entity again.
     pub fn defer(&mut self, id: &str) {
         if let Some(inbox) = self.by_id.get_mut(id).filter(|inbox| !inbox.is_in_ready) {
             inbox.is_in_ready = true;
@@ -132,14 +134,14 @@ impl Inboxes {
         self.ready.iter().map(|id| &**id)
     }
 
-    /// Takes out the next entity whose first letter may begin.
+    /// Takes out the next entity whose first message may begin.
     pub fn take_ready(&mut self) -> Option<Arc<str>> {
         let id = self.ready.pop_front()?;
         self.by_id.get_mut(&id).into_iter().for_each(|inbox| inbox.is_in_ready = false);
         Some(id)
     }
 
-    /// A letter has failed, and pauses. `own_pause` may return the pause for a number of failures.
+    /// A message has failed, and pauses. `own_pause` may return the pause for a number of failures.
     pub fn handle_failed(
         &mut self,
         now: Moment,
@@ -149,7 +151,7 @@ impl Inboxes {
         lacks_room: bool,
         own_pause: impl FnOnce(u32) -> Option<Duration>,
     ) -> Option<&Failure> {
-        // The letters of other senders continue.
+        // The messages of other senders continue.
         self.defer(id);
         let inbox = self.by_id.get_mut(id)?;
         let letter = inbox.take(number)?;
@@ -158,7 +160,7 @@ impl Inboxes {
         let first = Failing { letter, failure, paused_until: None, behind: Vec::new() };
         let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
 
-        // Time in which the message waited for room doesn't count against it.
+        // Time in which the message waited for free capacity doesn't count against it.
         if failure.lacks_room && !lacks_room {
             failure.since = now;
         }
@@ -175,14 +177,14 @@ impl Inboxes {
         inbox.failing.get(&sender).map(|failing| &failing.failure)
     }
 
-    /// Lets all letters of an entity wait until this time.
+    /// Lets all messages of an entity wait until this time.
     pub fn pause(&mut self, id: &str, until: Moment) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         inbox.is_paused = true;
         self.pauses.insert((until, Arc::clone(&inbox.id), None));
     }
 
-    /// Ends the pauses that are over.
+    /// Resumes the messages whose pauses are over.
     pub fn handle_time(&mut self, now: Moment) {
         while self.next_at().is_some_and(|until| until <= now)
             && let Some((_, id, sender)) = self.pauses.pop_first()
@@ -198,7 +200,7 @@ impl Inboxes {
         }
     }
 
-    /// Ends the pauses of an entity's failing letters, or `only` that of one.
+    /// Resumes an entity's failing messages, or `only` the given one.
     pub fn resume(&mut self, id: &str, only: Option<Number>) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         for (sender, failing) in &mut inbox.failing {
@@ -212,18 +214,18 @@ impl Inboxes {
         self.defer(id);
     }
 
-    /// The letter that an entity takes next, unless it pauses.
+    /// The message that an entity takes next, unless it pauses.
     #[inline]
     pub fn next_of(&self, id: &str) -> Option<&(Number, Bytes)> {
         self.by_id.get(id).filter(|inbox| !inbox.is_paused)?.letters.front()
     }
 
-    /// Number of an entity's letters.
+    /// Number of an entity's messages.
     pub fn count_of(&self, id: &str) -> usize {
         self.by_id.get(id).map_or(0, |inbox| inbox.count)
     }
 
-    /// The letters that have failed.
+    /// The messages that have failed.
     pub fn failing(&self) -> impl Iterator<Item = (&(Number, Bytes), &Failure)> {
         self.by_id.values().flat_map(|inbox| inbox.failing.values()).map(|it| (&it.letter, &it.failure))
     }
@@ -243,12 +245,12 @@ impl Inboxes {
         &self.full
     }
 
-    /// Number of letters, and their length in bytes.
+    /// Number of messages, and their length in bytes.
     pub const fn size(&self) -> (usize, usize) {
         (self.count, self.len)
     }
 
-    /// Time since which a first or failing letter has waited longest.
+    /// Time since which a first or failing message has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
         let first = self.by_id.values().filter_map(|inbox| inbox.letters.front());
         let failing = self.failing().map(|(letter, _)| letter);
@@ -257,7 +259,7 @@ impl Inboxes {
 }
 
 impl Inbox {
-    /// Takes a letter out of the line, where it is usually the first, or finds it among those that pause.
+    /// Takes a message out of the queue, where it is usually the first, or finds it among the paused messages.
     fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
         match self.letters.iter().position(|(other, _)| *other == number) {
             Some(at) => self.letters.remove(at),
@@ -265,7 +267,7 @@ impl Inbox {
         }
     }
 
-    /// Moves the first letters behind the failing ones of their senders.
+    /// Moves the messages at the front of the queue behind the failing message of their sender, if it has one.
     fn step_aside(&mut self) {
         while !self.failing.is_empty()
             && let Some(first) = self.letters.front()
@@ -278,7 +280,7 @@ impl Inbox {
 }
 
 impl Failing {
-    /// Returns the failing letter if it has this number, or takes out one that waits behind it.
+    /// Returns the failing message if it has this number, or takes out one that waits behind it.
     fn take(&mut self, number: Number) -> Option<(Number, Bytes)> {
         if self.letter.0 == number {
             return Some(self.letter.clone());

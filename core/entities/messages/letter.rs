@@ -6,9 +6,9 @@
 //!
 //! Numbers are little-endian. Each text follows its length (u16).
 //!
-//! A letter with an [id](Letter::id) has the format 2, and the id (u128) follows its message. That form exists in memory, in
-//! backups, and between nodes that all know it. A table has the format 1, and the id in a [row of its own](super::Tray::id_key), so a
-//! release that knows no ids still delivers the letter.
+//! A message with an [id](Letter::id) has format 2, and the id (u128) follows its body. That form exists in memory, in
+//! backups, and between nodes that all know it. A table has format 1, and the id in a [row of its
+//! own](super::Tray::id_key), so a version that knows no ids still delivers the message.
 
 use bytes::{Buf, Bytes};
 
@@ -25,7 +25,7 @@ const FORMAT_WITH_ID: u8 = 2;
 const ID_LEN: usize = 16;
 /// Length of format, type and time, in bytes.
 const HEAD_LEN: usize = 17;
-/// Length at which a text is cut, in bytes. Ids and traces are shorter.
+/// Length at which a text is truncated, in bytes. Ids and traces are shorter.
 const TEXT_LEN_MAX: usize = u16::MAX as usize;
 
 /// A message with its addresses.
@@ -43,19 +43,21 @@ pub struct Letter<'a> {
     pub since: UnixMillis,
     /// The sender's span, as [`Self::trace_text`] writes it.
     pub trace: &'a str,
-    /// Not empty if the letter returns to its sender: the reason why `from` rejected it.
+    /// Not empty if the message returns to its sender: the reason why `from` rejected it.
     pub rejection: &'a str,
-    /// Not empty if the letter is dead: the reason. A waiting effect has its [`Progress`](crate::entities::effects::Progress) here.
+    /// Not empty for a dead letter: the reason. A waiting effect has its
+    /// [`Progress`](crate::entities::effects::Progress) here.
     pub cause: &'a str,
     /// The message, with field names.
     pub body: &'a [u8],
-    /// Its identity in every tray, on its way back, and in backups. It is also the [origin](crate::entities::handlers::origin) of
-    /// its handler. `None`: it is an effect, whose receiver has the id, or an older version has sent or stored it.
+    /// The message's id, which stays the same in every location, when the message is returned, and in backups. It is
+    /// also the [origin](crate::entities::handlers::origin) of its handler. `None` for an effect, whose receiver has
+    /// the id, or if an older version has sent or stored the message.
     pub id: Option<u128>,
 }
 
 impl<'a> Letter<'a> {
-    /// Encodes the letter. Reasons that are too long are cut.
+    /// Encodes the message. Reasons that are too long are truncated.
     pub fn encode(&self) -> Bytes {
         let texts = [self.to, self.from, self.name, self.trace, self.rejection, self.cause]
             .map(|text| &text[..text.floor_char_boundary(TEXT_LEN_MAX)]);
@@ -75,7 +77,7 @@ impl<'a> Letter<'a> {
         bytes.into()
     }
 
-    /// Reads a letter. `None`: it is damaged, or has a later format.
+    /// Reads a message. `None` if it is damaged, or has a later format.
     pub fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (mut rest, id) = match bytes.split_first()? {
             (&FORMAT, rest) => (rest, None),
@@ -100,12 +102,12 @@ impl<'a> Letter<'a> {
         has_ids.then_some(Self { to, from, message, name, since, trace, rejection, cause, body: rest, id })
     }
 
-    /// The id of an encoded letter, as its row has it.
+    /// The id of an encoded message, as its row has it.
     pub fn id_in(bytes: &[u8]) -> Option<&[u8; ID_LEN]> {
         bytes.strip_prefix(&[FORMAT_WITH_ID])?.last_chunk()
     }
 
-    /// Returns an encoded letter in the format 1.
+    /// Returns an encoded message in the format 1.
     pub fn without_id(bytes: Bytes) -> Bytes {
         match Self::id_in(&bytes) {
             Some(_) => [&[FORMAT], &bytes[1..bytes.len() - ID_LEN]].concat().into(),
@@ -113,7 +115,7 @@ impl<'a> Letter<'a> {
         }
     }
 
-    /// Gives a letter of the format 1 the id from its row.
+    /// Gives a message of the format 1 the id from its row.
     pub fn with_id(bytes: Bytes, id: &[u8]) -> Bytes {
         match bytes.strip_prefix(&[FORMAT]) {
             Some(rest) if id.len() == ID_LEN => [&[FORMAT_WITH_ID], rest, id].concat().into(),
@@ -121,7 +123,7 @@ impl<'a> Letter<'a> {
         }
     }
 
-    /// Returns whether an encoded letter is an effect, without reading all of it.
+    /// Returns whether an encoded message is an effect, without reading all of it.
     #[inline]
     pub fn is_effect(bytes: &[u8]) -> bool {
         bytes.get(HEAD_LEN + 2..).is_some_and(|to| to.starts_with(super::EFFECT_PREFIX.as_bytes()))
@@ -132,12 +134,12 @@ impl<'a> Letter<'a> {
         split_id(self.to).unwrap_or_default()
     }
 
-    /// True if the letter is on its way back to its sender.
+    /// True if the message is being returned to its sender.
     pub const fn is_returned(&self) -> bool {
         !self.rejection.is_empty()
     }
 
-    /// True if the letter brings the result of an effect to the entity that started it.
+    /// True if the message brings the result of an effect to the entity that started it.
     pub fn is_result(&self) -> bool {
         // `order.charge.result` is a result, and `order.result` is a method.
         let effect = self.name.strip_suffix(super::RESULT_SUFFIX);
@@ -149,12 +151,12 @@ impl<'a> Letter<'a> {
         failure::read(self.rejection)
     }
 
-    /// Reads the [`Self::cause`] of a dead or failing letter.
+    /// Reads the [`Self::cause`] of a dead letter or a failing message.
     pub fn read_cause(&self) -> Box<Failure> {
         failure::read(self.cause)
     }
 
-    /// The letter that brings this one back. `None`: it has no sender, or has returned once.
+    /// The message that returns this one to its sender. `None` if it has no sender, or was already returned once.
     pub fn returned(&self, now: UnixMillis, why: &'a str) -> Option<Self> {
         let rejection = if why.is_empty() { "rejected" } else { why };
         let can_return = !self.from.is_empty() && !self.is_returned();

@@ -26,7 +26,8 @@
 //! 2. its token, if the node has tokens;
 //! 3. `operate`, if it certainly comes from a program on this machine.
 //!
-//! Only then are its parameters checked, so that a stranger learns nothing from their errors. Each refusal is logged, within a limit.
+//! Only then are its parameters checked, so that a stranger learns nothing from their errors. Each rejection is logged,
+//! within a limit.
 
 mod browsers;
 mod found_entities;
@@ -113,7 +114,7 @@ impl Guard {
         let has_hook = options.access.hook.is_some();
         if has_hook && node.secrets().tokens(Role::Operate).is_none() {
             tracing::warn!(
-                "node has an authorize hook but no HTTP token, the command, the dashboard and metrics are closed until it has one"
+                "node has an authorize hook but no HTTP token; set one to use the tumen command, the dashboard and metrics"
             );
         }
 
@@ -157,7 +158,8 @@ impl Guard {
         guard.authorize(request, required).is_ok()
     }
 
-    /// Checks a request's client and then its content, for the router and for the shortcut. It logs and returns a refusal.
+    /// Checks a request's client and then its content, for the router and for the shortcut. It logs and returns any
+    /// rejection.
     pub(crate) fn admit(
         &self,
         request: &mut Request,

@@ -287,7 +287,7 @@ impl Acceptor {
 
         match (connection.into_parts().map(|parts| parts.io.into_inner()), ended) {
             (_, Err(error)) if !error.is_parse() && !error.is_parse_too_large() => {
-                tracing::debug!(%error, "HTTP connection ended");
+                tracing::debug!(%error, "HTTP connection closed");
             }
             // The client may still be sending a body that was rejected unread. Closing the connection now would lose the
             // response.
@@ -307,7 +307,7 @@ async fn make_room(surplus: &mut VecDeque<JoinHandle<()>>) {
         && let Some(oldest) = surplus.pop_front()
     {
         oldest.abort();
-        // Its file is free only when the task has ended.
+        // The connection's file descriptor is free only when the task has exited.
         drop(oldest.await);
     }
 }

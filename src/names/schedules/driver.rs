@@ -256,8 +256,9 @@ impl Driver {
         }
     }
 
-    /// Returns the child's name for reports, if this node's table has it here. Claim and record share a log, so a table with the
-    /// present number has all writes of earlier instances. The directory refuses any other number.
+    /// Returns the child's name for reports, if this node's table has the child here. Claim and record share a log, so
+    /// a table with the current fencing token has all writes of earlier instances. The directory rejects any other
+    /// token.
     fn own_actor(&mut self) -> Option<ActorName> {
         let claim =
             self.node.names().table().claim(&self.child).filter(|claim| claim.node() == Some(&self.boot))?;
@@ -327,7 +328,7 @@ impl Driver {
     fn read(&self) -> Record {
         let Some(meta) = self.node.names().meta(&self.key) else { return Record::new() };
         ScheduleRecord::decode(&meta.value).map(|record| record.0).unwrap_or_else(|error| {
-            tracing::warn!(key = %self.key, %error, "record of schedules is unreadable, their waits begin again");
+            tracing::warn!(key = %self.key, %error, "stored schedule progress is unreadable, the schedules start over");
             Record::new()
         })
     }
@@ -342,7 +343,8 @@ impl Driver {
             if times.is_of_job() {
                 progress.results.job.get_or_insert_with(JobHistory::default);
             }
-            // The directory ends the attempts of a previous instance, unless it was restored or has an older version.
+            // The directory completes the attempts of a previous instance, unless it was restored or has an older
+            // version.
             if !self.known.contains_key(name) {
                 progress.finish_unreported_attempt(now);
             }
@@ -402,7 +404,7 @@ impl Driver {
                 tracing::info!(name = %self.child, %schedule, "scheduled run is too late, skipped");
             }
             Turn::GivenUp => {
-                tracing::warn!(name = %self.child, %schedule, "scheduled run given up, none of its attempts succeeded");
+                tracing::warn!(name = %self.child, %schedule, "scheduled run abandoned, none of its attempts succeeded");
             }
         }
         Some(Next::Wait(Duration::ZERO))
@@ -414,8 +416,8 @@ impl Driver {
         job.is_run_requested.then_some(job.last_request)
     }
 
-    /// Repeats the same write until its outcome is known, so that an attempt counts once. `None`: the number is outdated, or a
-    /// restore has begun.
+    /// Retries the same write until its outcome is known, so that an attempt counts once. Returns `None` if the fencing
+    /// token is outdated, or a restore has begun.
     async fn store(&self, actor: &ActorName, record: &Record) -> Option<()> {
         let value = ScheduleRecord(record.clone()).encode();
         let within = self.node.config().call_deadline;
@@ -439,7 +441,7 @@ impl Driver {
 
             failures = failures.saturating_add(1);
             if failures == FAILURES_SHOWN {
-                tracing::warn!(name = %self.child, error = why, "schedules cannot be stored, their runs wait");
+                tracing::warn!(name = %self.child, error = why, "schedule progress cannot be stored, runs are delayed");
                 reported.replace(
                     self.report(actor.clone(), format!("its schedules wait until they can be stored: {why}")),
                 );
@@ -470,7 +472,7 @@ impl Driver {
         self.pending.insert(pending.run.schedule().to_owned(), pending);
     }
 
-    /// Ends each run whose schedule was cancelled, or whose reply was sent or dropped.
+    /// Completes each run whose schedule was cancelled, or whose reply was sent or dropped.
     fn review_pending(&mut self) {
         for (name, mut pending) in std::mem::take(&mut self.pending) {
             let serial = self.board.state.lock().declared.get(&name).map(|declared| declared.serial);
@@ -497,7 +499,7 @@ impl Driver {
         }
         let Some(actor) = self.own_actor() else { return };
 
-        tracing::warn!(name = %self.child, run = pending.run.id(), "scheduled run has not replied, the next one waits");
+        tracing::warn!(name = %self.child, run = pending.run.id(), "scheduled run has not replied, the next run is delayed");
         let detail = format!(
             "its schedule {} waits for the reply of its last run, which may hang. `tumen actors restart child {}` aborts \
              and retries that run, and a watchdog would do so automatically",

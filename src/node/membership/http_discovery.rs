@@ -143,7 +143,7 @@ impl HttpDiscovery {
 }
 
 impl HttpInterface {
-    /// Marks a request as begun. Returns `false` if an earlier request is still under way.
+    /// Marks a request as begun. Returns `false` if an earlier request is still in flight.
     fn begin(&self, clock: &Clock) -> bool {
         let mut state = self.state.lock();
         state.tries.handle_started(clock.now());
@@ -165,7 +165,7 @@ impl HttpInterface {
             Ok(nodes) => {
                 state.nodes = nodes;
                 if state.tries.handle_reached() {
-                    tracing::info!(address = %self.address, "known node answered over HTTP");
+                    tracing::info!(address = %self.address, "known node responded over HTTP");
                 }
                 true
             }

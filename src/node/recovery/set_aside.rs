@@ -1,4 +1,4 @@
-//! Lists, reads and removes the data that the nodes have set aside.
+//! Lists, reads and removes the data that the nodes have quarantined.
 
 pub(crate) mod restoring;
 
@@ -19,7 +19,7 @@ use crate::reports::set_aside::{SetAside, SetAsideList, SetAsideRemoval};
 const LIST_WITHIN: Duration = Duration::from_secs(1);
 const REMOVE_WITHIN: Duration = Duration::from_secs(10);
 
-/// The part of a node that reaches the data that it or another node has set aside.
+/// The part of a node that accesses the data that it or another node has quarantined.
 pub(crate) struct SetAsideData {
     cluster: ClusterClient,
 }
@@ -53,7 +53,7 @@ impl SetAsideData {
         self.ask(node, PeerQuery::RemoveSetAside, name.as_bytes(), REMOVE_WITHIN).await
     }
 
-    /// An older node answers with its load, which parses as neither answer.
+    /// An older node responds with its load, which parses as neither of the expected responses.
     async fn ask<T: DeserializeOwned>(
         &self,
         node: &NodeName,
@@ -68,7 +68,7 @@ impl SetAsideData {
         self.cluster.ask_json(node, question, argument, within).await
     }
 
-    /// Answers any of the requests.
+    /// Responds to any of the requests.
     pub(crate) async fn answer(&self, question: PeerQuery, argument: &[u8]) -> Vec<u8> {
         if question == PeerQuery::ReadSetAside {
             return self.answer_for_restore(argument).await;
@@ -92,7 +92,7 @@ impl SetAsideData {
 
 fn list(dir: &Path, node: &NodeName) -> Option<Vec<SetAside>> {
     let entries = set_aside::list(dir)
-        .inspect_err(|error| tracing::warn!(%error, "data that was set aside not listed"));
+        .inspect_err(|error| tracing::warn!(%error, "quarantined data could not be listed"));
     let shape = |entry: set_aside::Entry| SetAside {
         node: node.to_string(),
         name: entry.name,
@@ -106,7 +106,7 @@ fn list(dir: &Path, node: &NodeName) -> Option<Vec<SetAside>> {
 fn remove(dir: &Path, name: &str) -> SetAsideRemoval {
     match set_aside::remove(dir, name) {
         Ok(true) => {
-            tracing::info!(name, "operator removed data that was set aside");
+            tracing::info!(name, "operator removed quarantined data");
             SetAsideRemoval::Removed
         }
         Ok(false) => SetAsideRemoval::Unknown,

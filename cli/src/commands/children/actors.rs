@@ -1,4 +1,4 @@
-//! `tumen actors`: lists the actors that hang, fail or do not run, and restarts one.
+//! `tumen actors`: lists the actors that hang, crash or do not run, and restarts one.
 
 use clap::{Args, Subcommand};
 use tumen::http::shapes::{ActorRestarted, TroubledActors};
@@ -101,7 +101,7 @@ fn list(client: &Client, json: bool) -> Result<(), CliError> {
 
 fn list_text(actors: &[TroubledActor]) -> String {
     if actors.is_empty() {
-        return "no actor is stuck, failing or given up".to_owned();
+        return "no actor is stuck, failing or permanently failed".to_owned();
     }
     let rows = actors.iter().map(|it| {
         [

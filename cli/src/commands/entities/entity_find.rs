@@ -66,7 +66,7 @@ struct Page {
     /// Each is a [`Found`]. Replies stay text, because they may be nested more deeply than a JSON value can be parsed.
     found: Vec<Box<RawValue>>,
     next: Option<String>,
-    /// Number of entities whose query the application's hook has refused.
+    /// Number of entities whose query the application's hook has denied.
     #[serde(default, skip_serializing_if = "is_zero")]
     refused: u64,
 }
@@ -117,7 +117,7 @@ impl FindArgs {
 
         if all.refused > 0 {
             print_error(&format!(
-                "the application refused {} queries; use a token with the role read",
+                "the application denied {} queries; use a token with the role read",
                 all.refused
             ));
         }

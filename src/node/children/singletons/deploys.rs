@@ -47,7 +47,7 @@ impl<'a> Deploys<'a> {
                 Ok(true) => return aliases.set(name, None),
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::debug!(%name, %error, "directory of a singleton did not answer, retrying");
+                    tracing::debug!(%name, %error, "directory of a singleton did not respond, retrying");
                 }
             }
             upkeep::pause(REVIEW_EVERY).await;
@@ -105,14 +105,15 @@ impl<'a> Deploys<'a> {
         Ok(true)
     }
 
-    /// Reviews the singleton for as long as it exists. `is_outdated` says whether it has other arguments than this node's.
+    /// Reviews the singleton for as long as it exists. `is_outdated` is true if it has other arguments than this
+    /// node's.
     pub(super) async fn follow(&self, is_outdated: &mut bool) -> Infallible {
         let Singleton { name, spec, .. } = self.singleton;
         loop {
             if let Some(child) = self.node.name_client().child_info(name) {
                 let differs = !is_same_child(&child.spec, spec);
                 if differs && !*is_outdated {
-                    tracing::info!(%name, "singleton has other arguments, until all nodes that declare it agree");
+                    tracing::info!(%name, "singleton runs with other arguments than this node declares, until all nodes that declare it agree");
                 }
                 *is_outdated = differs;
 
@@ -177,7 +178,7 @@ impl<'a> Deploys<'a> {
             && !self.node.names().trees().has_saved_state_below(other)
     }
 
-    /// Ends the singleton under another name, and waits for that.
+    /// Stops the singleton under another name, and waits for that.
     async fn retire(&self, other: &Name, is_inherited: bool) -> Result<(), NameFailure> {
         let to = self.singleton.name.clone();
         if self.has_child(other) {

@@ -1,4 +1,4 @@
-//! `tumen partition accept-loss`: shows what would be given up, asks for confirmation, and gives it up.
+//! `tumen partition accept-loss`: shows what would be abandoned, asks for confirmation, and abandons it.
 
 use clap::Args;
 use serde_json::json;
@@ -43,7 +43,7 @@ pub(super) fn run(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<
     print_consequences(client, json, &[response.value])
 }
 
-/// One partition that is refused does not hold the others back. The command fails at its end then.
+/// If the request for one partition is rejected, the others still proceed. The command then fails at its end.
 fn run_for_all(client: &Client, json: bool, args: &AcceptLossArgs) -> Result<(), CliError> {
     let mut failure = None;
     let mut previews: Vec<LossPreview> = Vec::new();
@@ -113,7 +113,7 @@ fn path(id: &str) -> String {
     format!("{}/accept-loss", partition_path(id))
 }
 
-/// Shows what would be given up, and asks the user to type `word`.
+/// Shows what would be abandoned, and asks the user to type `word`.
 fn confirm(previews: &[LossPreview], word: &str) -> Result<(), CliError> {
     confirmation::require_terminal("--yes")?;
     let losses: String = previews.iter().map(|preview| preview_text(preview) + "\n").collect();
@@ -122,7 +122,7 @@ fn confirm(previews: &[LossPreview], word: &str) -> Result<(), CliError> {
 
 fn dry_run_text(previews: &[LossPreview]) -> String {
     if previews.is_empty() {
-        return "no partition is lost or stalled, or has rows to give up; nothing was changed".to_owned();
+        return "no partition is lost or stalled, or has rows to abandon; nothing was changed".to_owned();
     }
     let texts: Vec<String> = previews.iter().map(preview_text).collect();
     format!("{}\ndry run: nothing was changed", texts.join("\n"))
@@ -148,7 +148,7 @@ fn preview_text(preview: &LossPreview) -> String {
     let absent = if preview.state == LossState::Lost { preview.absent.join(", ") } else { String::new() };
     let details = [
         ("older replicas, which would catch up", replica_list(&preview.behind)),
-        ("missing replicas, which would be given up", preview.given_up.join(", ")),
+        ("missing replicas, which would be abandoned", preview.given_up.join(", ")),
         ("rows that would be lost", preview.given_up_rows.join("; ")),
         ("absent nodes, which may have more; start them first if you can", absent),
     ];
@@ -179,7 +179,7 @@ fn accepted_text(done: &LossReport) -> String {
     let begins =
         if *empty { "starts empty".to_owned() } else { format!("continues with {}", nodes(survivors)) };
     format!(
-        "version {version}: {partition} {begins} in epoch {epoch}; gave up the former replicas on {}",
+        "version {version}: {partition} {begins} in epoch {epoch}; abandoned the previous replicas on {}",
         nodes(given_up)
     )
 }
