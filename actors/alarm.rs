@@ -41,7 +41,7 @@ impl Wake for Sender {
 
 impl Alarm {
     pub(crate) fn new<M: ractor::Message>(actor: ActorRef<M>, message: fn() -> M) -> Self {
-        // An actor that has ended needs no message.
+        // If the actor has exited, the message is simply dropped.
         Self::with(move || drop(actor.cast(message())))
     }
 

@@ -142,7 +142,8 @@ pub(crate) fn function_called_by<T>(callers: &CallChain, function: impl FnOnce()
     HANDLER.sync_scope((actor, callers.clone()), function)
 }
 
-/// Runs `work` in a new span whose context its calls carry. Its parent is `remote`, or else the present span.
+/// Runs `work` in a new span, whose context is passed to the calls that `work` makes. The span's parent is `remote`, or
+/// else the current span.
 pub fn traced<'a, T: 'a>(
     step: Step,
     name: &str,

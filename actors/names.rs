@@ -408,7 +408,7 @@ impl Names {
         self.parts.supervisor.kill_children();
     }
 
-    /// Ends the children that run here, because this node stops, and waits for their hooks.
+    /// Stops the children on this node for its shutdown, and waits for their hooks.
     pub(crate) async fn stop_children(&self) {
         let (done, ended) = tokio::sync::oneshot::channel();
         self.supervisor_port().cast(DistributedSupervisorMsg::NodeStopping(done));

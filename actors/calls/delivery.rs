@@ -166,7 +166,7 @@ pub struct Delivery {
     pub body: Bytes,
     /// The message, if it is not encoded.
     plain: Option<PlainBody>,
-    /// After this time no caller waits for the answer.
+    /// After this time, the caller no longer waits for the response.
     pub deadline: Instant,
     /// When the call was made, or when it arrived if it comes from another node.
     pub(crate) arrived_at: Option<Instant>,

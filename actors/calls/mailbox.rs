@@ -45,7 +45,7 @@ impl Mailbox {
         watched.set_mailbox(move || mailbox.load.messages());
     }
 
-    /// Takes a place for a call with this deadline, or for a cast. `None`: the mailbox is full.
+    /// Reserves a slot for a call with this deadline, or for a cast. Returns `None` if the mailbox is full.
     #[inline]
     pub(crate) fn reserve(
         self: Arc<Self>,
@@ -87,7 +87,7 @@ impl Mailbox {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// The backlog of the actor, if it is watched.
+    /// The actor's backlog, if the actor is supervised.
     #[inline]
     pub(crate) fn backlog(&self) -> Option<&Arc<Backlog>> {
         self.backlog.get()

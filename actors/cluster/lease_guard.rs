@@ -146,7 +146,8 @@ impl LeaseGuard {
         !is_far && Instant::now() >= deadline
     }
 
-    /// A session with a reachable node is being replaced. The next one may bring a lease, so calls wait for it.
+    /// Records that a session with a reachable node is being replaced. The new session may bring a lease, so calls wait
+    /// for it.
     pub(crate) fn handle_session_replaced(&self) {
         self.replaced_at.store(self.now().as_nanos(), Ordering::Relaxed);
     }

@@ -71,7 +71,8 @@ impl Actor for EntityWorker {
         _: ActorRef<Self::Msg>,
         state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
-        // ractor passes the state to the supervisor. The waiting callers must not depend on that.
+        // Drop the host now, so that waiting callers get their responses. ractor passes the state on to the supervisor,
+        // which may drop it much later.
         state.host = None;
         Ok(())
     }

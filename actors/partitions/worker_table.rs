@@ -60,7 +60,7 @@ pub(crate) struct ReleaseRequest {
 /// The entries of a worker's inbox.
 #[derive(Debug)]
 pub enum PartitionWorkerMsg {
-    /// The next batch of messages. Each receives exactly one answer.
+    /// The next batch of messages. Each gets exactly one response.
     Deliver(Vec<Delivery>),
     /// The worker slot under which the worker replies. This is always the first message.
     AssignSlot(Arc<WorkerSlot>),

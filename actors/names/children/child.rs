@@ -138,7 +138,8 @@ pub trait ChildHost: Send + 'static {
         false
     }
 
-    /// Returns whether the last handler has requested an end in good order. [`Self::stop`] then runs before its reply is sent.
+    /// Returns whether the last handler has requested a normal exit. [`Self::stop`] then runs before the handler's
+    /// reply is sent.
     fn wants_to_stop(&self) -> bool {
         false
     }

@@ -94,7 +94,7 @@ struct Instance {
 impl Instance {
     fn stop(&self, moves: bool) {
         self.control.order_stop(moves);
-        // A child that just ended drops the message.
+        // A child that has just exited drops the message.
         self.inbox.send(ChildMsg::Stop { moves });
     }
 

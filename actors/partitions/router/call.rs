@@ -183,7 +183,7 @@ pub(super) struct FailedAttempt {
     pub(super) is_change: bool,
 }
 
-/// Outcome of a try, and the version of the routing table that it used.
+/// The outcome of an attempt, and the version of the routing table that it used.
 pub(super) type EndedAttempt = (Version, AttemptOutcome);
 
 impl Router {
@@ -306,7 +306,7 @@ impl Router {
             .await
     }
 
-    /// Sends the first try, unless the call has to wait for something.
+    /// Sends the first attempt, unless the call has to wait for something.
     fn begin_call<'a>(
         &'a self,
         call: &'a Call<'a>,

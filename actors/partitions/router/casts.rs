@@ -163,7 +163,7 @@ impl Casts {
         let mut lines = self.lines.lock();
         let line = lines.entry(id).or_default();
         if line.is_full() || !self.budget.admits(Entry::Send, line.bytes(), cast.size) {
-            // No task would end a line without a first cast.
+            // Remove a new, empty queue here, because no task would ever remove it.
             if line.is_new() {
                 lines.remove(&id);
             }

@@ -30,7 +30,7 @@ pub(crate) trait Handlers: Send {
     /// Begins the handler of a delivery. A query may run immediately.
     fn begin<'a>(&'a mut self, request: Request<'_>, input: Input<'a>) -> BoxFuture<'a, Reply>;
 
-    /// The same for a cast without a delivery.
+    /// Like `begin`, for a cast that has no `Delivery`.
     fn begin_cast<'a>(&'a mut self, message: MessageId, input: Input<'a>) -> BoxFuture<'a, Reply>;
 
     /// Returns the handler of a message if it never waits.
@@ -72,7 +72,8 @@ impl Delivery {
     }
 }
 
-/// Whether a reply may leave. An actor checks that after its handler, because the process may have frozen there.
+/// Whether a reply may be sent. An actor checks this after its handler, because the process may have frozen during the
+/// handler.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Permission {
     Granted,
@@ -124,7 +125,8 @@ impl Turn<'_> {
         Ok(self.unless_kept(handlers, failure))
     }
 
-    /// Runs the handler. If it has to wait, `before_wait` passes on what the actor holds back for its batch.
+    /// Runs the handler. If the handler has to wait, `before_wait` first sends whatever the actor is withholding for
+    /// its batch.
     pub(crate) async fn run(
         self,
         handlers: &mut impl Handlers,

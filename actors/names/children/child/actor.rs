@@ -82,7 +82,7 @@ pub(crate) enum ChildExit {
     Exited(Exit),
 }
 
-/// The way into a child's mailbox.
+/// The sending side of a child's mailbox.
 pub(crate) type ChildInbox = Inbox<ChildMsg>;
 
 impl ChildInbox {
@@ -306,7 +306,7 @@ impl ChildActor {
         }
     }
 
-    /// Runs a start that has waited for the end of a restore. Returns whether there was one.
+    /// Runs a start that was deferred until a restore had finished. Returns whether there was such a start.
     async fn start_if_deferred(&self, state: &mut ChildState) -> Result<bool, Crash> {
         if self.lease_guard.restore_pause().blocks_calls() || self.control.is_stopping() {
             return Ok(false);
@@ -400,7 +400,7 @@ impl ChildActor {
         let waker = task::spawn(async move {
             loop {
                 pause.wait_for_calls().await;
-                // Another restore may begin before the child has read this, so it is repeated.
+                // Keep sending the alarm, because another restore may begin before the child has received it.
                 if !inbox.send(ChildMsg::Alarm) {
                     return;
                 }

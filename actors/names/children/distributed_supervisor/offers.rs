@@ -41,7 +41,7 @@ impl DistributedSupervisor {
             }
 
             instance.control.offers.open();
-            // A child that just ended drops the message.
+            // A child that has just exited drops the message.
             instance.inbox.send(ChildMsg::Alarm);
             offers.push(Offer { order, control: Arc::clone(&instance.control), send_at: Instant::now() });
         }

@@ -186,7 +186,7 @@ impl Arrivals {
 
             let mut fill = |batch: &mut CastBatch| {
                 for Offered { number, message, body, .. } in offers.drain(..count) {
-                    // The sender keeps what a repetition needs.
+                    // The sender keeps whatever is needed for a retry.
                     let cast = DirectCast {
                         message: MessageId(message),
                         body: Body::Encoded(body),

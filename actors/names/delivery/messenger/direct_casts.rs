@@ -50,7 +50,7 @@ struct Running<'a> {
     queue: &'a Arc<NameQueue>,
 }
 
-/// The rest of a cast to a child of this node, which has to wait until no lock is held.
+/// The remaining work for a cast to a local child, which must wait until no lock is held.
 pub(super) struct Delivered {
     _undelivered: Undelivered<ChildMsg>,
     pub(super) batch_len: usize,

@@ -21,7 +21,7 @@ const TRACED_BEHIND_MAX: usize = 256;
 
 #[derive(Default)]
 pub(super) struct CastQueue {
-    /// A cast stays here until it has ended.
+    /// A cast stays here until it has completed.
     casts: VecDeque<QueuedCast>,
     bytes: usize,
     accepted: u64,
@@ -61,7 +61,7 @@ impl QueuedCast {
     }
 }
 
-/// The last time that casts ended while others waited.
+/// The last time that casts completed while others were waiting.
 struct LastEnd {
     at: Instant,
     waiting: usize,

@@ -42,7 +42,7 @@ enum NextLocalRun {
     Traced,
 }
 
-/// The failure of a line's first cast in a run.
+/// The failure of a queue's first cast in a run.
 pub(super) struct FailedTry {
     /// Version of the routing table that the run used.
     version: Version,
@@ -135,8 +135,8 @@ impl Router {
         }
     }
 
-    /// Sends the next casts of a line to their primary, if several may travel together. Returns whether any has ended.
-    /// `len_max` follows the number of casts that the worker takes at once.
+    /// Sends the next casts of a queue to their primary, if several may travel together. Returns whether any has
+    /// completed. `len_max` adapts to the number of casts that the worker takes in one run.
     pub(super) async fn stream_run(&self, id: LineId, len_max: &mut usize) -> bool {
         let casts = &self.shared.casts;
         let Some(kind) = self.plain_kind_of(id) else { return false };

@@ -222,7 +222,8 @@ impl ChildActor {
         }
     }
 
-    /// A cast has taken this long. `work` adds up the casts that wait, for the admission of calls.
+    /// Records that a cast took `took`. `work` sums the expected duration of the waiting casts, which is used to admit
+    /// calls.
     #[inline]
     fn measure_cast(
         &self,
@@ -310,8 +311,8 @@ impl ChildActor {
         !state.returns_messages
     }
 
-    /// Runs a start that has waited for a restore. Before that, a cast waits until a handler may begin: it is never refused,
-    /// because its sender would not learn of it.
+    /// Runs a start that was deferred for a restore. Before that, a cast waits until a handler may run. A cast is never
+    /// rejected here, because its sender would not find out.
     async fn prepare(&self, state: &mut ChildState, is_cast: bool) -> Result<(), Crash> {
         loop {
             if is_cast && self.refusal().is_some() {
@@ -321,7 +322,7 @@ impl ChildActor {
                     () = mailbox::wait_until_allowed(&self.lease_guard) => {}
                 }
             }
-            // The lease may end during a start.
+            // The lease may expire during a start.
             if !self.start_if_deferred(state).await? {
                 return Ok(());
             }
