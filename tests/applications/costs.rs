@@ -97,14 +97,16 @@ async fn children_that_wait_in_their_start_cost_little_more_than_running_ones() 
 #[tokio::test]
 async fn bytes_are_encoded_in_one_piece_as_text_is() {
     let cluster = TestCluster::new(1).seed(1).start(|node| node.register::<Tenant>()).await;
-    let tenant = cluster.node(0).spawn_child::<Tenant>("one", false).await.unwrap();
+    let node = cluster.node(0);
+    node.spawn_child::<Tenant>("one", false).await.unwrap();
     let text = "a".repeat(100_000);
     let bytes: Vec<u8> = (0..=255).cycle().take(100_000).collect();
 
     // A buffer that is filled byte by byte grows ten times. One without spare capacity only needs a counter, once it is
     // shared.
-    let for_text = allocations_of(|| tenant.text(text.clone())).await;
-    let for_bytes = allocations_of(|| tenant.bytes(bytes.clone())).await;
+    // A call by name is always encoded, whereas a reference would pass these values as they are.
+    let for_text = allocations_of(|| node.call_name("one", Tenant::MESSAGES.text(text.clone()))).await;
+    let for_bytes = allocations_of(|| node.call_name("one", Tenant::MESSAGES.bytes(bytes.clone()))).await;
     assert!(for_bytes <= for_text + 1, "{for_bytes} for bytes, {for_text} for text");
 }
 

@@ -45,6 +45,7 @@ mod kept_state;
 mod later_replies;
 mod lease_interfaces;
 mod limits;
+mod local_messages;
 mod locations;
 mod lone_pod;
 mod long_effects;

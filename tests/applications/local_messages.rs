@@ -1,0 +1,205 @@
+//! Messages to a child or a plain worker on the sender's node: plain values pass without encoding, and nothing else changes.
+
+mod differential;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+use tumen::prelude::*;
+use tumen::supervision::ActorId;
+use tumen::testing::TestCluster;
+use tumen::{Builder, ChildClient};
+
+use crate::{SECOND, assert_fails};
+
+const LIMIT: usize = 8 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct Lossy {
+    kept: u8,
+    #[serde(skip)]
+    lost: u8,
+}
+
+#[derive(Default)]
+struct Probe {
+    /// Address of the buffer of the last cast.
+    cast_address: usize,
+}
+
+#[tumen::child("probe")]
+impl Probe {
+    fn address(&mut self, bytes: Vec<u8>) -> usize {
+        bytes.as_ptr().addr()
+    }
+
+    async fn echo(&mut self, bytes: Vec<u8>) -> Vec<u8> {
+        sleep(SECOND / 10).await;
+        bytes
+    }
+
+    fn note(&mut self, bytes: Vec<u8>) {
+        self.cast_address = bytes.as_ptr().addr();
+    }
+
+    fn noted(&self) -> usize {
+        self.cast_address
+    }
+
+    fn lossy(&mut self, value: Lossy) -> u8 {
+        value.kept + value.lost
+    }
+
+    fn skipped(&mut self, #[serde(skip)] number: u8) -> u8 {
+        number
+    }
+
+    fn create(&mut self, len: usize) -> Bytes {
+        vec![0; len].into()
+    }
+}
+
+#[derive(Default)]
+struct Desk {
+    cast_address: usize,
+}
+
+#[tumen::worker("desk")]
+impl Desk {
+    fn address(&mut self, bytes: Vec<u8>) -> usize {
+        bytes.as_ptr().addr()
+    }
+
+    fn note(&mut self, bytes: Vec<u8>) {
+        self.cast_address = bytes.as_ptr().addr();
+    }
+
+    fn noted(&self) -> usize {
+        self.cast_address
+    }
+}
+
+/// Another version of [`Probe`], with the same kind and another type of parameter.
+#[derive(Default)]
+struct NextProbe;
+
+#[tumen::child("probe")]
+impl NextProbe {
+    fn create(&mut self, len: u16) -> Bytes {
+        vec![0; len.into()].into()
+    }
+}
+
+fn application(builder: Builder) -> Builder {
+    builder.partitions(1).register::<Probe>().register::<Desk>()
+}
+
+/// Returns whether a call passes its buffer to the handler. The original is still allocated when a decoded copy is created.
+async fn passes_buffer<F: Future<Output = Result<usize>>>(call: impl Fn(Vec<u8>) -> F) -> bool {
+    let bytes = vec![7; 1000];
+    let address = bytes.as_ptr().addr();
+    let call = call(bytes);
+    // If the message was encoded, the allocator could give its freed buffer to the decoder.
+    let _occupied = std::hint::black_box(vec![1_u8; 1000]);
+    call.await.unwrap() == address
+}
+
+async fn is_local(probe: &ChildClient<Probe>) -> bool {
+    // The first call after a change of the instance may still wait in the name's queue.
+    probe.noted().await.unwrap();
+    sleep(SECOND).await;
+    passes_buffer(|bytes| probe.address(bytes)).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reference_to_a_child_binds_again_after_a_restart_a_move_and_a_new_start() {
+    let cluster = TestCluster::new(2).seed(1).start(application).await;
+    let node = cluster.node(0);
+    let probe = node.spawn_child::<Probe>("probe", ()).await.unwrap();
+    node.admin().move_child_to("probe", node.name()).await.unwrap();
+    assert!(is_local(&probe).await);
+
+    node.admin().restart_actor(ActorId::child("probe")).await.unwrap();
+    sleep(5 * SECOND).await;
+    node.admin().move_child_to("probe", node.name()).await.unwrap();
+    assert!(is_local(&probe).await, "after a restart");
+
+    node.admin().move_child_to("probe", cluster.node(1).name()).await.unwrap();
+    assert!(!is_local(&probe).await, "on another node");
+    node.admin().move_child_to("probe", node.name()).await.unwrap();
+    assert!(is_local(&probe).await, "after its return");
+
+    node.terminate_child("probe").await.unwrap();
+    assert_eq!(probe.noted().await.unwrap_err().code(), "not_found");
+    node.spawn_child::<Probe>("probe", ()).await.unwrap();
+    node.admin().move_child_to("probe", node.name()).await.unwrap();
+    assert!(is_local(&probe).await, "after a new start");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reference_to_a_worker_follows_its_partition() {
+    let cluster = TestCluster::new(2).seed(2).start(application).await;
+    let desk = cluster.node(0).worker::<Desk>("key");
+    for primary in [0, 1, 0] {
+        let to = cluster.node(primary);
+        to.admin().move_primary_to(tumen::PartitionId::user(0), to.name()).await.unwrap();
+        cluster.settle().await;
+        assert_eq!(passes_buffer(|bytes| desk.address(bytes)).await, primary == 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn casts_and_replies_pass_their_buffers() {
+    let cluster = TestCluster::new(1).seed(3).start(application).await;
+    let probe = cluster.node(0).spawn_child::<Probe>("probe", ()).await.unwrap();
+    let desk = cluster.node(0).worker::<Desk>("key");
+    desk.noted().await.unwrap();
+
+    let after_cast = |bytes| {
+        probe.cast().note(bytes).unwrap();
+        probe.noted()
+    };
+    assert!(passes_buffer(after_cast).await);
+    let after_cast = |bytes| {
+        desk.cast().note(bytes).unwrap();
+        desk.noted()
+    };
+    assert!(passes_buffer(after_cast).await);
+
+    let echoed = |bytes| {
+        let call = probe.echo(bytes);
+        async { Ok(call.await?.as_ptr().addr()) }
+    };
+    assert!(passes_buffer(echoed).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_that_serde_changes_is_still_encoded() {
+    let cluster = TestCluster::new(1).seed(4).start(application).await;
+    let probe = cluster.node(0).spawn_child::<Probe>("probe", ()).await.unwrap();
+    assert_eq!(probe.lossy(Lossy { kept: 1, lost: 9 }).await.unwrap(), 1);
+    assert_eq!(probe.skipped(9).await.unwrap(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_version_of_a_method_receives_the_encoded_message() {
+    let cluster = TestCluster::new(1).seed(5).start(application).await;
+    cluster.node(0).spawn_child::<Probe>("probe", ()).await.unwrap();
+    assert_eq!(cluster.node(0).child::<NextProbe>("probe").create(3).await.unwrap().len(), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_size_limit_applies_to_plain_messages_and_replies() {
+    let cluster = TestCluster::new(1).seed(6).start(application).await;
+    let probe = cluster.node(0).spawn_child::<Probe>("probe", ()).await.unwrap();
+    let probe = probe.within(Duration::from_secs(60));
+
+    // The struct and its field name take 8 bytes, and the tag and length of the value take 5.
+    probe.address(vec![200; LIMIT - 13]).await.unwrap();
+    assert_fails(probe.address(vec![200; LIMIT - 12]).await, "8388609 bytes exceed the limit");
+    assert_fails(probe.cast().note(vec![200; LIMIT]), "exceed the limit");
+
+    assert_eq!(probe.create(LIMIT - 5).await.unwrap().len(), LIMIT - 5);
+    assert_fails(probe.create(LIMIT - 4).await.map(drop), "8388609 bytes exceed the limit");
+}
