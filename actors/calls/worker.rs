@@ -2,7 +2,6 @@
 
 mod guarded_machine;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -263,7 +262,8 @@ pub enum DuplicateHandling {
 #[derive(Clone, Debug, Default)]
 pub struct Kinds {
     kinds: Vec<WorkerKind>,
-    by_message: BTreeMap<MessageId, (usize, DuplicateHandling)>,
+    /// Only searched and never iterated, so its order doesn't matter.
+    by_message: foldhash::HashMap<MessageId, (usize, DuplicateHandling)>,
 }
 
 impl Kinds {
@@ -274,7 +274,7 @@ impl Kinds {
             return Err(KindsError::Twice(pair[0].name.clone()));
         }
 
-        let mut by_message = BTreeMap::new();
+        let mut by_message = foldhash::HashMap::default();
         for (at, worker_kind) in kinds.iter().enumerate() {
             for (id, message) in &worker_kind.messages {
                 let handling = match &worker_kind.factory {
@@ -327,6 +327,7 @@ impl Kinds {
     }
 
     /// Index in [`Self::iter`] of the kind that handles a message.
+    #[inline]
     pub fn index_for(&self, message: MessageId) -> Option<usize> {
         self.find(message).map(|(kind, _)| *kind)
     }

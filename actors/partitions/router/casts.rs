@@ -384,6 +384,7 @@ impl Router {
         self.new_call(Target::Cast(cast), cast.message, cast.body.clone(), cast.options(), None)
     }
 
+    #[inline]
     pub(super) fn line_of(&self, partition: PartitionId, message: MessageId) -> LineId {
         LineId { partition, kind: self.shared.kinds.users.index_for(message) }
     }
