@@ -214,9 +214,20 @@ impl From<PublicCallError> for CallError {
     }
 }
 
-/// Returns whether the message of an HTTP error ends in [`Refusal::NeedsCut`] or [`Refusal::CutLost`].
-pub fn asks_for_cut(message: &str) -> bool {
-    message.ends_with(CUT_LOST) || message.ends_with(NEEDS_CUT)
+/// Returns [`Refusal::NeedsCut`] or [`Refusal::CutLost`] if the message of an HTTP error reports one of them.
+///
+/// Over HTTP both have the general code `rejected`, and released codes never change, so only the message identifies them.
+/// If an earlier attempt got no response, the code is `worker_failed`, and the message quotes only the first clause of
+/// [`CUT_LOST`].
+pub fn backup_rejection(message: &str) -> Option<Refusal> {
+    let first_clause = CUT_LOST.split_once(';').map_or(CUT_LOST, |(clause, _)| clause);
+    if message.contains(first_clause) {
+        Some(Refusal::CutLost)
+    } else if message.ends_with(NEEDS_CUT) {
+        Some(Refusal::NeedsCut)
+    } else {
+        None
+    }
 }
 
 /// Returns whether a stored reply is a refusal by a release before 0.1.2.

@@ -497,7 +497,7 @@ impl Client {
             ureq::Error::Io(io) if io.kind() == io::ErrorKind::ConnectionRefused => {
                 unreachable("connection refused, no process listens on this port")
             }
-            ureq::Error::Io(io) if io.to_string().starts_with("invalid peer certificate") => {
+            ureq::Error::Io(io) if is_invalid_certificate(io) => {
                 CliError::Tls(format!("{url}: {io}; check --tls-ca-file, and --host of `tumen certs issue`"))
             }
             ureq::Error::HostNotFound => unreachable("the host name has no address"),
@@ -594,6 +594,12 @@ pub(super) fn encoded(text: &str) -> String {
     encoded_bytes(text.as_bytes())
 }
 
+/// Returns whether a connection failed because this client doesn't accept the node's certificate.
+fn is_invalid_certificate(error: &io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    matches!(cause, Some(rustls::Error::InvalidCertificate(_)))
+}
+
 /// Percent-encodes bytes for a path or a query.
 pub(super) fn encoded_bytes(bytes: &[u8]) -> String {
     const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -609,6 +615,14 @@ mod tests {
         assert_eq!(encoded("user:1001"), "user%3A1001");
         assert_eq!(encoded("a b/c?d=e&f#g%h+i~"), "a%20b%2Fc%3Fd%3De%26f%23g%25h%2Bi~");
         assert_eq!(encoded("ключ"), "%D0%BA%D0%BB%D1%8E%D1%87");
+    }
+
+    #[test]
+    fn an_invalid_certificate_is_recognised_by_its_type() {
+        let invalid = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        assert!(!is_invalid_certificate(&io::Error::other(invalid.to_string())));
+        assert!(!is_invalid_certificate(&io::Error::other(rustls::Error::DecryptError)));
+        assert!(is_invalid_certificate(&io::Error::other(invalid)));
     }
 
     #[test]

@@ -78,10 +78,9 @@ fn sent(error: &CallError, reads_fields: bool) -> CallError {
 fn released_texts_keep_their_meaning() {
     for &(text, refusal) in RELEASED {
         assert_eq!(failure::read(text).refusal(), Some(refusal), "{text}");
-        assert_eq!(
-            failure::asks_for_cut(&format!("rejected: {text}")),
-            matches!(refusal, Refusal::NeedsCut | Refusal::CutLost)
-        );
+        let is_about_backup = matches!(refusal, Refusal::NeedsCut | Refusal::CutLost);
+        let recognised = failure::backup_rejection(&format!("rejected: {text}"));
+        assert_eq!(recognised, is_about_backup.then_some(refusal), "{text}");
     }
 }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use tumen::http::shapes::{MissingData, PartitionDetail};
 use tumen_core::PartitionId;
-use tumen_core::compat::failure::asks_for_cut;
-use tumen_core::partitions::refusal::CUT_LOST;
+use tumen_core::compat::failure::backup_rejection;
+use tumen_core::partitions::refusal::Refusal;
 
 use crate::commands::client::{CliError, Client};
 
@@ -100,10 +100,11 @@ pub(crate) fn is_unavailable(error: &CliError) -> bool {
     matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code)) && !needs_new_cut(error)
 }
 
-/// Returns whether a primary lacks the cut. If its predecessor has left the request unanswered, the error only quotes that refusal.
+/// Returns whether the backup has to start again with a new consistent snapshot. That is the case if a primary no longer has
+/// the snapshot, for example after a failover, or if the primary needs a snapshot and the request specified none.
 pub(crate) fn needs_new_cut(error: &CliError) -> bool {
-    let quoted = CUT_LOST.split_once(';').map_or(CUT_LOST, |(reason, _)| reason);
-    matches!(error, CliError::Rejected(why) if asks_for_cut(&why.message) || why.message.contains(quoted))
+    let CliError::Rejected(response) = error else { return false };
+    matches!(backup_rejection(&response.message), Some(Refusal::NeedsCut | Refusal::CutLost))
 }
 
 /// Formats gaps as indented lines, each after a line end.
@@ -115,7 +116,7 @@ pub(crate) fn missing_text(missing: &[MissingData]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::partitions::refusal::Refusal;
+    use tumen_core::partitions::refusal::CUT_LOST;
     use tumen_core::partitions::request::after_doubt;
 
     use super::*;
