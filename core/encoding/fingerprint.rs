@@ -63,7 +63,12 @@ impl Serializer for Hasher {
         serialize_bytes &[u8],
     }
 
-    /// Only the name of its type tells a set from a list.
+    /// serde writes a set like a list, so only the name of the type shows that the order is random.
+    ///
+    /// Only a `HashSet` counts as unordered here. `is_unordered` in `partitions/content/serializer.rs` also accepts every
+    /// other set, heaps, and the iterators of hash maps. The two rules can't be merged, because the results of both are
+    /// stored. Fingerprints are part of a child's stored arguments, and of the ids of effects and sent messages. With the
+    /// wider rule a `BTreeSet` would get a different fingerprint, so a retried effect would get a new id after an upgrade.
     fn collect_seq<I>(mut self, elements: I) -> Result<u64, Error>
     where
         I: IntoIterator,

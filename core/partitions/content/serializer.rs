@@ -12,6 +12,10 @@ pub(super) fn value_of<T: Serialize + ?Sized>(value: &T) -> Result<Value, Error>
 }
 
 /// Returns whether a collection of this type has no order. serde writes a set like a list, so only its type shows that.
+///
+/// Every set counts as unordered, even a sorted one, so a retry still matches after a deploy has replaced a `HashSet` with
+/// a `BTreeSet`. `encoding/fingerprint.rs` has a narrower rule, which accepts only a `HashSet`. Neither rule may change:
+/// digests are stored with idempotency keys, and a retry with a different digest would be rejected as another request.
 fn is_unordered(type_name: &str) -> bool {
     const ITERATORS: [&str; 4] =
         ["hash::set::Iter<", "hash::map::Iter<", "hash::map::Keys<", "hash::map::Values<"];
