@@ -26,6 +26,25 @@ pub struct Handover {
     pub to: Option<NodeName>,
 }
 
+/// The rule that chooses a partition's next primary: the candidate with the lowest rank wins.
+///
+/// Ranks are compared field by field, and `false` is lower than `true`, so the order of the fields is their priority.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PromotionRank<'a> {
+    /// The node's replica is not in sync, so the node would have to fetch data before it can serve.
+    is_out_of_sync: bool,
+    /// The node has stopped responding, and may be about to be declared lost.
+    is_silent: bool,
+    /// The node has not kept running since the previous snapshot.
+    is_cold: bool,
+    /// The node has weight 0, so it is meant to vote and not to serve partitions.
+    is_witness: bool,
+    /// The number of primaries that the node already has in this group. It spreads a lost node's partitions evenly.
+    primaries: u32,
+    /// Breaks ties, so that every leader makes the same choice.
+    name: &'a NodeName,
+}
+
 /// Moves a name to the front, or inserts it there.
 pub(crate) fn put_first(row: &mut Row, name: NodeName) {
     match row.iter().position(|there| *there == name) {
@@ -124,15 +143,13 @@ impl Draft {
                 let counted = if group.spec.replicated { &old.members[..] } else { &[] };
                 let others = counted.iter().map(|replica| &replica.node);
                 let best = (row.iter().chain(others).filter_map(leads))
-                    .min_by_key(|m| {
-                        (
-                            !may_promote(old, m.name()),
-                            silent.contains(&m.name()),
-                            !kept_running(m),
-                            m.info.weight == 0,
-                            load[m.name()],
-                            m.name(),
-                        )
+                    .min_by_key(|m| PromotionRank {
+                        is_out_of_sync: !may_promote(old, m.name()),
+                        is_silent: silent.contains(&m.name()),
+                        is_cold: !kept_running(m),
+                        is_witness: m.info.weight == 0,
+                        primaries: load[m.name()],
+                        name: m.name(),
                     })
                     .map(|member| member.name().clone());
                 let in_sync = best.clone().filter(|name| may_promote(old, name));
