@@ -5,8 +5,12 @@
 //!  the leader records   +silent   +lease=…  on each member    +format=3   +kinds=2:kv   +losses=…   +requires=…  on the first member
 //! ```
 //!
-//! Only this file knows these spellings, and they never change. Every version stores and forwards entries that it doesn't
-//! know, so a new fact needs no new message. Each write keeps the entries sorted. No name of a kind contains `+`.
+//! Released versions read these spellings, so they never change, and only this file knows them. Every version stores and
+//! forwards entries that it doesn't know. Each write keeps the entries sorted. No name of a kind contains `+`.
+//!
+//! Don't add a spelling for a new fact. Give the fact a tagged field, as "Adding a field" in `CONTRIBUTING.md` describes.
+//! The list grows only by the name of a new [`Feature`], because a node has to know a peer's features before it can choose
+//! an encoding for that peer.
 
 use std::time::Duration;
 
