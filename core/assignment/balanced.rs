@@ -10,7 +10,8 @@
 //! Each phase is a pure function of the draft that the previous one left. It uses whole numbers, breaks all ties by
 //! names, and has no time limit. For nearly all events direct moves reach the lower bound immediately, and chains and
 //! cycles correct the few remaining deviations. A layout with zones that is far from its shares is planned again, as
-//! one flow problem. [`certify`](crate::assignment::certify) verifies each result with separate code.
+//! one flow problem. [`certify`](crate::assignment::certify) measures a result with separate code, for tests and reports.
+//! The leader accepts a layout if it passes [`check`](fn@crate::assignment::check), whatever its certificate says.
 //!
 //! If goals conflict, the earlier one takes precedence: replicas on different nodes, zones apart (the fewest possible
 //! replicas in one zone), shares by weight, fewest moves. Primaries are chosen afterwards and move no replica: as
