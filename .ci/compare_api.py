@@ -28,6 +28,9 @@ WIDENED = {
     "Builder::register": ("EntityMethods", "Register"),
     **{f"{cx}::forward": ("Subscription<T>", ANY_STREAM) for cx in ("ChildContext", "Context", "EntityContext")},
 }
+# Private types that public signatures mention, each with its name in the release. No program can name them.
+RENAMED: dict[str, str] = {
+}
 
 
 @dataclass(frozen=True)
@@ -75,6 +78,7 @@ class Api:
         self.exports = dict(self.exports_of(self.find("tumen", self.crates["tumen"]["root"]), "tumen"))
         # The names under which types appear in signatures, if those aren't their own.
         self.former_names: dict[Item, str] = {}
+        self.renamed: dict[str, str] = {}
         self.mentioned: set[Item] = set()
 
     def find(self, crate: str, id: int) -> Item | None:
@@ -111,6 +115,11 @@ class Api:
         target = item.kind == "type_alias" and item.inner["type"].get("resolved_path")
         return (target and self.find(item.crate, target["id"])) or item
 
+    def released_name(self, item: Item) -> str:
+        if item.name in self.renamed and item not in self.exports.values():
+            return self.renamed[item.name]
+        return self.former_names.get(item, item.name)
+
     def text(self, crate: str, value: Json) -> str:
         """Writes a type, a bound or a signature without ids and modules, so that a type can move."""
         if isinstance(value, list):
@@ -122,7 +131,7 @@ class Api:
             if item := self.find(crate, value["id"]):
                 item = self.without_alias(item)
                 self.mentioned.add(item)
-                name = self.former_names.get(item, item.name)
+                name = self.released_name(item)
             arguments = self.text(crate, value["args"] or [])
             return f"{name}<{arguments}>" if arguments else name
         if "params" in value:
@@ -203,7 +212,8 @@ class Api:
         # A program can read the fields of a value whose type it can't name, but it can't list or construct them.
         for item in self.mentioned - set(self.exports.values()):
             if item.kind == "struct":
-                found.update(promise for promise in self.promises_of_fields(item.name, item) if ": only" not in promise)
+                promises = self.promises_of_fields(self.released_name(item), item)
+                found.update(promise for promise in promises if ": only" not in promise)
         # A further name can clash with a program's own, and a further trait with its methods.
         prelude = sorted(path.split("::")[-1] for path in self.exports if path.startswith("tumen::prelude::"))
         return found | {f"tumen::prelude: only {', '.join(prelude)}"}
@@ -221,6 +231,7 @@ def problems(released: Api, current: Api) -> Iterator[str]:
     for path, item in released.exports.items():
         if item and (successor := current.exports.get(path)):
             current.former_names[successor] = item.name
+    current.renamed = RENAMED
     promised = released.all_promises()
     kept = current.all_promises()
     print(f"the release has {len(released.exports)} public names and {len(promised)} promises")
