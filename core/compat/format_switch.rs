@@ -9,7 +9,7 @@ use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, NodeInfo};
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::coordinator::AskError;
-use crate::cluster::placement::coordinator::known_nodes::KnownNodes;
+use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::Generation;
 use crate::time::Moment;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::known_nodes::WindowConfig;
+use super::members::known_nodes::WindowConfig;
 use crate::cluster::consensus::lease;
 use crate::cluster::deploys::format::Format;
 use crate::cluster::membership::loopback::Loopback;

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use super::ask_error::AskError;
 use super::config::{CreatePolicy, RebalancePolicy};
-use super::further_replicas::add_further_replicas;
-use super::grace::Silence;
+use super::replicas::further_replicas::add_further_replicas;
+use super::members::grace::Silence;
 use super::members::{
     have_same_servers, joining_nodes, next_members, obsolete_weights, with_changed_presence,
 };
-use super::pending_draft::{PendingDraft, released_partitions, still_serving};
-use super::replica_placement::replace_replicas;
+use super::moves::pending_draft::{PendingDraft, released_partitions, still_serving};
+use super::replicas::replica_placement::replace_replicas;
 use super::{Coordinator, Effect, Now, PLANNING_PAUSE};
 use crate::cluster::consensus::control::{Command, Founding};
 use crate::cluster::consensus::lease::{Setting, SnapshotId};

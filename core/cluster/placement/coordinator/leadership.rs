@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ask_error::AskError;
-use super::grace::Silence;
+use super::members::grace::Silence;
 use crate::ids::{NodeName, Term};
 use crate::time::Moment;
 

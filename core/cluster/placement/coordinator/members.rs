@@ -1,12 +1,17 @@
 //! Derives the members of the next snapshot: which nodes are gone, which join or return, and which are removed.
 
+pub(super) mod departure_tracker;
+pub(super) mod grace;
+pub(crate) mod known_nodes;
+pub(super) mod probing;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::config::Config;
-use super::departure_tracker::DepartureTracker;
-use super::kinds::KindRecords;
-use super::known_nodes::{Departure, KnownNode, KnownNodes};
+use self::departure_tracker::DepartureTracker;
+use super::changes::kinds::KindRecords;
+use self::known_nodes::{Departure, KnownNode, KnownNodes};
 use crate::cluster::configuration::Key;
 use crate::cluster::deploys::requirements::Requirements;
 use crate::cluster::feature::Feature;

@@ -1,21 +1,30 @@
 //! Chooses the primaries among the replicas. It avoids replicas that are unreadable or lagging, and nodes that are
 //! full, have a stalled disk, keep failing or can't run the workers.
 
+pub(super) mod displaced;
+pub(super) mod failback;
+pub(super) mod fitness;
+pub(super) mod lagging;
+pub(super) mod pinned;
+pub(super) mod stalled_disks;
+pub(super) mod steering;
+pub(super) mod unreadable;
+
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use super::Now;
 use super::config::{Config, RebalancePolicy};
-use super::displaced::Displaced;
-use super::failback::Failbacks;
-use super::fitness::contenders;
-use super::follow_up::RebalanceFollowUp;
-use super::lagging::{Lagging, LaggingReplicas};
+use self::displaced::Displaced;
+use self::failback::Failbacks;
+use self::fitness::contenders;
+use super::moves::follow_up::RebalanceFollowUp;
+use self::lagging::{Lagging, LaggingReplicas};
 use super::members::have_same_servers;
-use super::pinned::PinnedPrimaries;
-use super::stalled_disks::{without_full_nodes, without_stalled_disks};
-use super::steering::Steering;
-use super::unreadable::{UnreadableReplicas, without_unreadable};
+use self::pinned::PinnedPrimaries;
+use self::stalled_disks::{without_full_nodes, without_stalled_disks};
+use self::steering::Steering;
+use self::unreadable::{UnreadableReplicas, without_unreadable};
 use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::silent_members::Presence;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::config::RebalancePolicy;
-use super::lagging::LaggingReplicas;
-use super::unreadable::UnreadableReplicas;
+use super::primaries::lagging::LaggingReplicas;
+use super::primaries::unreadable::UnreadableReplicas;
 use super::{Coordinator, Effect, Now};
 use crate::cluster::placement::failed_starts::Reports;
 use crate::ids::{NodeBoot, NodeName, Version};

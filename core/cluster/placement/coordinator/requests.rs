@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ask_error::AskError;
-use super::known_nodes::Departure;
-use super::losses::LossOutcome;
-use super::strategies::Preview;
+use super::members::known_nodes::Departure;
+use super::changes::losses::LossOutcome;
+use super::replicas::strategies::Preview;
 use super::{Coordinator, Effect, Now};
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::control::InSyncUpdate;

@@ -18,7 +18,7 @@ const BATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// State of the rebalance follow-up: whether it is needed, and since when some new replicas are in sync.
 #[derive(Debug, Default)]
-pub(super) struct RebalanceFollowUp {
+pub(crate) struct RebalanceFollowUp {
     is_needed: bool,
     /// True if the follow-up balances.
     balances: bool,
@@ -27,60 +27,60 @@ pub(super) struct RebalanceFollowUp {
 
 impl RebalanceFollowUp {
     /// A snapshot that places replicas is being made, and needs a follow-up.
-    pub(super) const fn schedule(&mut self, balancing: bool) {
+    pub(crate) const fn schedule(&mut self, balancing: bool) {
         self.is_needed = true;
         self.balances |= balancing;
         self.in_sync_since = None;
     }
 
     /// A move that had to wait may be possible now.
-    pub(super) fn repeat(&mut self, now: Moment, balancing: bool) {
+    pub(crate) fn repeat(&mut self, now: Moment, balancing: bool) {
         self.is_needed = true;
         self.balances |= balancing;
         self.handle_replicas_in_sync(now);
     }
 
     /// A node that was full or had a stalled disk has recovered, and should receive its share of the primaries again.
-    pub(super) fn handle_recovery(&mut self, now: Moment) {
+    pub(crate) fn handle_recovery(&mut self, now: Moment) {
         self.schedule(true);
         self.handle_replicas_in_sync(now);
     }
 
     /// New replicas are in sync, or a new leader checks for itself.
-    pub(super) fn handle_replicas_in_sync(&mut self, now: Moment) {
+    pub(crate) fn handle_replicas_in_sync(&mut self, now: Moment) {
         self.in_sync_since = self.in_sync_since.or(Some(now));
     }
 
     /// A new leader continues the previous leader's follow-up.
-    pub(super) fn handle_elected(&mut self, now: Moment, balances: bool) {
+    pub(crate) fn handle_elected(&mut self, now: Moment, balances: bool) {
         *self = Self { is_needed: true, balances, in_sync_since: Some(now) };
     }
 
     /// Completes a one-time rebalance once all replicas of its snapshot are in sync. Replicas that come into sync later
     /// cause no follow-up.
-    pub(super) fn end_once_settled(&mut self, snapshot: &Snapshot) {
+    pub(crate) fn end_once_settled(&mut self, snapshot: &Snapshot) {
         self.is_needed = !self.is_settled(snapshot);
         self.balances &= self.is_needed;
     }
 
     /// Returns whether the follow-up balances.
-    pub(super) const fn balances(&self) -> bool {
+    pub(crate) const fn balances(&self) -> bool {
         self.balances
     }
 
     /// Returns whether the follow-up is due.
-    pub(super) fn is_due(&self, now: Moment, snapshot: &Snapshot) -> bool {
+    pub(crate) fn is_due(&self, now: Moment, snapshot: &Snapshot) -> bool {
         self.is_needed
             && self.in_sync_since.is_some_and(|since| now >= since + BATCH_DELAY || is_complete(snapshot))
     }
 
     /// Returns whether no follow-up is pending.
-    pub(super) fn is_settled(&self, snapshot: &Snapshot) -> bool {
+    pub(crate) fn is_settled(&self, snapshot: &Snapshot) -> bool {
         !self.is_needed || (self.in_sync_since.is_none() && is_complete(snapshot))
     }
 
     /// Time at which the follow-up is due, if no event comes first.
-    pub(super) fn due_at(&self) -> Option<Moment> {
+    pub(crate) fn due_at(&self) -> Option<Moment> {
         if !self.is_needed {
             return None;
         }

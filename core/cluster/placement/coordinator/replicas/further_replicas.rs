@@ -11,8 +11,8 @@
 //! strategy truncates each row to its usual length, so the extra replicas are added to each draft again, on the nodes
 //! that already have them.
 
-use super::departure_tracker::DepartureTracker;
-use super::primaries::Primaries;
+use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
+use crate::cluster::placement::coordinator::primaries::Primaries;
 use super::replica_placement::Receivers;
 use crate::cluster::configuration::Configuration;
 use crate::cluster::membership::member::Member;
@@ -32,7 +32,7 @@ pub(crate) fn takers(members: &[Member], is_present: impl Fn(&Member) -> bool) -
 }
 
 /// Lengthens each row that a stopping node has left with too few present nodes for a write quorum. No primary changes.
-pub(super) fn add_further_replicas(
+pub(crate) fn add_further_replicas(
     draft: &mut Draft,
     snapshot: &Snapshot,
     configuration: &Configuration,

@@ -24,7 +24,7 @@ const SEARCH_MAX: usize = 256;
 
 /// The displaced partitions. Every voter derives them from the snapshots that it applies.
 #[derive(Debug, Default)]
-pub(super) struct Displaced {
+pub(crate) struct Displaced {
     partitions: BTreeSet<usize>,
     forget_at: Moment,
     /// True once a node has joined or returned. The next failover then replaces the set.
@@ -32,7 +32,7 @@ pub(super) struct Displaced {
 }
 
 impl Displaced {
-    pub(super) fn handle_snapshot(&mut self, now: Moment, previous: &Snapshot, next: &Snapshot) {
+    pub(crate) fn handle_snapshot(&mut self, now: Moment, previous: &Snapshot, next: &Snapshot) {
         let failed: Vec<&NodeName> =
             next.members.iter().filter(|it| next.has_failed(it)).map(Member::name).collect();
         for (at, (was, is)) in previous.users().assignments.iter().zip(&next.users().assignments).enumerate()
@@ -51,14 +51,14 @@ impl Displaced {
         self.has_heir |= next.servers().any(|it| !next.has_failed(it) && was_absent(it));
     }
 
-    pub(super) fn advance(&mut self, now: Moment) {
+    pub(crate) fn advance(&mut self, now: Moment) {
         if now >= self.forget_at {
             self.partitions.clear();
         }
     }
 
     /// Changes `rows` so that displaced partitions move, where possible, and all other partitions keep their primaries.
-    pub(super) fn move_first(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
+    pub(crate) fn move_first(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
         if self.partitions.is_empty() || rows.iter().any(Vec::is_empty) {
             return;
         }

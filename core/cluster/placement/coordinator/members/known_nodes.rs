@@ -41,19 +41,19 @@ pub(crate) struct KnownNode {
     /// The node's description of itself, from its newest boot.
     pub(crate) info: NodeInfo,
     /// True if a session with that boot is open.
-    pub(super) connected: bool,
+    pub(crate) connected: bool,
     /// Time at which its last session was closed, or zero if it had none. `None`: the session is open, or fell silent.
-    pub(super) closed_at: Option<Moment>,
+    pub(crate) closed_at: Option<Moment>,
     /// Time of that boot's last lease request in this term. `None` if there was none.
-    pub(super) last_lease_request: Option<Moment>,
+    pub(crate) last_lease_request: Option<Moment>,
     /// Last time at which that boot responded on its data lane while its control lane was stalled.
-    pub(super) stalled_at: Option<Moment>,
+    pub(crate) stalled_at: Option<Moment>,
     /// The newest snapshot that that boot has applied.
-    pub(super) applied_snapshot: SnapshotId,
+    pub(crate) applied_snapshot: SnapshotId,
     /// This boot and all earlier boots are certainly dead.
-    pub(super) last_dead_boot: Option<Boot>,
+    pub(crate) last_dead_boot: Option<Boot>,
     /// Time since which its status is not `Up`, if it is not.
-    pub(super) gone_since: Option<Moment>,
+    pub(crate) gone_since: Option<Moment>,
 }
 
 impl KnownNode {
@@ -71,7 +71,7 @@ impl KnownNode {
     }
 
     /// Returns whether this boot of the node is certainly dead.
-    pub(super) fn is_dead(&self, boot: Boot) -> bool {
+    pub(crate) fn is_dead(&self, boot: Boot) -> bool {
         self.last_dead_boot.is_some_and(|dead| boot <= dead)
     }
 }
@@ -83,7 +83,7 @@ pub(crate) struct KnownNodes {
 }
 
 impl KnownNodes {
-    pub(super) fn get(&self, name: &NodeName) -> Option<&KnownNode> {
+    pub(crate) fn get(&self, name: &NodeName) -> Option<&KnownNode> {
         self.nodes.get(name)
     }
 
@@ -93,7 +93,7 @@ impl KnownNodes {
     }
 
     /// A session opened. A newer boot replaces an older one, and an older one is ignored.
-    pub(super) fn handle_connected(&mut self, info: &NodeInfo) {
+    pub(crate) fn handle_connected(&mut self, info: &NodeInfo) {
         let seen = self.nodes.entry(info.name().clone()).or_insert_with(|| KnownNode::new(info.clone()));
         if info.boot() < seen.info.boot() {
             return;
@@ -111,20 +111,20 @@ impl KnownNodes {
         seen.closed_at = None;
     }
 
-    pub(super) fn handle_disconnected(&mut self, id: &NodeBoot, closed_at: Option<Moment>) {
+    pub(crate) fn handle_disconnected(&mut self, id: &NodeBoot, closed_at: Option<Moment>) {
         if let Some(seen) = self.current(id) {
             seen.connected = false;
             seen.closed_at = closed_at;
         }
     }
 
-    pub(super) fn handle_stalled(&mut self, now: Moment, id: &NodeBoot) {
+    pub(crate) fn handle_stalled(&mut self, now: Moment, id: &NodeBoot) {
         if let Some(seen) = self.current(id) {
             seen.stalled_at = Some(now);
         }
     }
 
-    pub(super) fn handle_lease_request(&mut self, now: Moment, request: &Request) {
+    pub(crate) fn handle_lease_request(&mut self, now: Moment, request: &Request) {
         if let Some(seen) = self.current(&request.from) {
             seen.last_lease_request = Some(now);
             seen.applied_snapshot = request.applied_snapshot;
@@ -132,7 +132,7 @@ impl KnownNodes {
     }
 
     /// Marks a boot as certainly dead.
-    pub(super) fn mark_dead(&mut self, id: &NodeBoot) {
+    pub(crate) fn mark_dead(&mut self, id: &NodeBoot) {
         if let Some(seen) = self.nodes.get_mut(&id.node) {
             seen.last_dead_boot = seen.last_dead_boot.max(Some(id.boot));
             if seen.info.boot() <= id.boot {
@@ -142,7 +142,7 @@ impl KnownNodes {
     }
 
     /// Reverts the mark that a boot is dead. Earlier boots stay dead.
-    pub(super) fn mark_alive(&mut self, id: &NodeBoot) {
+    pub(crate) fn mark_alive(&mut self, id: &NodeBoot) {
         if let Some(seen) = self.nodes.get_mut(&id.node).filter(|seen| seen.last_dead_boot == Some(id.boot)) {
             seen.last_dead_boot = id.boot.0.checked_sub(1).map(Boot);
         }
@@ -163,7 +163,7 @@ impl KnownNodes {
     }
 
     /// Forgets how long nodes have been gone, because a new leader starts its own count.
-    pub(super) fn start_term(&mut self) {
+    pub(crate) fn start_term(&mut self) {
         for seen in self.nodes.values_mut() {
             seen.gone_since = None;
             seen.last_lease_request = None;
@@ -171,13 +171,13 @@ impl KnownNodes {
     }
 
     /// Forgets nodes that are neither members nor connected, so that the list stays as small as the cluster.
-    pub(super) fn forget_non_members(&mut self, members: &[Member]) {
+    pub(crate) fn forget_non_members(&mut self, members: &[Member]) {
         let is_member = |name: &NodeName| members.binary_search_by(|m| m.name().cmp(name)).is_ok();
         self.nodes.retain(|name, seen| seen.connected || is_member(name));
     }
 
     /// Records since when each member that is not `Up` has been so.
-    pub(super) fn record_statuses(&mut self, now: Moment, members: &[Member]) {
+    pub(crate) fn record_statuses(&mut self, now: Moment, members: &[Member]) {
         for member in members {
             let Some(seen) = self.learn_member(member) else { continue };
             match member.status {
@@ -197,18 +197,18 @@ impl KnownNodes {
     }
 
     /// Returns the entry of a node for reading, if this is the newest known boot of it.
-    pub(super) fn get_boot(&self, id: &NodeBoot) -> Option<&KnownNode> {
+    pub(crate) fn get_boot(&self, id: &NodeBoot) -> Option<&KnownNode> {
         self.get(&id.node).filter(|seen| seen.info.id == *id)
     }
 
     /// Returns whether this boot is certainly dead.
-    pub(super) fn is_dead(&self, id: &NodeBoot) -> bool {
+    pub(crate) fn is_dead(&self, id: &NodeBoot) -> bool {
         self.get(&id.node).is_some_and(|seen| seen.is_dead(id.boot))
     }
 
     /// The present nodes, as members of a first snapshot. Caller nodes join later, so that they don't count for
     /// `min_nodes`.
-    pub(super) fn present_members(&self) -> Vec<Member> {
+    pub(crate) fn present_members(&self) -> Vec<Member> {
         let member = |seen: &KnownNode| Member { info: seen.info.clone(), status: Status::Up };
         self.present().filter(|seen| !seen.info.is_caller()).map(member).collect()
     }
@@ -217,7 +217,7 @@ impl KnownNodes {
 /// Combines a burst of joins into one change. The window closes once no node has joined for a quiet time, or at the
 /// latest a fixed time after the first join.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Window {
+pub(crate) struct Window {
     waiting: Vec<NodeBoot>,
     opened_at: Option<Moment>,
     changed_at: Option<Moment>,
@@ -251,7 +251,7 @@ impl Default for WindowConfig {
 
 impl Window {
     /// Updates the waiting nodes. Returns the time at which the window closes, if any node waits.
-    pub(super) fn observe(
+    pub(crate) fn observe(
         &mut self,
         now: Moment,
         waiting: Vec<NodeBoot>,
@@ -271,12 +271,12 @@ impl Window {
     }
 
     /// Returns whether any node waits.
-    pub(super) const fn is_open(&self) -> bool {
+    pub(crate) const fn is_open(&self) -> bool {
         self.opened_at.is_some()
     }
 
     /// Time at which the window closes, if no other node joins.
-    pub(super) fn closes_at(&self, config: &WindowConfig) -> Option<Moment> {
+    pub(crate) fn closes_at(&self, config: &WindowConfig) -> Option<Moment> {
         let opened = self.opened_at?;
         let again = self.last_closed_at.is_some_and(|closed| opened.since(closed) < config.recent);
         let quiet = if again { config.quiet_again } else { config.quiet };
@@ -284,7 +284,7 @@ impl Window {
     }
 
     /// The change was carried out.
-    pub(super) fn close(&mut self, now: Moment) {
+    pub(crate) fn close(&mut self, now: Moment) {
         if self.opened_at.take().is_some() {
             self.last_closed_at = Some(now);
         }

@@ -9,29 +9,29 @@ use crate::ids::GroupId;
 
 /// Writes the facts about kinds into snapshots.
 #[derive(Debug, Default)]
-pub(super) struct KindRecords {
+pub(crate) struct KindRecords {
     /// `None` if snapshots record no table of kind ids.
     kinds: Option<Arc<KnownKinds>>,
 }
 
 impl KindRecords {
-    pub(super) const fn new(kinds: Arc<KnownKinds>) -> Self {
+    pub(crate) const fn new(kinds: Arc<KnownKinds>) -> Self {
         Self { kinds: Some(kinds) }
     }
 
     /// Returns whether a node maps the kind ids in the cluster's data to the right kinds.
-    pub(super) fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
+    pub(crate) fn admits(&self, snapshot: &Snapshot, node: &NodeInfo) -> bool {
         self.kinds.as_ref().is_none_or(|kinds| kinds.admits(snapshot, node))
     }
 
     /// Returns whether a snapshot is missing a fact that [`Self::record`] adds.
-    pub(super) fn are_missing_in(&self, snapshot: &Snapshot) -> bool {
+    pub(crate) fn are_missing_in(&self, snapshot: &Snapshot) -> bool {
         self.kinds.is_some()
             && (Numbering::recorded_in(snapshot).is_none() || snapshot.gets_replicated_state())
     }
 
     /// Adds the facts about kinds to the members of a cluster's first snapshot.
-    pub(super) fn record_first(&self, members: &mut [Member]) {
+    pub(crate) fn record_first(&self, members: &mut [Member]) {
         if let Some(kinds) = &self.kinds {
             kinds.first_numbering(members).record_in(members.iter_mut().map(|member| &mut member.info));
         }
@@ -41,7 +41,7 @@ impl KindRecords {
     ///
     /// # Errors
     /// No snapshot may follow, because it would replace the members that tell how the data was written.
-    pub(super) fn record(&self, previous: &Snapshot, next: &mut Snapshot) -> Result<(), UnknownNumbering> {
+    pub(crate) fn record(&self, previous: &Snapshot, next: &mut Snapshot) -> Result<(), UnknownNumbering> {
         let Some(kinds) = &self.kinds else { return Ok(()) };
         kinds.numbering_of(previous)?.record_in(next.members.iter_mut().map(|member| &mut member.info));
         let replicated = previous.users().spec.replicated || next.gets_replicated_state();

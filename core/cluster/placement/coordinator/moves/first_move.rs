@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use super::PLANNING_PAUSE;
+use crate::cluster::placement::coordinator::PLANNING_PAUSE;
 use super::follow_up::RebalanceFollowUp;
 use super::late_releases::LateReleases;
 use crate::cluster::membership::start_marks::Mark;
@@ -28,7 +28,7 @@ const STARTS_WITHIN: Duration = Duration::from_secs(120);
 
 /// State of the optional moves.
 #[derive(Debug, Default)]
-pub(super) enum FirstMove {
+pub(crate) enum FirstMove {
     #[default]
     None,
     /// Further moves wait until the workers of a partition have started.
@@ -45,7 +45,7 @@ pub(super) enum FirstMove {
 
 impl FirstMove {
     /// Removes from a draft the optional moves that may not begin yet.
-    pub(super) fn hold_back(
+    pub(crate) fn hold_back(
         &mut self,
         now: Moment,
         draft: &mut Draft,
@@ -102,7 +102,7 @@ impl FirstMove {
     }
 
     /// All workers of a partition are running. They were started under the snapshot with this version.
-    pub(super) fn handle_started(
+    pub(crate) fn handle_started(
         &mut self,
         now: Moment,
         version: Version,
@@ -114,7 +114,7 @@ impl FirstMove {
     }
 
     /// Lets another partition go first if the first move has had no result in time.
-    pub(super) fn advance(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
+    pub(crate) fn advance(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
         if self.due_at().is_some_and(|at| at <= now) {
             self.end(now, Self::None, follow_up);
         }
@@ -131,18 +131,18 @@ impl FirstMove {
     }
 
     /// Returns whether moves were postponed, and are still to be made.
-    pub(super) const fn holds_others(&self) -> bool {
+    pub(crate) const fn holds_others(&self) -> bool {
         matches!(self, Self::Goes { holds_others: true, .. } | Self::HasStarted)
     }
 
     /// Returns whether the postponed moves are about to follow, because the first partition is not known to be busy.
-    pub(super) fn is_progressing(&self, snapshot: &Snapshot, late_releases: &LateReleases) -> bool {
+    pub(crate) fn is_progressing(&self, snapshot: &Snapshot, late_releases: &LateReleases) -> bool {
         let is_busy =
             |it: &Handover| late_releases.contains(it) && snapshot.epoch_of(it.partition) == Some(it.epoch);
         self.holds_others() && !matches!(self, Self::Goes { moves, .. } if moves.iter().all(is_busy))
     }
 
-    pub(super) fn due_at(&self) -> Option<Moment> {
+    pub(crate) fn due_at(&self) -> Option<Moment> {
         match self {
             Self::Goes { since, .. } => Some(*since + STARTS_WITHIN),
             Self::None | Self::HasStarted => None,

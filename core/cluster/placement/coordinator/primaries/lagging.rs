@@ -25,14 +25,14 @@ pub type LaggingReplicas = BTreeMap<NodeBoot, BTreeSet<PartitionId>>;
 
 /// The reports about replicas that lag.
 #[derive(Debug, Default)]
-pub(super) struct Lagging {
+pub(crate) struct Lagging {
     /// `None`: no replica lags.
     reports: Option<LaggingReplicas>,
 }
 
 impl Lagging {
     /// Replaces the reports. Returns whether a replica may have caught up.
-    pub(super) fn replace(&mut self, reports: LaggingReplicas) -> bool {
+    pub(crate) fn replace(&mut self, reports: LaggingReplicas) -> bool {
         let has_progressed = |(boot, lagging): (&NodeBoot, &BTreeSet<PartitionId>)| {
             let before = self.reports.as_ref().and_then(|before| before.get(boot));
             before.is_none_or(|before| !before.is_subset(lagging))
@@ -43,12 +43,12 @@ impl Lagging {
     }
 
     /// Returns the reports that have arrived.
-    pub(super) fn reports(&self) -> LaggingReplicas {
+    pub(crate) fn reports(&self) -> LaggingReplicas {
         self.reports.clone().unwrap_or_default()
     }
 
     /// Removes the replicas that lag on `members` from `promotable`, a copy of `snapshot`, unless a partition has no others.
-    pub(super) fn remove_from<'a>(
+    pub(crate) fn remove_from<'a>(
         &self,
         mut promotable: Cow<'a, Snapshot>,
         snapshot: &Snapshot,
@@ -90,7 +90,7 @@ impl Lagging {
     }
 
     /// Returns whether a replica lags on one of these members that may serve.
-    pub(super) fn any_lags(&self, members: &[Member]) -> bool {
+    pub(crate) fn any_lags(&self, members: &[Member]) -> bool {
         let Some(reports) = &self.reports else { return false };
         let lags = |member: &Member| match reports.get(member.id()) {
             Some(lagging) => !lagging.is_empty(),

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Effect;
-use super::config::Config;
+use crate::cluster::placement::coordinator::Effect;
+use crate::cluster::placement::coordinator::config::Config;
 use super::known_nodes::{Departure, KnownNodes};
 use crate::SortedMap;
 use crate::cluster::configuration::{Configuration, ExpectedVersion, Key, Write};
@@ -22,7 +22,7 @@ const KEPT_AT_LEAST: Duration = Duration::from_secs(10);
 
 /// Departures, as the leader knows them.
 #[derive(Debug, Default)]
-pub(super) struct DepartureTracker {
+pub(crate) struct DepartureTracker {
     /// Version of the configuration that `committed` comes from.
     version: ConfigVersion,
     committed: Departures,
@@ -47,19 +47,19 @@ struct RequestedDeparture {
 
 impl DepartureTracker {
     /// Returns the departure of this boot, if it is committed or if the configuration is too full to store it.
-    pub(super) fn get(&self, id: &NodeBoot) -> Option<Departure> {
+    pub(crate) fn get(&self, id: &NodeBoot) -> Option<Departure> {
         let asked = self.requested.get(&id.node).filter(|asked| asked.boot == id.boot && asked.not_stored);
         asked.map(|asked| asked.departure).or_else(|| self.committed.get(id))
     }
 
     /// Returns whether every requested departure can be carried out.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(crate) fn is_settled(&self) -> bool {
         self.requested.values().all(|asked| asked.not_stored)
     }
 
     /// Records a departure that the node or an operator has requested. If the node was already departing for good, a
     /// later stop doesn't change that.
-    pub(super) fn request(&mut self, id: &NodeBoot, departure: Departure) {
+    pub(crate) fn request(&mut self, id: &NodeBoot, departure: Departure) {
         let known = self.get(id);
         let for_good = Departure::Stop { grace: Duration::ZERO };
         let left = known == Some(for_good) || known == Some(Departure::Drain { leave: true });
@@ -72,12 +72,12 @@ impl DepartureTracker {
     }
 
     /// Returns whether this node stopped or left, and has not been back for long since.
-    pub(super) fn has_gone(&self, node: &NodeName) -> bool {
+    pub(crate) fn has_gone(&self, node: &NodeName) -> bool {
         self.committed.stops_or_leaves(node)
     }
 
     /// Applies the configuration. Returns whether it is a new version.
-    pub(super) fn handle_configuration(&mut self, configuration: &Configuration) -> bool {
+    pub(crate) fn handle_configuration(&mut self, configuration: &Configuration) -> bool {
         if self.version == configuration.version() {
             return false;
         }
@@ -91,7 +91,7 @@ impl DepartureTracker {
     }
 
     /// The voters responded to a write. If the outcome is unknown, the write is retried.
-    pub(super) fn handle_configure_outcome(&mut self, key: &Key, outcome: Option<&Outcome>) {
+    pub(crate) fn handle_configure_outcome(&mut self, key: &Key, outcome: Option<&Outcome>) {
         self.proposed.remove(key);
         if !matches!(outcome, Some(Outcome::Configured(Err(_)))) {
             return;
@@ -102,14 +102,14 @@ impl DepartureTracker {
     }
 
     /// Another leader's term began, or this node's own next one.
-    pub(super) fn start_term(&mut self) {
+    pub(crate) fn start_term(&mut self) {
         self.requested.clear();
         self.proposed.clear();
         self.remove_at.clear();
     }
 
     /// Returns the writes that the voters should commit now. The entries under the keys `obsolete` are removed too.
-    pub(super) fn propose(
+    pub(crate) fn propose(
         &mut self,
         now: Moment,
         term: Term,
@@ -149,7 +149,7 @@ impl DepartureTracker {
     /// Records which departures are complete: a newer boot is a member, or the node has been gone for a while. The
     /// departure of a node that has left but still runs is kept, because the node would otherwise become a member
     /// again.
-    pub(super) fn schedule_removals(
+    pub(crate) fn schedule_removals(
         &mut self,
         now: Moment,
         config: &Config,
@@ -176,19 +176,19 @@ impl DepartureTracker {
     }
 
     /// Times at which completed departures may be removed.
-    pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn due_at(&self) -> impl Iterator<Item = Moment> {
         self.remove_at.values().copied()
     }
 
-    pub(super) fn handle_children_moved(&mut self, members: BTreeSet<NodeBoot>) {
+    pub(crate) fn handle_children_moved(&mut self, members: BTreeSet<NodeBoot>) {
         self.without_children = Some(members);
     }
 
-    pub(super) fn is_stopping(&self, member: &Member) -> bool {
+    pub(crate) fn is_stopping(&self, member: &Member) -> bool {
         matches!(self.get(member.id()), Some(Departure::Stop { .. }))
     }
 
-    pub(super) fn is_drained(&self, member: &Member) -> bool {
+    pub(crate) fn is_drained(&self, member: &Member) -> bool {
         self.get(member.id()) == Some(Departure::Drain { leave: false })
     }
 
@@ -203,7 +203,7 @@ impl DepartureTracker {
 
     /// Selects the members that hand their replicas over. If only drained nodes are left, they take over from those that
     /// leave. If all leave, no node can take anything over.
-    pub(super) fn handover_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool {
+    pub(crate) fn handover_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool {
         let could_hold =
             || members.iter().filter(|member| member.info.weight > 0 && !self.departs_for_good(member));
         let any_stays = could_hold().next().is_some();
@@ -214,7 +214,7 @@ impl DepartureTracker {
     }
 
     /// Returns whether a leaving member has handed everything over.
-    pub(super) fn has_handed_over(&self, snapshot: &Snapshot, member: &Member) -> bool {
+    pub(crate) fn has_handed_over(&self, snapshot: &Snapshot, member: &Member) -> bool {
         member.status == Status::Leaving
             && self.get(member.id()) == Some(Departure::Drain { leave: true })
             && self.without_children.as_ref().is_none_or(|members| members.contains(member.id()))
@@ -222,7 +222,7 @@ impl DepartureTracker {
     }
 
     /// Time at which a member that is gone is removed.
-    pub(super) fn expiry(&self, member: &Member, nodes: &KnownNodes, config: &Config) -> Option<Moment> {
+    pub(crate) fn expiry(&self, member: &Member, nodes: &KnownNodes, config: &Config) -> Option<Moment> {
         let seen = nodes.get(member.name())?;
         let since = seen.gone_since?;
         match member.status {

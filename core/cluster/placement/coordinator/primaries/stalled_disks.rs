@@ -7,7 +7,7 @@ use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 
 /// Removes the replicas on full nodes from a snapshot for choosing primaries, where the others are a write quorum.
-pub(super) fn without_full_nodes<'a>(
+pub(crate) fn without_full_nodes<'a>(
     full_nodes: &BTreeSet<NodeName>,
     mut snapshot: Cow<'a, Snapshot>,
 ) -> Cow<'a, Snapshot> {
@@ -28,7 +28,7 @@ pub(super) fn without_full_nodes<'a>(
 
 /// Removes the replicas on stalled disks from a snapshot for choosing primaries, in each partition that can
 /// continue without them.
-pub(super) fn without_stalled_disks<'a>(
+pub(crate) fn without_stalled_disks<'a>(
     stalled_disks: &BTreeSet<NodeName>,
     mut snapshot: Cow<'a, Snapshot>,
 ) -> Cow<'a, Snapshot> {

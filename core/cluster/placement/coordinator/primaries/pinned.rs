@@ -15,7 +15,7 @@ use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 
 /// The pins that apply to one draft.
-pub(super) struct PinnedPrimaries(Vec<Pinned>);
+pub(crate) struct PinnedPrimaries(Vec<Pinned>);
 
 struct Pinned {
     index: usize,
@@ -24,7 +24,7 @@ struct Pinned {
 }
 
 impl PinnedPrimaries {
-    pub(super) fn new(
+    pub(crate) fn new(
         pins: &Pins,
         snapshot: &Snapshot,
         members: &[Member],
@@ -40,12 +40,12 @@ impl PinnedPrimaries {
         Self(pinned)
     }
 
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the present layout as it would be without the pins.
-    pub(super) fn hide_in_rows(&self, layout: Layout, replication: u32) -> Layout {
+    pub(crate) fn hide_in_rows(&self, layout: Layout, replication: u32) -> Layout {
         self.edit(layout, &|row, node, origin| {
             if row.len() > replication as usize && row[0] != node {
                 // The pinned node's replica is still being built.
@@ -60,7 +60,7 @@ impl PinnedPrimaries {
     }
 
     /// Returns the layout of the in-sync replicas as it would be without the pins.
-    pub(super) fn hide_in_sync(&self, layout: Layout) -> Layout {
+    pub(crate) fn hide_in_sync(&self, layout: Layout) -> Layout {
         self.edit(layout, &|row, _, origin| {
             if !row.contains(&origin) {
                 row.push(origin);
@@ -69,7 +69,7 @@ impl PinnedPrimaries {
     }
 
     /// Puts each pinned node first in its row of the users' partitions.
-    pub(super) fn apply(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
+    pub(crate) fn apply(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
         let zone_of = |node: &NodeName| members.iter().find(|it| it.name() == node)?.info.zone.as_ref();
         for Pinned { index, node, origin } in &self.0 {
             let row = &mut rows[*index];

@@ -18,8 +18,8 @@
 
 use std::sync::Arc;
 
-use super::ask_error::AskError;
-use super::known_nodes::KnownNodes;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::lease::SnapshotId;
 use crate::cluster::deploys::release::Release;
@@ -29,7 +29,7 @@ use crate::cluster::placement::snapshot::{GroupPlan, Mode, Snapshot};
 
 /// The setting that is being changed, if any.
 #[derive(Debug, Default)]
-pub(super) struct SettingChange {
+pub(crate) struct SettingChange {
     stage: Option<Stage>,
     /// True if this leader has renewed the epochs for `strong`, so that a repeated request has nothing left to do. A leader
     /// that was elected during a change cannot know this, and renews them once more.
@@ -51,12 +51,12 @@ enum Stage {
 
 impl SettingChange {
     /// This node no longer leads, or cannot commit the snapshot.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
     /// Abandons the change, unless it is committed already. Returns whether it was abandoned.
-    pub(super) fn abandon(&mut self, why: AskError) -> bool {
+    pub(crate) fn abandon(&mut self, why: AskError) -> bool {
         let abandoned = matches!(self.stage, Some(Stage::Commit(_)));
         if abandoned {
             self.stage = None;
@@ -66,12 +66,12 @@ impl SettingChange {
     }
 
     /// Returns whether a snapshot has to be made for the change.
-    pub(super) const fn is_due(&self) -> bool {
+    pub(crate) const fn is_due(&self) -> bool {
         matches!(self.stage, Some(Stage::Commit(_) | Stage::RenewEpochs { .. }))
     }
 
     /// Returns whether replicas have to be placed again for the change.
-    pub(super) const fn places_replicas(&self) -> bool {
+    pub(crate) const fn places_replicas(&self) -> bool {
         matches!(
             self.stage,
             Some(Stage::Commit(ClusterSetting::Replication(_) | ClusterSetting::Strategy(_)))
@@ -79,7 +79,7 @@ impl SettingChange {
     }
 
     /// Creates a draft with these members and the setting that is to be committed.
-    pub(super) fn draft(&self, snapshot: &Snapshot, members: Vec<Member>) -> Draft {
+    pub(crate) fn draft(&self, snapshot: &Snapshot, members: Vec<Member>) -> Draft {
         let mut draft = Draft::new(snapshot, members);
         for (group, spec) in snapshot.groups.iter().zip(&mut draft.specs) {
             let renews = match &self.stage {
@@ -98,7 +98,7 @@ impl SettingChange {
     }
 
     /// This snapshot was applied.
-    pub(super) fn handle_snapshot(&mut self, snapshot: &Arc<Snapshot>) {
+    pub(crate) fn handle_snapshot(&mut self, snapshot: &Arc<Snapshot>) {
         match &self.stage {
             Some(Stage::Commit(setting)) if is_in_force(setting, snapshot) => {
                 let then_renew = is_strong(setting, snapshot);
@@ -113,7 +113,7 @@ impl SettingChange {
     }
 
     /// Begins a change. Returns whether it has to be committed, which it need not if the snapshot has the setting.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         setting: ClusterSetting,
         snapshot: &Arc<Snapshot>,
@@ -136,7 +136,7 @@ impl SettingChange {
     }
 
     /// Advances the change of a setting once every serving member has applied the snapshot that has it.
-    pub(super) fn advance(&mut self, snapshot: &Snapshot, nodes: &KnownNodes) {
+    pub(crate) fn advance(&mut self, snapshot: &Snapshot, nodes: &KnownNodes) {
         let Some(Stage::Apply { snapshot: plan, then_renew }) = &self.stage else { return };
         if nodes.all_applied(snapshot, SnapshotId::from(&**plan)) {
             self.stage = then_renew.then(|| Stage::RenewEpochs { snapshot: Arc::clone(plan) });
@@ -145,7 +145,7 @@ impl SettingChange {
 
     /// The partitions in `late` were not released in time for a snapshot that changes a setting. The snapshot continues
     /// without the change, because a partition that kept its epoch would keep the previous mode.
-    pub(super) fn abandon_unreleased(&mut self, draft: &mut Draft, snapshot: &Snapshot, late: &[Handover]) {
+    pub(crate) fn abandon_unreleased(&mut self, draft: &mut Draft, snapshot: &Snapshot, late: &[Handover]) {
         if draft.renewed_groups.is_empty() {
             return;
         }
@@ -156,12 +156,12 @@ impl SettingChange {
     }
 
     /// Returns whether a setting is being changed, or members have not yet applied the snapshot that changed it.
-    pub(super) const fn is_under_way(&self) -> bool {
+    pub(crate) const fn is_under_way(&self) -> bool {
         self.stage.is_some()
     }
 
     /// Returns the reason why the last change of a setting was abandoned, once.
-    pub(super) fn take_failure(&mut self) -> Option<AskError> {
+    pub(crate) fn take_failure(&mut self) -> Option<AskError> {
         self.failure.take()
     }
 }

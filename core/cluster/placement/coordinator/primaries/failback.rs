@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use super::Now;
+use crate::cluster::placement::coordinator::Now;
 use crate::SortedMap;
 use crate::cluster::health::PausedFailback;
 use crate::cluster::membership::member::{Member, Status};
@@ -31,7 +31,7 @@ const ABSENT_MAX: Duration = Duration::from_secs(600);
 
 /// The recent failures of each node.
 #[derive(Debug, Default)]
-pub(super) struct Failbacks {
+pub(crate) struct Failbacks {
     nodes: SortedMap<NodeName, Failures>,
 }
 
@@ -70,7 +70,7 @@ impl Failures {
 
 impl Failbacks {
     /// Counts the members that are newly lost or silent, and begins the pauses of those that have returned.
-    pub(super) fn handle_snapshot(
+    pub(crate) fn handle_snapshot(
         &mut self,
         now: Now,
         previous: &Snapshot,
@@ -107,7 +107,7 @@ impl Failbacks {
     }
 
     /// Advances the nodes whose current phase has expired. Returns true if a pause has expired.
-    pub(super) fn advance(&mut self, now: Moment) -> bool {
+    pub(crate) fn advance(&mut self, now: Moment) -> bool {
         let mut has_pause_ended = false;
         self.nodes.retain(|_, failures| {
             if failures.phase == Phase::Paused && failures.phase_ends_at <= now {
@@ -120,19 +120,19 @@ impl Failbacks {
     }
 
     /// Cancels all pauses, on an operator's request.
-    pub(super) fn end_pauses(&mut self, now: Moment) {
+    pub(crate) fn end_pauses(&mut self, now: Moment) {
         for failures in self.nodes.values_mut().filter(|failures| failures.phase == Phase::Paused) {
             failures.enter(now, Phase::Stable);
         }
     }
 
     /// Times at which the pauses end.
-    pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn due_at(&self) -> impl Iterator<Item = Moment> {
         self.paused().map(|(_, failures)| failures.phase_ends_at)
     }
 
     /// Selects the members that should not become primary. None is selected if no other member could lead.
-    pub(super) fn waiting_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool + use<'_> {
+    pub(crate) fn waiting_filter(&self, members: &[Member]) -> impl Fn(&Member) -> bool + use<'_> {
         let waits = move |member: &Member| self.nodes.get(member.name()).is_some_and(Failures::has_to_wait);
         let any_other = members.iter().any(|it| {
             it.status.may_lead() && it.info.weight > 0 && it.presence() != Presence::Silent && !waits(it)
@@ -144,7 +144,7 @@ impl Failbacks {
         self.nodes.iter().filter(|(_, failures)| failures.phase == Phase::Paused)
     }
 
-    pub(super) fn describe_pauses(&self, now: Moment, snapshot: &Snapshot) -> Vec<PausedFailback> {
+    pub(crate) fn describe_pauses(&self, now: Moment, snapshot: &Snapshot) -> Vec<PausedFailback> {
         let waits = self.waiting_filter(&snapshot.members);
         let is_waiting = |node: &NodeName| {
             snapshot.member(node.as_str()).is_some_and(|it| it.status.may_lead() && waits(it))

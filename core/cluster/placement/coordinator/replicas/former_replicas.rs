@@ -18,11 +18,11 @@ const NODES_MAX: usize = 64;
 
 /// The removed members with disks, each with the users' partitions of which it had a replica.
 #[derive(Debug, Default)]
-pub(super) struct FormerReplicas(VecDeque<(NodeName, Vec<usize>)>);
+pub(crate) struct FormerReplicas(VecDeque<(NodeName, Vec<usize>)>);
 
 impl FormerReplicas {
     /// Notes the members that `next` has removed. A node that is a member again deletes the replicas that it didn't get back.
-    pub(super) fn handle_snapshot(&mut self, previous: &Snapshot, next: &Snapshot) {
+    pub(crate) fn handle_snapshot(&mut self, previous: &Snapshot, next: &Snapshot) {
         self.0.retain(|(node, _)| previous.cluster == next.cluster && next.member(node.as_str()).is_none());
         if previous.cluster != next.cluster
             || previous.version == next.version
@@ -47,7 +47,7 @@ impl FormerReplicas {
     }
 
     /// Returns the previous replicas of the returning nodes among `members`, or `None` if no node returns.
-    pub(super) fn of_returning(&self, snapshot: &Snapshot, members: &[Member]) -> Option<Layout> {
+    pub(crate) fn of_returning(&self, snapshot: &Snapshot, members: &[Member]) -> Option<Layout> {
         let mut rows: Vec<Row> = Vec::new();
         for (node, partitions) in self.0.iter().filter(|(node, _)| members.iter().any(|it| it.name() == node))
         {

@@ -14,7 +14,7 @@ const NODES_TRIED_MAX: usize = 3;
 
 /// Rank of a member for one partition. The lowest is the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Handicap {
+pub(crate) struct Handicap {
     runs_nothing: bool,
     /// The kinds that wouldn't run, measured as in [`Programs::deficit`].
     missing: usize,
@@ -25,13 +25,13 @@ pub(super) struct Handicap {
 
 /// A member that may become primary.
 #[derive(Debug)]
-pub(super) struct Contender<'a> {
-    pub(super) member: &'a Member,
-    pub(super) runs_nothing: bool,
+pub(crate) struct Contender<'a> {
+    pub(crate) member: &'a Member,
+    pub(crate) runs_nothing: bool,
     /// See [`Programs::deficit`].
-    pub(super) deficit: usize,
+    pub(crate) deficit: usize,
     /// True if the members with a smaller deficit have at least half of the total weight.
-    pub(super) is_outweighed: bool,
+    pub(crate) is_outweighed: bool,
     failing: SortedMap<&'a Kind, FailingKind>,
     trial: Option<u32>,
     /// True while some worker of the cluster runs nowhere.
@@ -52,7 +52,7 @@ struct FailingKind {
 
 impl Contender<'_> {
     /// The member's rank for a partition. Its present primary is judged only by the workers of that partition.
-    pub(super) fn handicap(&self, partition: u32, is_primary: bool) -> Handicap {
+    pub(crate) fn handicap(&self, partition: u32, is_primary: bool) -> Handicap {
         let is_on_trial = self.trial == Some(partition);
         let fails = |kind: &&FailingKind| {
             if is_primary {
@@ -73,7 +73,7 @@ impl Contender<'_> {
 }
 
 /// Returns the members that may become primary. `None`: all of them run all kinds.
-pub(super) fn contenders<'a>(
+pub(crate) fn contenders<'a>(
     members: &'a [Member],
     reports: &'a Reports,
 ) -> Option<SortedMap<&'a NodeName, Contender<'a>>> {

@@ -18,7 +18,7 @@ use crate::ids::{NodeName, PartitionId};
 pub type UnreadableReplicas = BTreeSet<(PartitionId, NodeName)>;
 
 /// Removes the replicas that cannot be read from a snapshot for choosing primaries, unless a partition has no others.
-pub(super) fn without_unreadable<'a>(
+pub(crate) fn without_unreadable<'a>(
     unreadable: &UnreadableReplicas,
     snapshot: &'a Snapshot,
 ) -> Cow<'a, Snapshot> {

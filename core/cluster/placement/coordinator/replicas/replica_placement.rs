@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::departure_tracker::DepartureTracker;
+use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
 use crate::SortedMap;
 use crate::assignment::{Candidate, Layout};
 use crate::cluster::membership::member::{Member, Status};
@@ -20,7 +20,7 @@ use crate::ids::{GroupId, NodeName};
 use crate::sorting::SharedSort;
 
 /// Returns the number of replicas that a group should have with these members.
-pub(super) fn wanted_replicas(
+pub(crate) fn wanted_replicas(
     departures: &DepartureTracker,
     snapshot: &Snapshot,
     group: GroupId,
@@ -38,7 +38,7 @@ pub(super) fn wanted_replicas(
 
 /// Returns the members as candidates for a strategy. Members that hand their replicas over, or that are left out,
 /// have weight 0.
-pub(super) fn candidates(
+pub(crate) fn candidates(
     departures: &DepartureTracker,
     group: GroupId,
     spec: &GroupSpec,
@@ -90,7 +90,7 @@ fn left_out<'a>(
 
 /// Returns the members that get no replica of the name directories, because the voters have them. For a voter that
 /// stores no data, the member with the most directory replicas keeps them instead.
-pub(super) fn without_directories<'a>(
+pub(crate) fn without_directories<'a>(
     departures: &DepartureTracker,
     voters: &BTreeSet<NodeName>,
     snapshot: &Snapshot,
@@ -113,7 +113,7 @@ pub(super) fn without_directories<'a>(
 }
 
 /// Adds the replicas that stay on drained nodes to a strategy's layout, if too few other nodes are present to hold them.
-pub(super) fn with_drained_replicas(
+pub(crate) fn with_drained_replicas(
     departures: &DepartureTracker,
     layout: Layout,
     snapshot: &Snapshot,
@@ -137,7 +137,7 @@ pub(super) fn with_drained_replicas(
 /// Replaces replicas that were lost and those that have to move, and moves nothing else. A partition gets as many
 /// replicas as it had. `node_returned` is true if a node is back that had stopped or left with its replicas. Then a
 /// partition gets as many replicas as are wanted.
-pub(super) fn replace_replicas(
+pub(crate) fn replace_replicas(
     departures: &DepartureTracker,
     voters: &BTreeSet<NodeName>,
     draft: &mut Draft,
@@ -181,14 +181,14 @@ pub(super) fn replace_replicas(
 }
 
 /// The members that may get replicas of one group, and how many they have.
-pub(super) struct Receivers<'a> {
+pub(crate) struct Receivers<'a> {
     members: &'a [Member],
     receivers: Vec<&'a Member>,
     load: SortedMap<&'a NodeName, u64>,
 }
 
 impl<'a> Receivers<'a> {
-    pub(super) fn new(members: &'a [Member], receivers: Vec<&'a Member>, rows: &[Row]) -> Self {
+    pub(crate) fn new(members: &'a [Member], receivers: Vec<&'a Member>, rows: &[Row]) -> Self {
         let mut load: SortedMap<&NodeName, u64> = receivers.iter().map(|it| (it.name(), 0)).collect();
         for name in rows.iter().flatten() {
             if let Some(load) = load.get_mut(name) {
@@ -200,7 +200,7 @@ impl<'a> Receivers<'a> {
 
     /// Adds the receiver with the lowest `rank` to a row, if any receiver has a rank. Ties are broken by zone and then
     /// by load.
-    pub(super) fn add_to<R: Ord>(&mut self, row: &mut Row, rank: impl Fn(&Member) -> Option<R>) {
+    pub(crate) fn add_to<R: Ord>(&mut self, row: &mut Row, rank: impl Fn(&Member) -> Option<R>) {
         let zone_of = |name: &NodeName| {
             let member = self.members.binary_search_by(|member| member.name().cmp(name)).ok()?;
             self.members[member].info.zone.as_ref()

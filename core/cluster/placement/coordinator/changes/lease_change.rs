@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::ask_error::AskError;
-use super::known_nodes::KnownNodes;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::configuration::settings::InvalidSetting;
 use crate::cluster::consensus::control::Founding;
 use crate::cluster::consensus::lease::{Config, FORMER_DEFAULT, Grantor, Origin, Setting, SnapshotId, Tuner};
@@ -27,7 +27,7 @@ const SESSIONS_END_WITHIN: Duration = Duration::from_secs(1);
 
 /// The leader's state for changing the lease duration.
 #[derive(Debug, Default)]
-pub(super) struct LeaseChange {
+pub(crate) struct LeaseChange {
     config: Config,
     requested: Option<Requested>,
     tuner: Tuner,
@@ -57,24 +57,24 @@ impl Requested {
 }
 
 impl LeaseChange {
-    pub(super) fn new(config: Config) -> Self {
+    pub(crate) fn new(config: Config) -> Self {
         Self { config, ..Self::default() }
     }
 
-    pub(super) const fn set_former(&mut self, setting: Setting) {
+    pub(crate) const fn set_former(&mut self, setting: Setting) {
         self.former = Some(setting);
     }
 
-    pub(super) fn handle_elected(&mut self, now: Moment) {
+    pub(crate) fn handle_elected(&mut self, now: Moment) {
         self.tuner = Tuner::new(now);
     }
 
-    pub(super) const fn forget_request(&mut self) {
+    pub(crate) const fn forget_request(&mut self) {
         self.requested = None;
     }
 
     /// This snapshot was applied, and `setting` is in force under it.
-    pub(super) fn handle_snapshot(&mut self, now: Moment, snapshot: &Snapshot, setting: Setting) {
+    pub(crate) fn handle_snapshot(&mut self, now: Moment, snapshot: &Snapshot, setting: Setting) {
         let before = self.present.replace(setting);
         if before != Some(setting) {
             self.since = snapshot.into();
@@ -89,13 +89,13 @@ impl LeaseChange {
 
     /// A node needs a lease of this length. For a node that serves no partitions, the need is capped at the default of
     /// earlier versions, so that it can't slow failovers further.
-    pub(super) fn handle_need(&mut self, snapshot: Option<&Snapshot>, from: &NodeBoot, need: Duration) {
+    pub(crate) fn handle_need(&mut self, snapshot: Option<&Snapshot>, from: &NodeBoot, need: Duration) {
         let serves = snapshot.is_some_and(|it| it.servers().any(|member| *member.name() == from.node));
         self.tuner.handle_need(if serves { need } else { need.min(FORMER_DEFAULT) });
     }
 
     /// Accepts an operator's request. `None` lets the cluster choose.
-    pub(super) fn request(
+    pub(crate) fn request(
         &mut self,
         length: Option<Duration>,
         snapshot: &Snapshot,
@@ -119,7 +119,7 @@ impl LeaseChange {
     }
 
     /// Returns the result of the request, once. Call this only while no snapshot is being committed.
-    pub(super) fn take_outcome(
+    pub(crate) fn take_outcome(
         &mut self,
         snapshot: &Snapshot,
         nodes: &KnownNodes,
@@ -137,12 +137,12 @@ impl LeaseChange {
     }
 
     /// Returns whether a node may become a member now.
-    pub(super) fn admits(&self, now: Moment, node: &NodeInfo) -> bool {
+    pub(crate) fn admits(&self, now: Moment, node: &NodeInfo) -> bool {
         now >= self.admits_older_at || node.has(Feature::LeaseSetting)
     }
 
     /// Records the lease setting in the members of a cluster's first snapshot.
-    pub(super) fn record_first(&self, founding: &Founding, members: &mut [Member]) {
+    pub(crate) fn record_first(&self, founding: &Founding, members: &mut [Member]) {
         let started_with = longest_own_lease(members);
         let inherited = Setting::new(Origin::Inherited, self.config.length);
         let setting = if let Some(former) = self.former
@@ -164,7 +164,7 @@ impl LeaseChange {
     }
 
     /// Returns the setting of the snapshot that follows `previous` with these members.
-    pub(super) fn next(
+    pub(crate) fn next(
         &mut self,
         now: Moment,
         grantor: &Grantor,

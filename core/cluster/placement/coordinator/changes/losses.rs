@@ -17,9 +17,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::ask_error::AskError;
-use super::proposals::Proposals;
-use super::{Effect, Now};
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::proposals::Proposals;
+use crate::cluster::placement::coordinator::{Effect, Now};
 use crate::SortedMap;
 use crate::cluster::consensus::control::{Command, Outcome};
 use crate::cluster::consensus::lease::Grantor;
@@ -50,7 +50,7 @@ pub enum LossOutcome {
 
 /// Losses that are being accepted.
 #[derive(Debug, Default)]
-pub(super) struct PendingLosses {
+pub(crate) struct PendingLosses {
     pending: SortedMap<PartitionId, PendingLoss>,
     proposed: Option<ProposedLoss>,
     finished: Vec<(PartitionId, LossOutcome)>,
@@ -75,17 +75,17 @@ struct PendingLoss {
 }
 
 impl PendingLosses {
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }
 
     /// Returns whether the release of this partition belongs to a loss that is being accepted. If so, only the snapshot
     /// that accepts the loss may give the partition its next epoch.
-    pub(super) fn contains(&self, partition: PartitionId, epoch: Epoch) -> bool {
+    pub(crate) fn contains(&self, partition: PartitionId, epoch: Epoch) -> bool {
         self.pending.get(&partition).is_some_and(|loss| loss.epoch == epoch)
     }
 
-    pub(super) fn deadlines(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = Moment> {
         self.pending.values().map(|loss| loss.deadline)
     }
 
@@ -98,7 +98,7 @@ impl PendingLosses {
         self.finish(partition, LossOutcome::Refused(why));
     }
 
-    pub(super) fn begin(
+    pub(crate) fn begin(
         &mut self,
         now: Moment,
         snapshot: &Snapshot,
@@ -134,7 +134,7 @@ impl PendingLosses {
     }
 
     /// The primary has responded. `changing` is true while a snapshot is being made.
-    pub(super) fn handle_release(
+    pub(crate) fn handle_release(
         &mut self,
         partition: PartitionId,
         answer: Option<Result<SealProgress, LossNotAccepted>>,
@@ -168,7 +168,7 @@ impl PendingLosses {
     }
 
     /// Proposes the snapshot that accepts the next loss, if its primary released the partition.
-    pub(super) fn propose(
+    pub(crate) fn propose(
         &mut self,
         now: Now,
         term: Term,
@@ -197,7 +197,7 @@ impl PendingLosses {
     }
 
     /// Returns the outcomes of requests to accept a loss since the last call.
-    pub(super) fn take_outcomes(&mut self) -> Vec<(PartitionId, LossOutcome)> {
+    pub(crate) fn take_outcomes(&mut self) -> Vec<(PartitionId, LossOutcome)> {
         std::mem::take(&mut self.finished)
     }
 
@@ -217,7 +217,7 @@ impl PendingLosses {
     }
 
     /// Raft responded to the proposal that accepts a loss.
-    pub(super) fn handle_outcome(&mut self, outcome: Option<&Outcome>) {
+    pub(crate) fn handle_outcome(&mut self, outcome: Option<&Outcome>) {
         // This response belongs to an earlier snapshot, which was current when this one was proposed.
         let earlier =
             |version: Version| matches!(outcome, Some(Outcome::Published { version: v }) if *v < version);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::ask_error::AskError;
-use super::departure_tracker::DepartureTracker;
+use crate::cluster::placement::coordinator::ask_error::AskError;
+use crate::cluster::placement::coordinator::members::departure_tracker::DepartureTracker;
 use super::former_replicas::FormerReplicas;
-use super::primaries::Primaries;
+use crate::cluster::placement::coordinator::primaries::Primaries;
 use super::replica_placement::{
     candidates, layout_of, wanted_replicas, with_drained_replicas, without_directories,
 };
@@ -43,7 +43,7 @@ pub struct Preview {
 }
 
 /// The user's own strategies, in addition to the built-in ones.
-pub(super) struct Strategies {
+pub(crate) struct Strategies {
     custom: Vec<Box<dyn Strategy>>,
     former_replicas: FormerReplicas,
 }
@@ -57,17 +57,17 @@ struct Present<'a> {
 }
 
 impl Strategies {
-    pub(super) fn new(custom: Vec<Box<dyn Strategy>>) -> Self {
+    pub(crate) fn new(custom: Vec<Box<dyn Strategy>>) -> Self {
         Self { custom, former_replicas: FormerReplicas::default() }
     }
 
     /// A snapshot was applied after `previous`.
-    pub(super) fn handle_snapshot(&mut self, previous: &Snapshot, next: &Snapshot) {
+    pub(crate) fn handle_snapshot(&mut self, previous: &Snapshot, next: &Snapshot) {
         self.former_replicas.handle_snapshot(previous, next);
     }
 
     /// Adds the groups to a cluster's first snapshot.
-    pub(super) fn assign_first(
+    pub(crate) fn assign_first(
         &self,
         snapshot: &mut Snapshot,
         founding: &Founding,
@@ -90,7 +90,7 @@ impl Strategies {
     }
 
     /// Returns the draft with the rows that the strategies compute for its members.
-    pub(super) fn balance(
+    pub(crate) fn balance(
         &self,
         snapshot: &Snapshot,
         mut draft: Draft,
@@ -142,7 +142,7 @@ impl Strategies {
     }
 
     /// Computes the moves if `add` nodes of the default weight joined and those in `remove` left. Changes nothing.
-    pub(super) fn preview(
+    pub(crate) fn preview(
         &self,
         snapshot: &Snapshot,
         add: usize,

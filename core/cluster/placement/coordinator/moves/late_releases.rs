@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::PLANNING_PAUSE;
+use crate::cluster::placement::coordinator::PLANNING_PAUSE;
 use super::follow_up::RebalanceFollowUp;
 use crate::SortedMap;
 use crate::backoff::Backoff;
@@ -22,7 +22,7 @@ const RETRY_PAUSE: Backoff = Backoff::new(PLANNING_PAUSE, Duration::from_secs(60
 
 /// The moves that were left out of the last draft.
 #[derive(Debug, Default)]
-pub(super) struct LateReleases {
+pub(crate) struct LateReleases {
     moves: SortedMap<PartitionId, Handover>,
     pause: Duration,
     retry_at: Option<Moment>,
@@ -34,7 +34,7 @@ pub(super) struct LateReleases {
 
 impl LateReleases {
     /// Records that the wait for a draft's releases is over, and that the releases in `late` are missing.
-    pub(super) fn record(&mut self, now: Moment, late: &[Handover], balances: bool, are_optional: bool) {
+    pub(crate) fn record(&mut self, now: Moment, late: &[Handover], balances: bool, are_optional: bool) {
         if late.is_empty() {
             return;
         }
@@ -52,27 +52,27 @@ impl LateReleases {
     }
 
     /// Returns whether optional moves have missed only their first attempt. Their partitions may just be slow to stop.
-    pub(super) fn awaits_second_attempt(&self) -> bool {
+    pub(crate) fn awaits_second_attempt(&self) -> bool {
         self.are_optional && self.retry_at.is_some() && self.pause == RETRY_PAUSE.first
     }
 
     /// Returns whether this move was left out of the last draft.
-    pub(super) fn contains(&self, handover: &Handover) -> bool {
+    pub(crate) fn contains(&self, handover: &Handover) -> bool {
         self.moves.get(&handover.partition) == Some(handover)
     }
 
     /// Returns whether a release has been late so often that the pause no longer grows.
-    pub(super) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_lasting(&self) -> bool {
         self.pause >= RETRY_PAUSE.longest
     }
 
     /// Time of the next attempt.
-    pub(super) const fn due_at(&self) -> Option<Moment> {
+    pub(crate) const fn due_at(&self) -> Option<Moment> {
         self.retry_at
     }
 
     /// Makes the next attempt due if all late partitions have a new epoch. Returns whether it did.
-    pub(super) fn end_pause_if_arrived(&mut self, now: Moment, snapshot: &Snapshot) -> bool {
+    pub(crate) fn end_pause_if_arrived(&mut self, now: Moment, snapshot: &Snapshot) -> bool {
         let have_arrived = self.retry_at.is_some()
             && self.moves.values().all(|late| snapshot.epoch_of(late.partition) != Some(late.epoch));
         if have_arrived {
@@ -81,7 +81,7 @@ impl LateReleases {
         have_arrived
     }
 
-    pub(super) fn repeat_if_due(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
+    pub(crate) fn repeat_if_due(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             follow_up.repeat(now, self.balances);
         }
@@ -89,7 +89,7 @@ impl LateReleases {
 
     /// Adds the moves whose releases have arrived late. Without this, a primary that always takes too long would get
     /// its partition back each time.
-    pub(super) fn add_moves(&self, draft: &mut Draft, snapshot: &Snapshot, released: BTreeSet<PartitionId>) {
+    pub(crate) fn add_moves(&self, draft: &mut Draft, snapshot: &Snapshot, released: BTreeSet<PartitionId>) {
         for partition in released {
             let late = self.moves.get(&partition);
             if let Some(Handover { to: Some(to), epoch, .. }) = late

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use super::Effect;
-use super::config::Config;
+use crate::cluster::placement::coordinator::Effect;
+use crate::cluster::placement::coordinator::config::Config;
 use super::known_nodes::{KnownNode, KnownNodes};
 use crate::SortedMap;
 use crate::backoff::Backoff;
@@ -25,7 +25,7 @@ const PROBE_RETRY_DELAY: Duration = Duration::from_micros(500);
 
 /// The schedule of probes for silent members.
 #[derive(Debug, Default)]
-pub(super) struct Probes {
+pub(crate) struct Probes {
     last: SortedMap<NodeBoot, LastProbe>,
 }
 
@@ -38,7 +38,7 @@ struct LastProbe {
 
 impl Probes {
     /// Probes the silent members whose probe is due.
-    pub(super) fn dial_silent(
+    pub(crate) fn dial_silent(
         &mut self,
         now: Moment,
         members: &[Member],
@@ -52,7 +52,7 @@ impl Probes {
     }
 
     /// Times at which silent members are probed again.
-    pub(super) fn next_dials(
+    pub(crate) fn next_dials(
         &self,
         members: &[Member],
         me: &NodeName,
@@ -80,7 +80,7 @@ impl Probes {
     }
 
     /// Makes the next probe of this node due immediately.
-    pub(super) fn reset(&mut self, node: &NodeBoot) {
+    pub(crate) fn reset(&mut self, node: &NodeBoot) {
         self.last.remove(node);
     }
 }

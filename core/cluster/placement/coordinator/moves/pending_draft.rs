@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::Effect;
-use super::losses::PendingLosses;
-use super::primaries::Primaries;
-use super::setting_change::SettingChange;
+use crate::cluster::placement::coordinator::Effect;
+use crate::cluster::placement::coordinator::changes::losses::PendingLosses;
+use crate::cluster::placement::coordinator::primaries::Primaries;
+use crate::cluster::placement::coordinator::changes::setting_change::SettingChange;
 use crate::SortedMap;
 use crate::cluster::consensus::lease::{Grantor, Release};
 use crate::cluster::feature::Feature;
@@ -35,7 +35,7 @@ pub enum Urgency {
 
 /// A draft that waits for releases.
 #[derive(Debug)]
-pub(super) struct PendingDraft {
+pub(crate) struct PendingDraft {
     draft: Draft,
     /// Handovers whose previous primary has not released the partition yet.
     unreleased: Vec<Handover>,
@@ -48,7 +48,7 @@ pub(super) struct PendingDraft {
 }
 
 impl PendingDraft {
-    pub(super) fn new(
+    pub(crate) fn new(
         now: Moment,
         draft: Draft,
         snapshot: &Snapshot,
@@ -66,7 +66,7 @@ impl PendingDraft {
     }
 
     /// Returns one request for each primary and urgency that has partitions to release.
-    pub(super) fn request_releases(&self) -> Vec<Effect> {
+    pub(crate) fn request_releases(&self) -> Vec<Effect> {
         let mut requests: SortedMap<(&NodeBoot, Urgency), Vec<Release>> = SortedMap::new();
         for Handover { partition, from, epoch, .. } in &self.unreleased {
             let urgency = if self.optional.contains(partition) { Urgency::Optional } else { Urgency::Needed };
@@ -81,7 +81,7 @@ impl PendingDraft {
     }
 
     /// Stops waiting for the releases that have arrived.
-    pub(super) fn collect_releases(&mut self, now: Moment, grantor: &Grantor) {
+    pub(crate) fn collect_releases(&mut self, now: Moment, grantor: &Grantor) {
         let awaited = self.unreleased.len();
         self.unreleased = still_serving(now, grantor, std::mem::take(&mut self.unreleased));
         if self.waits(now) && self.unreleased.len() < awaited {
@@ -90,25 +90,25 @@ impl PendingDraft {
     }
 
     /// Returns whether the wait for releases continues.
-    pub(super) fn waits(&self, now: Moment) -> bool {
+    pub(crate) fn waits(&self, now: Moment) -> bool {
         !self.unreleased.is_empty() && now < self.deadline
     }
 
     /// A node is shutting down, so the draft shortens its wait for optional releases.
-    pub(super) fn hurry(&mut self) {
+    pub(crate) fn hurry(&mut self) {
         if self.lacks_only_optional_releases() {
             self.deadline = self.deadline.min(self.requested_at + OPTIONAL_IN_STOP_WITHIN);
         }
     }
 
     /// Returns whether each missing release is optional.
-    pub(super) fn lacks_only_optional_releases(&self) -> bool {
+    pub(crate) fn lacks_only_optional_releases(&self) -> bool {
         self.unreleased.iter().all(|it| self.optional.contains(&it.partition))
     }
 
     /// Returns a draft with only the moves that are released so far, once no further releases arrive. These moves can't
     /// wait for the rest: no node serves a released partition, and a handler in a busy partition may be calling it.
-    pub(super) fn interim_draft(
+    pub(crate) fn interim_draft(
         &mut self,
         now: Moment,
         snapshot: &Snapshot,
@@ -130,7 +130,7 @@ impl PendingDraft {
     }
 
     /// Stops waiting, and leaves the unreleased partitions in place. Returns their handovers.
-    pub(super) fn end_wait(
+    pub(crate) fn end_wait(
         &mut self,
         snapshot: &Snapshot,
         primaries: &Primaries,
@@ -164,7 +164,7 @@ impl PendingDraft {
     }
 
     /// Begins another wait for the partitions that can't stay in place. Returns whether there are any.
-    pub(super) fn wait_again(
+    pub(crate) fn wait_again(
         &mut self,
         now: Moment,
         snapshot: &Snapshot,
@@ -178,21 +178,21 @@ impl PendingDraft {
 
     /// Returns whether a release is missing.
     #[cfg(feature = "self-checks")]
-    pub(super) const fn lacks_releases(&self) -> bool {
+    pub(crate) const fn lacks_releases(&self) -> bool {
         !self.unreleased.is_empty()
     }
 
     /// Returns whether the draft changes nothing in the snapshot.
-    pub(super) fn matches(&self, snapshot: &Snapshot) -> bool {
+    pub(crate) fn matches(&self, snapshot: &Snapshot) -> bool {
         self.draft.matches(snapshot)
     }
 
     /// Times at which the draft advances without a further release.
-    pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn due_at(&self) -> impl Iterator<Item = Moment> {
         self.interim_at.into_iter().chain([self.deadline])
     }
 
-    pub(super) fn finish(self, now: Moment) -> Draft {
+    pub(crate) fn finish(self, now: Moment) -> Draft {
         let waited = now.since(self.requested_at);
         debug_assert!(waited <= Duration::from_secs(3600), "a plan waits for releases, not for ever");
         self.draft
@@ -200,13 +200,13 @@ impl PendingDraft {
 }
 
 /// Keeps only the handovers whose previous primary may still be serving.
-pub(super) fn still_serving(now: Moment, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
+pub(crate) fn still_serving(now: Moment, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
     let free = |h: &Handover| grantor.allows_new_epoch(now, &h.from, h.partition, h.epoch);
     handovers.into_iter().filter(|handover| !free(handover)).collect()
 }
 
 /// Returns the partitions that their primaries have released, and that need a new epoch.
-pub(super) fn released_partitions(
+pub(crate) fn released_partitions(
     snapshot: &Snapshot,
     grantor: &Grantor,
     losses: &PendingLosses,
