@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::crashes::{Attempt, Caution, Finding, Presence, Suspension, Verdicts, Work};
 use tumen_core::supervision::Activity;
-use tumen_core::{Moment, UnixMillis};
+use tumen_core::{MonotonicTime, UnixMillis};
 
 pub(crate) use self::attempts_file::AttemptsFile;
 pub use self::attempts_file::program_id;
@@ -132,7 +132,7 @@ impl Crashes {
     }
 
     /// See [`Caution::holds_interrupted`].
-    pub(crate) fn holds_interrupted(&self, due: UnixMillis, led_since: Moment) -> bool {
+    pub(crate) fn holds_interrupted(&self, due: UnixMillis, led_since: MonotonicTime) -> bool {
         self.process().is_some_and(|process| !process.has_disk)
             && self.ask_caution(|caution, now| caution.holds_interrupted(now, due, led_since))
     }
@@ -160,7 +160,7 @@ impl Crashes {
     }
 
     /// Handles a timer tick. `presence` is called only while some work may be waiting on it.
-    pub(crate) fn handle_tick(&self, now: Moment, presence: impl FnOnce() -> Presence) {
+    pub(crate) fn handle_tick(&self, now: MonotonicTime, presence: impl FnOnce() -> Presence) {
         let presence = self.ask_caution(Caution::is_waiting).then(presence);
         let mut caution = self.shared.caution.lock();
         caution.take_if(|caution| caution.is_over(now));
@@ -199,7 +199,7 @@ impl Crashes {
         self.shared.is_noting.load(Ordering::Relaxed) && (noting == Noting::Always || count().is_some())
     }
 
-    fn ask_caution(&self, ask: impl FnOnce(&Caution, Moment) -> bool) -> bool {
+    fn ask_caution(&self, ask: impl FnOnce(&Caution, MonotonicTime) -> bool) -> bool {
         let caution = *self.shared.caution.lock();
         caution.zip(self.process()).is_some_and(|(caution, process)| ask(&caution, process.clock.now()))
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tumen_core::ids::{Boot, Life};
-use tumen_core::{Moment, UnixMillis};
+use tumen_core::{MonotonicTime, UnixMillis};
 
 use crate::platform;
 use crate::upkeep::Standstills;
@@ -34,7 +34,7 @@ struct Tick(u64);
 #[derive(Clone, Copy, Debug)]
 pub struct UpperBound {
     /// For leases.
-    pub moment: Moment,
+    pub moment: MonotonicTime,
     /// For deadlines.
     pub instant: tokio::time::Instant,
 }
@@ -123,9 +123,9 @@ impl Clock {
 
     /// The present moment.
     #[inline]
-    pub fn now(&self) -> Moment {
+    pub fn now(&self) -> MonotonicTime {
         match self.source {
-            Source::System => Moment::ZERO + platform::lease_time(),
+            Source::System => MonotonicTime::ZERO + platform::lease_time(),
             Source::Tokio(origin) => virtual_now(origin, None),
             Source::Simulated(simulated) => virtual_now(simulated.origin, simulated.standstills),
         }
@@ -157,7 +157,7 @@ impl Clock {
 
     /// Returns the time left until `moment`, or zero if it has passed.
     #[inline]
-    pub fn until(&self, moment: Moment) -> Duration {
+    pub fn until(&self, moment: MonotonicTime) -> Duration {
         moment.since(self.now())
     }
 
@@ -179,9 +179,9 @@ impl Clock {
 
 /// The present moment on tokio's clock. It is a function of its own, so that the system's clock is read without its cost.
 #[cold]
-fn virtual_now(origin: tokio::time::Instant, standstills: Option<Omitted>) -> Moment {
+fn virtual_now(origin: tokio::time::Instant, standstills: Option<Omitted>) -> MonotonicTime {
     let omitted = standstills.map(|Omitted { all, before }| all.total().saturating_sub(before));
-    Moment::ZERO + AT_ORIGIN + origin.elapsed().saturating_sub(omitted.unwrap_or_default())
+    MonotonicTime::ZERO + AT_ORIGIN + origin.elapsed().saturating_sub(omitted.unwrap_or_default())
 }
 
 /// Returns a random number that no other caller draws, for all practical purposes.

@@ -1,6 +1,6 @@
 //! Decision logic of tumen: state machines over plain values, without async code, clocks or randomness.
 //!
-//! Events go in, and actions come out. Time arrives as a [`Moment`], randomness as a seed. Each module uses only those
+//! Events go in, and actions come out. Time arrives as a [`MonotonicTime`], randomness as a seed. Each module uses only those
 //! below it, which `actors/tests/runtime/layers.rs` checks:
 //!
 //! ```text
@@ -81,4 +81,4 @@ pub use ids::{
     PartitionId, PlacementName, Revision, Term, Version,
 };
 pub use sorted_map::SortedMap;
-pub use time::{Moment, UnixMillis};
+pub use time::{MonotonicTime, UnixMillis};

@@ -36,7 +36,7 @@ pub(crate) use self::work::LASTING;
 pub use self::work::{FailingWork, KEYS_MAX, Recovery, SUCCEEDED_AFTER, Work, WorkStreak};
 use crate::backoff::Backoff;
 pub use crate::cluster::health::actor_problems::Trouble;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// When a child is restarted after it has stopped.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -161,7 +161,7 @@ pub enum Verdict {
         /// Children to stop, the last started first.
         stop: Vec<ChildId>,
         /// Time of the start. No child starts before it.
-        at: Moment,
+        at: MonotonicTime,
         /// Children to start, in order.
         start: Vec<ChildId>,
     },
@@ -194,8 +194,8 @@ pub struct Supervisor {
     policy: RestartPolicy,
     children: Vec<Child>,
     /// Times of the restarts within the window.
-    restarts: VecDeque<Moment>,
-    start_at: Moment,
+    restarts: VecDeque<MonotonicTime>,
+    start_at: MonotonicTime,
     is_stopping: bool,
 }
 
@@ -205,7 +205,7 @@ struct Child {
     restart: Restart,
     state: State,
     failures: u32,
-    started_at: Moment,
+    started_at: MonotonicTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -232,19 +232,19 @@ impl Supervisor {
             restart,
             state: State::Pending,
             failures: 0,
-            started_at: Moment::ZERO,
+            started_at: MonotonicTime::ZERO,
         };
         Ok(Self {
             policy,
             children: children.into_iter().map(child).collect(),
             restarts: VecDeque::new(),
-            start_at: Moment::ZERO,
+            start_at: MonotonicTime::ZERO,
             is_stopping: false,
         })
     }
 
     /// A child has started.
-    pub fn handle_started(&mut self, now: Moment, child: ChildId) {
+    pub fn handle_started(&mut self, now: MonotonicTime, child: ChildId) {
         if let Some(child) = self.children.get_mut(child.0) {
             child.state = State::Running;
             child.started_at = now;
@@ -252,7 +252,7 @@ impl Supervisor {
     }
 
     /// A running child has exited, or a pending child could not be started.
-    pub fn handle_exit(&mut self, now: Moment, id: ChildId, exit: &Exit) -> Verdict {
+    pub fn handle_exit(&mut self, now: MonotonicTime, id: ChildId, exit: &Exit) -> Verdict {
         let Some(child) = self.children.get_mut(id.0).filter(|child| child.state != State::Gone) else {
             return Verdict::Ignore;
         };
@@ -321,7 +321,7 @@ impl Supervisor {
     }
 
     /// Number of restarts within the window before `now`.
-    pub fn restarts(&self, now: Moment) -> usize {
+    pub fn restarts(&self, now: MonotonicTime) -> usize {
         self.restarts.iter().filter(|at| now.since(**at) < self.policy.window).count()
     }
 
@@ -348,8 +348,8 @@ mod tests {
     use super::*;
     use crate::supervision::RestartStrategy;
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     fn failed() -> Exit {

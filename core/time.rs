@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 /// The clock also counts while the machine is suspended, and never goes back. Moments of different nodes cannot be
 /// compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Moment(u64);
+pub struct MonotonicTime(u64);
 
-impl Moment {
+impl MonotonicTime {
     /// The origin of the clock.
     pub const ZERO: Self = Self(0);
     /// Maximum value, later than any moment that a clock returns.
@@ -47,32 +47,32 @@ impl Moment {
     }
 }
 
-impl Add<Duration> for Moment {
+impl Add<Duration> for MonotonicTime {
     type Output = Self;
 
-    /// Saturates at [`Moment::MAX`].
+    /// Saturates at [`MonotonicTime::MAX`].
     #[inline]
     fn add(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
-impl AddAssign<Duration> for Moment {
+impl AddAssign<Duration> for MonotonicTime {
     fn add_assign(&mut self, duration: Duration) {
         *self = *self + duration;
     }
 }
 
-impl Sub<Duration> for Moment {
+impl Sub<Duration> for MonotonicTime {
     type Output = Self;
 
-    /// Saturates at [`Moment::ZERO`].
+    /// Saturates at [`MonotonicTime::ZERO`].
     fn sub(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for MonotonicTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:.3}s", Duration::from_nanos(self.0).as_secs_f64())
     }

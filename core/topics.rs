@@ -37,7 +37,7 @@ pub use self::queue::{Batch, BatchId};
 use crate::SortedMap;
 use crate::cluster::topics::{MESSAGE_LEN_MAX, PublishError, SubscriberId, Topic};
 use crate::ids::{NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// State machine of one node's topics and groups.
 #[derive(Debug)]
@@ -366,7 +366,7 @@ impl Exchange {
 
     /// Latest time until which a publisher on `topic` has to wait. The wait is over when the queues of all subscribing
     /// nodes have capacity again. A node that has not responded for `stalled_after` does not delay publishers.
-    pub fn congested_until(&self, topic: &Topic) -> Option<Moment> {
+    pub fn congested_until(&self, topic: &Topic) -> Option<MonotonicTime> {
         let nodes = self.topics.get(topic)?.remote_subscribers.keys();
         let queues = nodes.filter_map(|node| self.peers.get(node)).map(|peer| &peer.queue);
         let congested = queues.filter(|queue| queue.len() > self.config.wait_at);
@@ -377,7 +377,7 @@ impl Exchange {
     }
 
     /// Returns whether a batch is in flight to a node that is not stalled. Further messages may wait behind it.
-    pub fn is_sending(&self, now: Moment) -> bool {
+    pub fn is_sending(&self, now: MonotonicTime) -> bool {
         let mut times = self.peers.values().filter_map(|peer| peer.queue.in_flight_since());
         times.any(|since| now < since + self.config.stalled_after)
     }

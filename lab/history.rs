@@ -31,7 +31,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 pub mod order;
 
@@ -72,10 +72,10 @@ pub struct Operation<V> {
     /// The call.
     pub call: Call<V>,
     /// Time of the call, taken immediately before it was sent.
-    pub called_at: Moment,
+    pub called_at: MonotonicTime,
     /// Time and content of the reply, with the time taken immediately after its arrival. `None`: the outcome is
     /// unknown.
-    pub reply: Option<(Moment, Reply<V>)>,
+    pub reply: Option<(MonotonicTime, Reply<V>)>,
 }
 
 /// The reply does not fit the call, or the call already has a reply or was rejected. The reply was not recorded.
@@ -85,7 +85,7 @@ pub struct InvalidReply;
 
 impl<V> Operation<V> {
     /// Creates a call without a reply.
-    pub const fn new(called_at: Moment, call: Call<V>) -> Self {
+    pub const fn new(called_at: MonotonicTime, call: Call<V>) -> Self {
         Self { call, called_at, reply: None }
     }
 
@@ -93,7 +93,7 @@ impl<V> Operation<V> {
     ///
     /// # Errors
     /// The reply does not fit the call, is earlier than the call, or is the second one.
-    pub fn with_reply(mut self, at: Moment, reply: Reply<V>) -> Result<Self, InvalidReply> {
+    pub fn with_reply(mut self, at: MonotonicTime, reply: Reply<V>) -> Result<Self, InvalidReply> {
         let fits = matches!(
             (&self.call, &reply),
             (Call::Read, Reply::Value(_))
@@ -177,14 +177,14 @@ impl<K: Ord + Clone, V: Ord + Clone> History<K, V> {
 
     /// Records a call that is about to be sent. Its outcome is unknown until [`Self::record_reply`] or
     /// [`Self::record_refusal`].
-    pub fn record_call(&mut self, key: K, at: Moment, call: Call<V>) -> CallId<K> {
+    pub fn record_call(&mut self, key: K, at: MonotonicTime, call: Call<V>) -> CallId<K> {
         let operations = self.keys.entry(key.clone()).or_default();
         operations.push(Some(Operation::new(at, call)));
         CallId { key, at: operations.len() - 1 }
     }
 
     /// Records the reply to a call.
-    pub fn record_reply(&mut self, id: &CallId<K>, at: Moment, reply: Reply<V>) -> Result<(), InvalidReply> {
+    pub fn record_reply(&mut self, id: &CallId<K>, at: MonotonicTime, reply: Reply<V>) -> Result<(), InvalidReply> {
         let slot = self.keys.get_mut(&id.key).and_then(|operations| operations.get_mut(id.at));
         let operation = slot.and_then(Option::as_mut).ok_or(InvalidReply)?;
         *operation = operation.clone().with_reply(at, reply)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 
 use crate::task;
 
@@ -27,7 +27,7 @@ thread_local! {
 #[derive(Default)]
 pub(crate) struct CastSteps {
     len: u32,
-    ends_at: Moment,
+    ends_at: MonotonicTime,
     /// True if the previous step has reached its number of casts before its time limit.
     are_quick: bool,
 }
@@ -42,7 +42,7 @@ impl CastSteps {
 
     /// Counts `casts` that have completed by now. Returns whether they complete a step.
     #[inline]
-    pub(crate) fn count(&mut self, casts: u32, now: Moment) -> bool {
+    pub(crate) fn count(&mut self, casts: u32, now: MonotonicTime) -> bool {
         self.len += casts;
         let is_in_time = now < self.ends_at;
         if self.len < STEP_LEN_MAX && is_in_time {

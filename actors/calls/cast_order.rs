@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tumen_core::partitions::request::MessageId;
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 /// Type of a message that contains a [`BatchPlace`], and then a cast with its details. The value must never change.
 pub(crate) const IN_BATCH: MessageId = MessageId(0x7475_6d65_6e2e_6962);
@@ -31,7 +31,7 @@ pub(crate) struct CastOrder {
 }
 
 struct Progress {
-    begun_at: Moment,
+    begun_at: MonotonicTime,
     succeeded: u32,
 }
 
@@ -53,7 +53,7 @@ impl BatchPlace {
 
 impl CastOrder {
     /// Returns whether this cast may run now.
-    pub(crate) fn admit(&mut self, now: Moment, BatchPlace { batch, index }: BatchPlace) -> bool {
+    pub(crate) fn admit(&mut self, now: MonotonicTime, BatchPlace { batch, index }: BatchPlace) -> bool {
         let has_time = |progress: &Progress| now.since(progress.begun_at) < BATCH_WITHIN;
         if index == 0 {
             self.batches.retain(|_, progress| has_time(progress));

@@ -36,7 +36,7 @@ use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use tumen_core::cluster::placement::snapshot::{GroupSpec, Snapshot};
 use tumen_core::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use crate::clock::Clock;
 use crate::codec;
@@ -69,7 +69,7 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
     fn known_lease(&self) -> Option<lease::Setting>;
     /// Returns the last time that any voter that elected this node in `term` heard from a previous leader. The value is
     /// returned only once.
-    fn take_last_contact(&self, term: Term) -> Option<Moment>;
+    fn take_last_contact(&self, term: Term) -> Option<MonotonicTime>;
     /// Returns the voters that this node has announced as leader of `term`.
     fn voters(&self, term: Term) -> Option<BTreeSet<NodeName>>;
     /// Sends a request to one node, which may be this node. Returns `None` if there was no response.
@@ -137,7 +137,7 @@ pub enum AssignmentCoordinatorMsg {
         /// The term that was acknowledged.
         term: Term,
         /// The time before the request was sent.
-        stamp: Moment,
+        stamp: MonotonicTime,
     },
     /// Raft's state has changed.
     ControlStateChanged(Arc<ControlState>),
@@ -305,7 +305,7 @@ pub struct AssignmentCoordinatorState {
 /// The next wake-up.
 #[derive(Debug)]
 struct Timer {
-    planned: Moment,
+    planned: MonotonicTime,
     waking: AbortHandle,
 }
 
@@ -443,7 +443,7 @@ impl AssignmentCoordinator {
         &self,
         myself: &ActorRef<AssignmentCoordinatorMsg>,
         state: &mut AssignmentCoordinatorState,
-        at: Moment,
+        at: MonotonicTime,
     ) {
         if let Some(Timer { planned, waking }) = &state.timer {
             if *planned <= at && !waking.is_finished() {

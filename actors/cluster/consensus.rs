@@ -64,7 +64,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::cluster::consensus::control::Founding;
 use tumen_core::cluster::consensus::election::{Effect, Election};
 use tumen_core::ids::Life;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 pub use handle::{COMMAND_LEN_MAX, Handle};
 pub use raft_store::{StoredRaftState, StoredStateError, initial_records, read_stored_state};
@@ -129,7 +129,7 @@ struct RunningRaft {
 
 /// The next wake-up. Dropping it cancels it.
 struct Timer {
-    planned: Moment,
+    planned: MonotonicTime,
     _task: Task,
 }
 
@@ -384,7 +384,7 @@ impl ConsensusState {
 
 impl RunningRaft {
     /// Updates the time of the leader's last message. Messages arrive too often for one event each.
-    fn update_last_message(&mut self, last_message: Moment) {
+    fn update_last_message(&mut self, last_message: MonotonicTime) {
         if last_message > self.election.last_leader_message() {
             self.election.handle_leader_message(last_message);
         }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::field::display;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::health::{Assessment, Change, Config, Monitor, Reason, Seen, Status, Told};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Generation, NodeBoot, NodeName, PartitionId};
@@ -68,7 +68,7 @@ pub type HealthSource = Arc<dyn Fn() -> Option<HealthInputs> + Send + Sync>;
 pub type ChangeListener = Arc<dyn Fn(Change) + Send + Sync>;
 
 /// Time and result of a check.
-pub type CheckResult = (Moment, Arc<Assessment>);
+pub type CheckResult = (MonotonicTime, Arc<Assessment>);
 
 /// The last assessment, shared by all readers. Cheap to clone.
 #[derive(Clone)]

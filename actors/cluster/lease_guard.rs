@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::partitions::request::CallError;
 
 use super::serving_log::ServingLog;
@@ -38,7 +38,7 @@ pub struct LeaseGuard {
     reliance: Arc<AtomicU8>,
     /// True while the node moves from one cluster to another and has no lease there yet.
     is_moving: Arc<AtomicBool>,
-    created_at: Moment,
+    created_at: MonotonicTime,
     /// Time at which a session was last replaced, in nanoseconds.
     replaced_at: Arc<AtomicU64>,
     clock: Clock,
@@ -63,19 +63,19 @@ impl LeaseGuard {
     }
 
     /// Sets the end of the lease, as the lease's state machine computed it.
-    pub fn set_lease_end(&self, lease_end: Moment) {
+    pub fn set_lease_end(&self, lease_end: MonotonicTime) {
         self.open_until(lease_end);
-        if lease_end > Moment::ZERO && self.is_moving.load(Ordering::SeqCst) && !self.is_leaving() {
+        if lease_end > MonotonicTime::ZERO && self.is_moving.load(Ordering::SeqCst) && !self.is_leaving() {
             self.is_moving.store(false, Ordering::SeqCst);
         }
         // Check again: the node may have started to leave in the meantime, and this call may have reopened the guard
         // that `begin_leaving` closed.
         if self.is_leaving() {
-            self.open_until(Moment::ZERO);
+            self.open_until(MonotonicTime::ZERO);
         }
     }
 
-    fn open_until(&self, lease_end: Moment) {
+    fn open_until(&self, lease_end: MonotonicTime) {
         self.serving_log.log_lease(lease_end);
         self.lease_end.store(lease_end.as_nanos(), Ordering::SeqCst);
         self.overseer.handle_lease_changed();
@@ -98,18 +98,18 @@ impl LeaseGuard {
     }
 
     /// Returns whether timers and reminders may run at this time.
-    pub fn allows_timers_at(&self, now: Moment) -> bool {
+    pub fn allows_timers_at(&self, now: MonotonicTime) -> bool {
         self.is_open_at(now) && !self.restore_pause().blocks_timers()
     }
 
     /// The present time, for [`Self::is_open_at`].
-    pub fn now(&self) -> Moment {
+    pub fn now(&self) -> MonotonicTime {
         self.clock.now()
     }
 
     /// Returns whether the lease is valid at this time.
     #[inline]
-    pub fn is_open_at(&self, now: Moment) -> bool {
+    pub fn is_open_at(&self, now: MonotonicTime) -> bool {
         now.as_nanos() < self.lease_end.load(Ordering::SeqCst)
     }
 
@@ -122,7 +122,7 @@ impl LeaseGuard {
     /// Returns a time that is not before the present, and at most one tick of the coarse clock ahead. It is much cheaper than
     /// [`Self::now`], and stays the same during that tick.
     #[inline]
-    pub(crate) fn horizon(&self) -> Moment {
+    pub(crate) fn horizon(&self) -> MonotonicTime {
         self.clock.upper_bound().map_or_else(|| self.now(), |bound| bound.moment)
     }
 
@@ -135,7 +135,7 @@ impl LeaseGuard {
 
     /// Returns whether the coarse clock has not ticked since `horizon` was read, and handlers may run until then.
     #[inline]
-    pub(crate) fn is_still_open(&self, horizon: Moment) -> bool {
+    pub(crate) fn is_still_open(&self, horizon: MonotonicTime) -> bool {
         self.horizon() == horizon && self.is_open_at(horizon) && !self.restore_pause().blocks_calls()
     }
 
@@ -159,7 +159,7 @@ impl LeaseGuard {
         if self.is_moving.load(Ordering::SeqCst) {
             return CallError::NotReady;
         }
-        let replaced_at = Moment::from_nanos(self.replaced_at.load(Ordering::Relaxed));
+        let replaced_at = MonotonicTime::from_nanos(self.replaced_at.load(Ordering::Relaxed));
         let since = self.lease_end().max(self.created_at).max(replaced_at);
         if self.clock.now().since(since) > CUT_OFF_AFTER { CallError::NoQuorum } else { CallError::NotReady }
     }
@@ -195,7 +195,7 @@ impl LeaseGuard {
             self.reliance.compare_exchange(NOT_RELIED_ON, LEAVING, Ordering::SeqCst, Ordering::SeqCst);
         if begun.is_ok() {
             self.is_moving.store(true, Ordering::SeqCst);
-            self.open_until(Moment::ZERO);
+            self.open_until(MonotonicTime::ZERO);
         }
         begun.is_ok()
     }
@@ -206,7 +206,7 @@ impl LeaseGuard {
         let begun = self.reliance.swap(LEAVING, Ordering::SeqCst) != LEAVING;
         if begun {
             self.is_moving.store(true, Ordering::SeqCst);
-            self.open_until(Moment::ZERO);
+            self.open_until(MonotonicTime::ZERO);
         }
         begun
     }
@@ -237,18 +237,18 @@ impl LeaseGuard {
     /// Returns how stale a value may be that a primary on this node read at `read_at`. While the lease is valid, the
     /// value is current. Another primary can have changed it only after the lease expired. Returns `None` if this node
     /// never had a lease in its cluster, or has released it.
-    pub fn age_of(&self, read_at: Moment) -> Option<Duration> {
+    pub fn age_of(&self, read_at: MonotonicTime) -> Option<Duration> {
         let now = self.now();
         let lease_end = self.lease_end();
         if now < lease_end {
             return Some(Duration::ZERO);
         }
-        (lease_end > Moment::ZERO).then(|| now.since(lease_end.min(read_at)))
+        (lease_end > MonotonicTime::ZERO).then(|| now.since(lease_end.min(read_at)))
     }
 
     /// End of the lease, as published last.
-    pub fn lease_end(&self) -> Moment {
-        Moment::from_nanos(self.lease_end.load(Ordering::SeqCst))
+    pub fn lease_end(&self) -> MonotonicTime {
+        MonotonicTime::from_nanos(self.lease_end.load(Ordering::SeqCst))
     }
 }
 
@@ -274,7 +274,7 @@ mod tests {
         // A process read this under the lease and then froze until now. This node may have changed the value itself
         // since.
         assert_eq!(guard.age_of(start + second), Some(4 * second));
-        guard.set_lease_end(Moment::ZERO);
+        guard.set_lease_end(MonotonicTime::ZERO);
         assert_eq!(guard.age_of(guard.now()), None);
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::AbortHandle;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::arbiter::{Permit, has_outsiders};
 use tumen_core::cluster::consensus::frames::LeaseFrame;
 use tumen_core::cluster::consensus::lease::{
@@ -57,19 +57,19 @@ impl Lease {
     }
 
     /// Returns whether the leader has granted a lease, even if the node doesn't have the arbiter's permit to use it.
-    pub fn is_granted(&self, now: Moment) -> bool {
+    pub fn is_granted(&self, now: MonotonicTime) -> bool {
         self.with(|holder| holder.holds(now))
     }
 
     /// Returns the time until which the node may serve, given the end of its lease and the arbiter's permit.
-    fn permitted_end(&self, lease_end: Moment) -> Moment {
+    fn permitted_end(&self, lease_end: MonotonicTime) -> MonotonicTime {
         let arbitrated = *self.arbitrated.lock();
         arbitrated.map_or(lease_end, |ours| lease_end.min(self.permit().end(ours)))
     }
 
     /// Records partitions that were stopped permanently. This is a direct call and not a message: a later call of
     /// [`Self::releases`] includes them, even if an actor crashes in between.
-    pub fn record_released(&self, now: Moment, releases: Vec<Release>) {
+    pub fn record_released(&self, now: MonotonicTime, releases: Vec<Release>) {
         self.with(|holder| holder.record_releases(now, releases));
     }
 
@@ -158,9 +158,9 @@ pub struct LeaseKeeperState {
     /// True if all members can read a report of the lease duration that this node needs.
     reports_need: bool,
     /// Time at which the last request was sent.
-    requested_at: Moment,
+    requested_at: MonotonicTime,
     /// Time at which the lease expired, until the next one is granted.
-    paused_at: Option<Moment>,
+    paused_at: Option<MonotonicTime>,
 }
 
 impl LeaseKeeper {

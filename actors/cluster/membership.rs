@@ -23,7 +23,7 @@ use parking_lot::{Mutex, MutexGuard};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::bootstrap::Search;
 use tumen_core::cluster::membership::gossip::{
     Config, ConfigError, Effect, Membership as MembershipLogic, View,
@@ -385,7 +385,7 @@ impl Actor for Membership {
 }
 
 impl Membership {
-    fn handle_session(&self, now: Moment, event: Event, state: &mut MembershipState) -> Vec<Effect> {
+    fn handle_session(&self, now: MonotonicTime, event: Event, state: &mut MembershipState) -> Vec<Effect> {
         match event {
             Event::SessionUp { peer, .. } => state.logic.handle_session_up(now, &peer.info),
             Event::SessionDown { peer, .. } => {
@@ -435,7 +435,7 @@ impl Membership {
         }
     }
 
-    fn wake_at(&self, myself: &ActorRef<MembershipMsg>, state: &mut MembershipState, moment: Moment) {
+    fn wake_at(&self, myself: &ActorRef<MembershipMsg>, state: &mut MembershipState, moment: MonotonicTime) {
         state.wake_timer.take().inspect(AbortHandle::abort);
         state.wake_count += 1;
         let myself = myself.clone();

@@ -23,7 +23,7 @@ use tumen_core::cluster::topics::{
     self, Effect, Message, Overflow, Presence, PublishError, SubscriberId, Topic, Topics,
 };
 use tumen_core::ids::{NodeBoot, NodeName};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::membership::Members;
 use crate::actor_port::ActorPort;
@@ -206,7 +206,7 @@ pub enum PubSubMsg {
     /// The view changed.
     ViewChanged,
     /// Start a timer for this time.
-    WakeAt(Moment),
+    WakeAt(MonotonicTime),
     /// The timer has fired.
     Wake,
 }

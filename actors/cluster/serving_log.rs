@@ -9,7 +9,7 @@
 //!                                                ├─────┤                     believes: both at once
 //! ```
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::NodeBoot;
 use tumen_core::partitions::fence::Fence;
 
@@ -49,7 +49,7 @@ impl ServingLog {
 
     /// Logs that this node is about to be allowed to reply until `until`. This supersedes any expiry that was logged
     /// before.
-    pub(crate) fn log_lease(&self, until: Moment) {
+    pub(crate) fn log_lease(&self, until: MonotonicTime) {
         let node = self.me.node.as_str();
         let boot = self.me.boot.0;
         let at = self.now();

@@ -34,7 +34,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::Part;
-use tumen_core::{GroupId, Moment, UnixMillis};
+use tumen_core::{GroupId, MonotonicTime, UnixMillis};
 
 use self::records::Records;
 use crate::calls::delivery::Delivery;
@@ -69,9 +69,9 @@ pub(crate) struct Now {
     /// For deadlines and timers.
     pub(crate) instant: Instant,
     /// For leases and client sessions.
-    pub(super) lease: Moment,
+    pub(super) lease: MonotonicTime,
     /// For the retry delays of sent messages. This clock keeps running while the [`upkeep`] clock is frozen.
-    pub(super) messages: Moment,
+    pub(super) messages: MonotonicTime,
 }
 
 impl Now {
@@ -82,7 +82,7 @@ impl Now {
     }
 
     /// Converts a time on the clock of [`Self::messages`].
-    pub(super) fn instant_of(self, at: Moment) -> Instant {
+    pub(super) fn instant_of(self, at: MonotonicTime) -> Instant {
         self.instant + at.since(self.messages)
     }
 }

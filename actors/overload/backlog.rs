@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::call_chain::CallChain;
 use tumen_core::overload::{Admission, Call};
 use tumen_core::partitions::request::{CallError, MessageId};
@@ -45,7 +45,7 @@ pub(crate) struct Place {
 enum Stage {
     Uncounted,
     Waiting,
-    Running { since: Moment },
+    Running { since: MonotonicTime },
 }
 
 impl Backlog {
@@ -110,7 +110,7 @@ impl Backlog {
         })
     }
 
-    fn update<T>(&self, step: impl FnOnce(&mut State, Moment) -> T) -> T {
+    fn update<T>(&self, step: impl FnOnce(&mut State, MonotonicTime) -> T) -> T {
         let mut state = self.state.lock();
         let now = Instant::now();
         let state = state.get_or_insert_with(|| {
@@ -125,14 +125,14 @@ impl Backlog {
 }
 
 impl State {
-    fn call(&self, method: MessageId, arrived_at: Moment, deadline: Instant, callers: &CallChain) -> Call {
+    fn call(&self, method: MessageId, arrived_at: MonotonicTime, deadline: Instant, callers: &CallChain) -> Call {
         let deadline = self.moment_of(deadline);
         Call { method, arrived_at, deadline, work: callers.work(), depth: callers.holders() }
     }
 
     /// Converts an `Instant`. The origin is in the middle of the range, because calls may have arrived before it.
-    fn moment_of(&self, instant: Instant) -> Moment {
-        let origin = Moment::from_nanos(u64::MAX / 2);
+    fn moment_of(&self, instant: Instant) -> MonotonicTime {
+        let origin = MonotonicTime::from_nanos(u64::MAX / 2);
         origin + instant.saturating_duration_since(self.origin)
             - self.origin.saturating_duration_since(instant)
     }

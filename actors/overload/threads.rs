@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::overload::{Begun, Slices};
 use tumen_core::partitions::request::{CallError, MessageId};
 
@@ -215,8 +215,8 @@ impl Threads {
         Duration::from_micros(self.costs[line].load(Ordering::Relaxed).max(LONG_FROM).into())
     }
 
-    fn now(&self) -> Moment {
-        Moment::ZERO + self.origin.elapsed()
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO + self.origin.elapsed()
     }
 }
 

@@ -41,7 +41,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, Kind, NodeBoot, PartitionId, Version};
@@ -339,7 +339,7 @@ impl Router {
         })
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> MonotonicTime {
         self.shared.lease_guard.now()
     }
 

@@ -11,7 +11,7 @@ use ractor::{ActorId, ActorRef};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::backup::restore;
 use tumen_core::cluster::placement::coordinator::Urgency;
 use tumen_core::entities::WORKER_KIND;
@@ -366,7 +366,7 @@ impl WorkerSlot {
         lease_guard: &LeaseGuard,
         delivery: &Delivery,
         has_expired: bool,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Result<(), CallError> {
         if !self.is_open() {
             return Err(CallError::Fenced { changed: false });

@@ -22,7 +22,7 @@ use tumen_core::ids::PartitionId;
 use tumen_core::partitions::damage::Stage;
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::table::KeyRange;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use self::fetching::{Fetched, Laggards};
 use self::reports::{ClusterDamage, DamageReport, DamageReports};
@@ -54,8 +54,8 @@ const RANGES_NAMED_MAX: usize = 8;
 
 /// The attempts to repair one replica.
 struct Attempts {
-    first_at: Moment,
-    next_at: Moment,
+    first_at: MonotonicTime,
+    next_at: MonotonicTime,
     laggards: Laggards,
     /// True once an operator has queried rows that this replica could not fetch. A node without `Feature::Supervision`
     /// may then discard them without notice.
@@ -77,7 +77,7 @@ pub struct RepairStats {
 }
 
 impl Attempts {
-    fn new(now: Moment) -> Self {
+    fn new(now: MonotonicTime) -> Self {
         Self { first_at: now, next_at: now, laggards: Laggards::default(), may_follow_loss: false }
     }
 }

@@ -18,7 +18,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::Phase;
 use tumen_core::partitions::request::CallError;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::leadership::in_sync_updates::InSyncUpdateQueue;
 use super::local_node::LocalNode;
@@ -88,7 +88,7 @@ impl Driver {
     /// Runs a replica's timers. They resend nothing whose response can still arrive.
     pub(super) fn run_replica_timers(
         self: &Arc<Self>,
-        now: Moment,
+        now: MonotonicTime,
         replica: &LocalReplica,
         disk_lags: bool,
         out: &mut ReplicaActions,

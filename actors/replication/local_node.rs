@@ -7,7 +7,7 @@ use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::membership::departures::Departures;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, NodeBoot, NodeName, PartitionId};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use crate::clock::Clock;
 use crate::cluster::lease_guard::LeaseGuard;
@@ -37,7 +37,7 @@ impl LocalNode {
         }
     }
 
-    pub(super) fn now(&self) -> Moment {
+    pub(super) fn now(&self) -> MonotonicTime {
         self.clock.now()
     }
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tumen_core::SortedMap;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::fence::Fence;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use crate::histogram::{BUCKETS, Histogram, HistogramCounts};
 
@@ -58,7 +58,7 @@ pub(super) struct PhaseProgress {
 #[derive(Clone, Copy, Debug)]
 struct Measured {
     sequence: u64,
-    since: Moment,
+    since: MonotonicTime,
 }
 
 impl PhaseProgress {
@@ -67,7 +67,7 @@ impl PhaseProgress {
     }
 
     /// Starts timing an appended entry, unless another measurement is running.
-    pub(super) fn handle_appended(&mut self, now: Moment, sequence: u64) {
+    pub(super) fn handle_appended(&mut self, now: MonotonicTime, sequence: u64) {
         self.measured.get_or_insert(Measured { sequence, since: now });
     }
 
@@ -76,7 +76,7 @@ impl PhaseProgress {
     pub(super) fn advance(
         &mut self,
         fence: &Fence,
-        now: Moment,
+        now: MonotonicTime,
         prepared: u64,
         pre_committed: u64,
         applied: u64,
@@ -177,11 +177,11 @@ mod tests {
     #[test]
     fn entries_are_counted_once_in_each_phase_and_one_at_a_time_is_timed() {
         let fence = Fence { generation: Generation(1), partition: PartitionId::user(0), epoch: Epoch(1) };
-        let at = Moment::from_millis;
+        let at = MonotonicTime::from_millis;
         let mut progress = PhaseProgress::at(1);
         let mut phases = Phases::default();
-        progress.handle_appended(Moment::from_millis(10), 2);
-        progress.handle_appended(Moment::from_millis(11), 3);
+        progress.handle_appended(MonotonicTime::from_millis(10), 2);
+        progress.handle_appended(MonotonicTime::from_millis(11), 3);
         assert_eq!(progress.advance(&fence, at(12), 1, 1, 1, &mut phases), None);
         assert_eq!(progress.advance(&fence, at(14), 3, 1, 3, &mut phases), Some(Duration::from_millis(4)));
         assert_eq!(progress.advance(&fence, at(15), 3, 3, 3, &mut phases), None);

@@ -57,7 +57,7 @@ use tumen_core::partitions::replication::{
     AckPolicy, Awaited, Body, Config, DeferredReply, Effect, Phase, Primary, ReplicaId, ReplicaLog,
 };
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use self::applied_state::AppliedState;
 pub(crate) use self::catching_up::NextBatch;
@@ -141,7 +141,7 @@ pub(crate) enum Freshness {
     /// Now, if the lease is valid: this is the primary.
     Primary,
     /// At this time the primary confirmed it.
-    ConfirmedAt(Moment),
+    ConfirmedAt(MonotonicTime),
     /// Never.
     Unknown,
 }
@@ -362,7 +362,7 @@ impl LocalReplica {
     }
 
     /// Removes expired sessions and idempotency keys.
-    pub(crate) fn expire_sessions(&self, now: Moment, out: &mut ReplicaActions) {
+    pub(crate) fn expire_sessions(&self, now: MonotonicTime, out: &mut ReplicaActions) {
         if !matches!(self.read().role, Role::Primary(_)) {
             return;
         }
@@ -376,7 +376,7 @@ impl LocalReplica {
     /// Handles a request from another node's primary.
     pub(crate) fn handle_request(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeBoot,
         mut request: Request<Bytes>,
         out: &mut ReplicaActions,
@@ -412,7 +412,7 @@ impl LocalReplica {
     }
 
     /// Handles a replica's reply to this primary.
-    pub(crate) fn handle_reply(&self, now: Moment, reply: CopyReply<Bytes>, out: &mut ReplicaActions) {
+    pub(crate) fn handle_reply(&self, now: MonotonicTime, reply: CopyReply<Bytes>, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, _| {
             if let Role::Primary(primary) = &mut inner.role {
                 primary.note_time(now);
@@ -428,7 +428,7 @@ impl LocalReplica {
     /// had requested the snapshot.
     pub(crate) fn handle_state_snapshot(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         header: StateSnapshotHeader,
         image: StateImage,
         record: Option<StateRecord>,
@@ -484,12 +484,12 @@ impl LocalReplica {
     }
 
     /// Records the nodes that are stopping or leaving on purpose, or have done so.
-    pub(crate) fn handle_leaving(&self, now: Moment, leaving: &[NodeName], out: &mut ReplicaActions) {
+    pub(crate) fn handle_leaving(&self, now: MonotonicTime, leaving: &[NodeName], out: &mut ReplicaActions) {
         self.tell_primary(out, |logic| logic.handle_leaving(now, leaving.to_vec()));
     }
 
     /// Applies the number of replicas that the operator wants, according to a snapshot.
-    pub(crate) fn handle_replication(&self, now: Moment, snapshot: &Snapshot, out: &mut ReplicaActions) {
+    pub(crate) fn handle_replication(&self, now: MonotonicTime, snapshot: &Snapshot, out: &mut ReplicaActions) {
         let group = if snapshot.has_tables() { snapshot.group(self.partition.group) } else { None };
         self.tell_primary(out, |logic| {
             logic.handle_replication(now, group.map(|group| group.spec.replication))
@@ -521,7 +521,7 @@ impl LocalReplica {
     /// [`Primary::handle_timer_with`].
     pub(crate) fn handle_timer(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         disk_lags: bool,
         can_arrive: impl Fn(&NodeName, Awaited) -> bool,
         out: &mut ReplicaActions,
@@ -551,7 +551,7 @@ impl LocalReplica {
     /// Makes this boot the primary, as a snapshot specifies.
     pub(crate) fn become_primary(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         Appointment { fence, mode, record }: Appointment,
         wanted: Vec<NodeName>,
         gone: Vec<NodeName>,
@@ -592,7 +592,7 @@ impl LocalReplica {
     /// Runs a query on the committed state. Also returns when that state was certainly the newest.
     pub(crate) fn query(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         message: MessageId,
         body: Bytes,
         pause: &RestorePause,
@@ -781,7 +781,7 @@ impl Inner {
 
     fn save_snapshot(&mut self) -> Vec<Effect<Bytes>> {
         self.apply_committed();
-        let now = Moment::ZERO;
+        let now = MonotonicTime::ZERO;
         let applied = self.applied.position();
         match &mut self.role {
             Role::Primary(primary) => {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tumen_core::supervision::{ActorName, Case, Role, Streak, Trouble, shortened};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 /// Number of kinds per role that are counted separately. Further kinds share the kind [`OTHER_KINDS`].
 const KINDS_MAX: usize = 1024;
@@ -67,7 +67,7 @@ struct KindRecord {
 
 struct Total {
     events: u64,
-    window_start: Moment,
+    window_start: MonotonicTime,
     lines: u32,
 }
 
@@ -79,7 +79,7 @@ struct Failures {
 
 impl Ledger {
     /// Adds events. Returns whether they may be logged.
-    pub(super) fn count(&mut self, now: Moment, actor: &ActorName, count: Count, events: u64) -> bool {
+    pub(super) fn count(&mut self, now: MonotonicTime, actor: &ActorName, count: Count, events: u64) -> bool {
         let total = self.record(actor).totals.entry(count).or_insert(Total {
             events: 0,
             window_start: now,
@@ -95,7 +95,7 @@ impl Ledger {
     }
 
     /// Adds a failure, which is reported as the problem `trouble` if it recurs.
-    pub(super) fn add_failure(&mut self, now: Moment, actor: &ActorName, trouble: Trouble, error: &str) {
+    pub(super) fn add_failure(&mut self, now: MonotonicTime, actor: &ActorName, trouble: Trouble, error: &str) {
         let first =
             || Failures { streak: Streak::new(now), last_name: String::new(), last_error: String::new() };
         let record = self.record(actor);
@@ -138,7 +138,7 @@ impl Ledger {
 
     /// Returns the actors that are repeatedly overloaded. Other kinds with recurring failures are listed with the actor
     /// that failed last.
-    pub(super) fn troubles(&mut self, now: Moment) -> Vec<(Trouble, Case)> {
+    pub(super) fn troubles(&mut self, now: MonotonicTime) -> Vec<(Trouble, Case)> {
         let mut found = Vec::new();
         for (&role, kinds) in &mut self.kinds {
             for (kind, record) in kinds {
@@ -163,7 +163,7 @@ impl Ledger {
 }
 
 impl KindRecord {
-    fn add_overload(&mut self, now: Moment, name: &str) {
+    fn add_overload(&mut self, now: MonotonicTime, name: &str) {
         if let Some(streak) = self.overloads.get_mut(name) {
             streak.handle_failure(now);
         } else if self.overloads.len() < OVERLOADED_MAX {
@@ -172,7 +172,7 @@ impl KindRecord {
     }
 
     /// The names of the overloaded actors, each with how long it has been overloaded.
-    fn overloaded(&self, now: Moment) -> Vec<(&String, Duration)> {
+    fn overloaded(&self, now: MonotonicTime) -> Vec<(&String, Duration)> {
         self.overloads.iter().filter_map(|(name, streak)| Some((name, streak.troubled_for(now)?))).collect()
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tumen_core::supervision::{ActorName, Finding, Trouble, TroubleReport, shortened};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 type StartNow = Arc<dyn Fn() + Send + Sync>;
 
@@ -21,7 +21,7 @@ struct Subject {
 }
 
 struct Entry {
-    since: Moment,
+    since: MonotonicTime,
     detail: String,
     /// Number of [`Reported`] values.
     holders: usize,
@@ -29,7 +29,7 @@ struct Entry {
 }
 
 impl ReportedTroubles {
-    pub(super) fn add(&self, now: Moment, actor: ActorName, trouble: Trouble, detail: &str) -> Reported {
+    pub(super) fn add(&self, now: MonotonicTime, actor: ActorName, trouble: Trouble, detail: &str) -> Reported {
         let subject = Subject { actor, trouble };
         let mut entries = self.0.lock();
         let new = Entry { since: now, detail: String::new(), holders: 0, start_now: None };
@@ -40,7 +40,7 @@ impl ReportedTroubles {
     }
 
     /// Summarises these problems together with `others`.
-    pub(super) fn report_with(&self, now: Moment, others: &[Finding<'_>]) -> TroubleReport {
+    pub(super) fn report_with(&self, now: MonotonicTime, others: &[Finding<'_>]) -> TroubleReport {
         let entries = self.0.lock();
         let own = entries.iter().map(|(subject, entry)| Finding {
             actor: &subject.actor,

@@ -19,7 +19,7 @@ use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::CallError;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, FailingWork, Recovery, Role, Work, WorkStreak, shortened};
-use tumen_core::{Moment, SortedMap, UnixMillis};
+use tumen_core::{MonotonicTime, SortedMap, UnixMillis};
 
 use self::streaks::KindStreaks;
 pub(crate) use self::streaks::{KindUpdate, Streaks};
@@ -108,12 +108,12 @@ struct Problems {
     failures: u64,
     rejections: u64,
     rejected: Option<WorkStreak>,
-    logged_at: Option<Moment>,
+    logged_at: Option<MonotonicTime>,
     last_failure: Option<LastFailure>,
 }
 
 struct LastFailure {
-    at: Moment,
+    at: MonotonicTime,
     key: String,
     error: String,
 }
@@ -256,7 +256,7 @@ impl Counter {
         self.has_rejections.store(problems.rejected.is_some(), Relaxed);
     }
 
-    fn totals(&self, now: Moment) -> WorkTotals {
+    fn totals(&self, now: MonotonicTime) -> WorkTotals {
         let Self { work, kind, method, .. } = self;
         let problems = self.problems.lock();
         let recent = problems.last_failure.as_ref().filter(|it| now.since(it.at) < FAILURE_SHOWN_FOR);
@@ -276,12 +276,12 @@ impl Counter {
 }
 
 impl Problems {
-    fn add_failure(&mut self, now: Moment, run: WorkRun<'_>, error: &str) {
+    fn add_failure(&mut self, now: MonotonicTime, run: WorkRun<'_>, error: &str) {
         self.failures += 1;
         self.last_failure = Some(LastFailure { at: now, key: shortened(run.key), error: shortened(error) });
     }
 
-    fn add_rejection(&mut self, now: Moment, run: WorkRun<'_>, why: &str) {
+    fn add_rejection(&mut self, now: MonotonicTime, run: WorkRun<'_>, why: &str) {
         self.rejections += 1;
         let rejected = self.rejected.get_or_insert_with(|| WorkStreak::new(run.work, Recovery::Success, now));
         rejected.handle_failure(now, run.key, why, None);

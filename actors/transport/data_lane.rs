@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::transport::delays::Delays;
 use tumen_core::cluster::transport::pending_requests::PendingRequests;
 
@@ -87,7 +87,7 @@ struct LaneState {
     /// Bytes of all requests that wait for a reply.
     waiting_bytes: usize,
     /// Time at which the deadlines' task wakes up.
-    wakes_at: Moment,
+    wakes_at: MonotonicTime,
     /// Wakes the writer, if it waits for data.
     writer: Option<Waker>,
     /// True if the writer will check the buffer anyway, right after the reader.
@@ -119,7 +119,7 @@ impl DataLane {
             waiting: PendingRequests::new(),
             unsent: 0,
             waiting_bytes: 0,
-            wakes_at: Moment::MAX,
+            wakes_at: MonotonicTime::MAX,
             writer: None,
             writes_soon: false,
             serving: 0,
@@ -154,9 +154,9 @@ impl DataLane {
         encode: &mut dyn FnMut(&mut BytesMut),
         done: ReplyHandler,
     ) -> Result<(), (SendError, ReplyHandler)> {
-        let due = Moment::ZERO + deadline.instant().saturating_duration_since(self.origin);
+        let due = MonotonicTime::ZERO + deadline.instant().saturating_duration_since(self.origin);
         let within = deadline.within();
-        let made_at = due.since(Moment::ZERO).saturating_sub(within).as_millis() as u64;
+        let made_at = due.since(MonotonicTime::ZERO).saturating_sub(within).as_millis() as u64;
 
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -354,7 +354,7 @@ impl DataLane {
                     received.replies.push((id, Err(failure.into())));
                 }
                 TIME => {
-                    received.made_at = Some(Moment::ZERO + Duration::from_millis(id));
+                    received.made_at = Some(MonotonicTime::ZERO + Duration::from_millis(id));
                     delay = Some(received.delay(now - self.origin));
                 }
                 REQUEST if frame.len() >= REQUEST_LEN => {
@@ -447,10 +447,10 @@ impl DataLane {
             let next = {
                 let mut state = self.state.lock();
                 let next = state.waiting.next_due();
-                state.wakes_at = next.unwrap_or(Moment::MAX);
+                state.wakes_at = next.unwrap_or(MonotonicTime::MAX);
                 next
             };
-            let due = next.map(|next| self.origin + next.since(Moment::ZERO));
+            let due = next.map(|next| self.origin + next.since(MonotonicTime::ZERO));
             tokio::select! {
                 () = self.earlier_due.notified() => {}
                 () = tokio::time::sleep_until(due.unwrap_or(self.origin)), if due.is_some() => {}
@@ -498,8 +498,8 @@ impl DataLane {
         }
     }
 
-    fn now(&self) -> Moment {
-        Moment::ZERO + self.origin.elapsed()
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO + self.origin.elapsed()
     }
 }
 
@@ -548,7 +548,7 @@ struct ReceivedFrames {
     requests: [Vec<IncomingRequest>; SERVICES],
     request_count: usize,
     /// The peer's time of its next requests. An older release sends none.
-    made_at: Option<Moment>,
+    made_at: Option<MonotonicTime>,
     delays: Delays,
 }
 
@@ -556,7 +556,7 @@ impl ReceivedFrames {
     /// Returns how long the requests have waited in buffers, if they are read when the lane has this age.
     fn delay(&mut self, age: Duration) -> Duration {
         let Some(made_at) = self.made_at else { return Duration::ZERO };
-        self.delays.handle_read(Moment::ZERO + age, made_at).saturating_sub(TIME_STEP)
+        self.delays.handle_read(MonotonicTime::ZERO + age, made_at).saturating_sub(TIME_STEP)
     }
 }
 

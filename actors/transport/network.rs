@@ -20,7 +20,7 @@ use tumen_core::cluster::transport::dial_schedule::DialSchedule;
 use tumen_core::cluster::transport::replacements::Replacements;
 use tumen_core::cluster::transport::{Connection, silence_limit};
 use tumen_core::ids::{NodeBoot, NodeName};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use super::control_lane::ControlLane;
 use super::data_lane::{DataLane, Servers};
@@ -207,8 +207,8 @@ impl Network {
         self.control.get().expect("a network that was opened has its control lane")
     }
 
-    pub(super) fn now(&self) -> Moment {
-        Moment::ZERO + self.origin.elapsed()
+    pub(super) fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO + self.origin.elapsed()
     }
 
     /// Returns how long a session may be silent before it is closed.
@@ -216,8 +216,8 @@ impl Network {
         silence_limit(self.settings.silent_after, *self.lease.lock())
     }
 
-    pub(super) fn instant(&self, moment: Moment) -> Instant {
-        self.origin + moment.since(Moment::ZERO)
+    pub(super) fn instant(&self, moment: MonotonicTime) -> Instant {
+        self.origin + moment.since(MonotonicTime::ZERO)
     }
 
     pub(super) fn notify(&self, event: Event) {
@@ -459,7 +459,7 @@ impl Network {
         self.dials.schedule.lock()
     }
 
-    fn change_dial_schedule(&self, change: impl FnOnce(&mut DialSchedule, Moment)) {
+    fn change_dial_schedule(&self, change: impl FnOnce(&mut DialSchedule, MonotonicTime)) {
         change(&mut self.dial_schedule(), self.now());
         self.dials.wake.notify_one();
     }

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tumen_core::cluster::transport::relays::{Effect, End, Frame, Relays, Route};
 use tumen_core::ids::{NodeBoot, NodeName};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use self::forwarding::{Forwarded, RelayedLink};
 use super::{
@@ -164,7 +164,7 @@ impl Relay {
     }
 
     /// Passes an event to the decision logic, and carries out the effects. Nothing is delivered until the result is dropped.
-    fn update(&self, event: impl FnOnce(&mut Relays, Moment) -> Vec<Effect>) -> MutexGuard<'_, ()> {
+    fn update(&self, event: impl FnOnce(&mut Relays, MonotonicTime) -> Vec<Effect>) -> MutexGuard<'_, ()> {
         let delivering = self.delivery.lock();
         let mut state = self.state.lock();
         let planned = state.logic.wake_at();
@@ -240,8 +240,8 @@ impl Relay {
         self.receivers.upgrade().map(|receivers| act(&mut receivers.lock()))
     }
 
-    fn now(&self) -> Moment {
-        Moment::ZERO + (upkeep::now() - self.origin)
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO + (upkeep::now() - self.origin)
     }
 }
 
@@ -258,7 +258,7 @@ async fn tick(relay: Weak<Relay>, wake: Arc<Notify>) {
             return relay.stop();
         }
         drop(relay.update(Relays::handle_tick));
-        let due = relay.state.lock().logic.wake_at().map(|at| relay.origin + at.since(Moment::ZERO));
+        let due = relay.state.lock().logic.wake_at().map(|at| relay.origin + at.since(MonotonicTime::ZERO));
         drop(relay);
         match due {
             Some(due) => drop(upkeep::timeout_at(due, wake.notified()).await),

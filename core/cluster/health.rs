@@ -43,7 +43,7 @@ use crate::cluster::membership::local_view::LocalView;
 use crate::cluster::membership::member::{Member, Status as Membership};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{ClusterId, Epoch, GroupId, NodeBoot, NodeName, PartitionId, Version};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Settings of the health monitor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +77,7 @@ const RECHECK_AFTER: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub struct Seen<'a> {
     /// Time of the check.
-    pub now: Moment,
+    pub now: MonotonicTime,
     /// Name and boot id of the checking node.
     pub me: &'a NodeBoot,
     /// The newest snapshot that the node knows, if any.
@@ -178,9 +178,9 @@ impl Assessment {
 struct HealthFinding {
     reason: Reason,
     /// Time since which every check has found it.
-    first_found: Moment,
+    first_found: MonotonicTime,
     /// Time at which it was last found.
-    last_found: Moment,
+    last_found: MonotonicTime,
     is_raised: bool,
     /// True if the reason must be absent for a while before it stops counting. False if the node was isolated when it
     /// started to count.
@@ -320,7 +320,7 @@ impl Monitor {
     }
 
     /// Updates the reasons from the findings of this check: each begins, continues or clears.
-    fn record_findings(&mut self, now: Moment, cut_off: bool, found: Vec<Reason>) {
+    fn record_findings(&mut self, now: MonotonicTime, cut_off: bool, found: Vec<Reason>) {
         let config = self.config;
         for reason in found {
             let new = || HealthFinding {

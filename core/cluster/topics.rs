@@ -24,7 +24,7 @@ use bytes::Bytes;
 
 use crate::SortedMap;
 use crate::ids::{NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 pub use self::message::{
     Event, MESSAGE_LEN_MAX, Message, Presence, PublishError, SubscriberId, TOPIC_LEN_MAX, Topic,
@@ -67,7 +67,7 @@ pub enum Effect {
         packet: Bytes,
     },
     /// Call [`Topics::handle_timer`] at this time. It replaces the time that was requested before.
-    WakeAt(Moment),
+    WakeAt(MonotonicTime),
 }
 
 /// The topics of one node.
@@ -85,7 +85,7 @@ pub struct Topics {
     series: u64,
     /// Nodes with a session, each with the retained topics whose newest value was not sent to it yet.
     sessions: SortedMap<NodeName, BTreeSet<Topic>>,
-    wake: Option<Moment>,
+    wake: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -269,7 +269,7 @@ impl Topics {
     }
 
     /// A packet could not be sent to `to`. A retained value is sent again soon, in its newest form.
-    pub fn handle_unsent(&mut self, now: Moment, to: &NodeName, topic: &Topic) -> Vec<Effect> {
+    pub fn handle_unsent(&mut self, now: MonotonicTime, to: &NodeName, topic: &Topic) -> Vec<Effect> {
         let is_retained = |state: &TopicState| state.released || state.values.contains_key(&self.this.node);
         let must_resend = self.topics.get(topic).is_some_and(is_retained);
         if !must_resend {
@@ -286,7 +286,7 @@ impl Topics {
     }
 
     /// The time of an [`Effect::WakeAt`] has come. Returns the packets that are still to be sent.
-    pub fn handle_timer(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Effect> {
         if self.wake.is_none_or(|at| now < at) {
             return Vec::new();
         }

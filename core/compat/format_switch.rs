@@ -12,7 +12,7 @@ use crate::cluster::placement::coordinator::AskError;
 use crate::cluster::placement::coordinator::members::known_nodes::KnownNodes;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::Generation;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Shortest time in [`SwitchStage::Closed`]. Nodes report a snapshot as applied before their disks have it.
 const CLOSED_FOR: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const CLOSED_FOR: Duration = Duration::from_millis(500);
 struct Reached {
     stage: SwitchStage,
     first: SnapshotId,
-    at: Moment,
+    at: MonotonicTime,
 }
 
 /// The leader's part of the switch.
@@ -42,7 +42,7 @@ impl FormatSwitch {
     }
 
     /// This snapshot was applied.
-    pub(crate) fn handle_snapshot(&mut self, now: Moment, snapshot: &Snapshot) {
+    pub(crate) fn handle_snapshot(&mut self, now: MonotonicTime, snapshot: &Snapshot) {
         let stage = snapshot.switch_stage();
         if self.reached.is_none_or(|it| it.stage != stage) {
             self.reached = Some(Reached { stage, first: snapshot.into(), at: now });
@@ -99,7 +99,7 @@ impl FormatSwitch {
     /// Returns the stage of the snapshot that follows `previous` with these members.
     pub(crate) fn next_stage(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         previous: &Snapshot,
         members: &[Member],
         nodes: &KnownNodes,

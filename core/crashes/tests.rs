@@ -3,7 +3,7 @@ use std::time::Duration;
 use super::*;
 use crate::partitions::request::MessageId;
 use crate::supervision::Activity;
-use crate::{Moment, UnixMillis};
+use crate::{MonotonicTime, UnixMillis};
 
 fn message(content: u64) -> Work<'static> {
     Work::of_entity("cart/a|\"%\n/é", Activity::Message(MessageId(7)), content)
@@ -56,7 +56,7 @@ fn suspects_expire_and_culprits_do_not() {
 
 #[test]
 fn suspects_take_turns_once_the_cluster_is_whole_and_never_wait_for_ever() {
-    let at = |seconds| Moment::ZERO + Duration::from_secs(seconds);
+    let at = |seconds| MonotonicTime::ZERO + Duration::from_secs(seconds);
     let mut caution = Caution::begin(at(0), UnixMillis(0));
     assert!(caution.holds_suspect(at(29), 0) && !caution.holds_suspect(at(30), 0));
     caution.handle_cluster(at(3), Presence::Whole);

@@ -23,7 +23,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::names::registry::claim::FencingToken;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum number of messages that one node queues for one name, while it waits for the next actor with that
 /// name.
@@ -48,7 +48,7 @@ pub struct QueuedMessage<T> {
     /// Size that counts against the limit, in bytes.
     pub bytes: usize,
     /// Deadline of the message.
-    pub deadline: Moment,
+    pub deadline: MonotonicTime,
     /// True if the message may be sent after a later one was carried out, because its order does not matter.
     pub out_of_order: bool,
     /// True for an accepted cast that was returned by an instance which carries out no later message before it. It waits even
@@ -109,7 +109,7 @@ pub struct MessageQueue<T> {
     in_flight: usize,
     waiting: BTreeMap<u64, (QueuedMessage<T>, WasReturned)>,
     bytes: usize,
-    deadlines: BTreeSet<(Moment, u64)>,
+    deadlines: BTreeSet<(MonotonicTime, u64)>,
     /// True while a task processes the waiting messages.
     has_task: bool,
     /// The instance that returned a message and has not answered any since.
@@ -297,25 +297,25 @@ impl<T> MessageQueue<T> {
     }
 
     /// Removes one message whose deadline has passed.
-    pub fn take_expired(&mut self, now: Moment) -> Option<T> {
+    pub fn take_expired(&mut self, now: MonotonicTime) -> Option<T> {
         let (_, number) = self.deadlines.first().filter(|(deadline, _)| *deadline <= now).copied()?;
         self.remove(number).map(|message| message.item)
     }
 
     /// Removes the chosen messages among those that have a deadline.
     pub fn take_with_deadline(&mut self, is_chosen: impl Fn(&T) -> bool) -> Vec<T> {
-        let numbers = self.deadlines.range(..(Moment::MAX, 0)).map(|(_, number)| *number);
+        let numbers = self.deadlines.range(..(MonotonicTime::MAX, 0)).map(|(_, number)| *number);
         let chosen: Vec<u64> = numbers.filter(|number| is_chosen(&self.waiting[number].0.item)).collect();
         chosen.into_iter().filter_map(|number| Some(self.remove(number)?.item)).collect()
     }
 
     /// Number of waiting messages that have no deadline.
     pub fn len_without_deadline(&self) -> usize {
-        self.deadlines.range((Moment::MAX, 0)..).count()
+        self.deadlines.range((MonotonicTime::MAX, 0)..).count()
     }
 
     /// The earliest deadline of the waiting messages.
-    pub fn next_deadline(&self) -> Option<Moment> {
+    pub fn next_deadline(&self) -> Option<MonotonicTime> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
 

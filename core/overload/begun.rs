@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::{Durations, overdue_after, spare};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Shortest period in which a method's share of the threads is measured.
 const PERIOD: Duration = Duration::from_millis(50);
@@ -33,13 +33,13 @@ pub struct Begun {
 /// What one of those handlers has needed since its first step.
 #[derive(Debug, Default)]
 pub struct Progress {
-    since: Moment,
+    since: MonotonicTime,
     /// The time that its call had left.
     within: Option<Duration>,
     steps: u32,
     work: Duration,
     waited: Duration,
-    waits_since: Option<Moment>,
+    waits_since: Option<MonotonicTime>,
 }
 
 /// The last handlers that had later steps.
@@ -57,7 +57,7 @@ struct Evidence {
     longest_wait: Duration,
     /// The longest timeout among the calls that would have timed out.
     too_short: Duration,
-    sheds_until: Moment,
+    sheds_until: MonotonicTime,
     share: Share,
 }
 
@@ -66,7 +66,7 @@ struct Evidence {
 struct Share {
     periods: VecDeque<Period>,
     present: Period,
-    counted_until: Moment,
+    counted_until: MonotonicTime,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +78,7 @@ struct Period {
 impl Begun {
     /// Returns whether a call with this timeout is shed. Shedding begins when a handler has waited for most of that
     /// timeout, and the call would time out.
-    pub fn refuses(&mut self, now: Moment, within: Duration) -> bool {
+    pub fn refuses(&mut self, now: MonotonicTime, within: Duration) -> bool {
         if self.longest_wait(now) <= within / 2 {
             return false;
         }
@@ -105,13 +105,13 @@ impl Begun {
     }
 
     /// A handler begins. If it has a caller, that waits for `within`.
-    pub fn begin(&mut self, now: Moment, within: Option<Duration>) -> Progress {
+    pub fn begin(&mut self, now: MonotonicTime, within: Option<Duration>) -> Progress {
         self.handlers += 1;
         Progress { since: now, within, ..Progress::default() }
     }
 
     /// A later step of the handler waits, or still waits.
-    pub fn wait(&mut self, now: Moment, handler: &mut Progress) {
+    pub fn wait(&mut self, now: MonotonicTime, handler: &mut Progress) {
         if handler.waits_since.is_some() {
             return;
         }
@@ -127,7 +127,7 @@ impl Begun {
     }
 
     /// A later step of the handler has done this work, after a wait or without one.
-    pub fn step(&mut self, now: Moment, handler: &mut Progress, work: Duration) {
+    pub fn step(&mut self, now: MonotonicTime, handler: &mut Progress, work: Duration) {
         handler.steps = handler.steps.saturating_add(1);
         handler.work += work;
         self.work += work;
@@ -147,7 +147,7 @@ impl Begun {
     }
 
     /// The handler has returned, or was interrupted.
-    pub fn end(&mut self, now: Moment, handler: &Progress) {
+    pub fn end(&mut self, now: MonotonicTime, handler: &Progress) {
         self.handlers -= 1;
         self.waiting -= u32::from(handler.waits_since.is_some());
         self.work -= handler.work;
@@ -160,7 +160,7 @@ impl Begun {
     }
 
     /// The longest wait since the threads have last caught up.
-    pub fn longest_wait(&self, now: Moment) -> Duration {
+    pub fn longest_wait(&self, now: MonotonicTime) -> Duration {
         if self.has_caught_up(now) { Duration::ZERO } else { self.evidence.longest_wait }
     }
 
@@ -170,13 +170,13 @@ impl Begun {
     }
 
     /// Soon after a call was shed, an empty queue alone proves nothing, because all handlers may be at their awaits.
-    fn has_caught_up(&self, now: Moment) -> bool {
+    fn has_caught_up(&self, now: MonotonicTime) -> bool {
         self.waiting == 0 && now >= self.evidence.sheds_until + self.evidence.too_short
     }
 }
 
 impl Share {
-    fn add(&mut self, now: Moment, work: Duration) {
+    fn add(&mut self, now: MonotonicTime, work: Duration) {
         self.present.length += now.since(self.counted_until);
         self.present.work += work;
         self.counted_until = now;

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use super::{Size, spare};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time without a success after which the limit begins.
 const FAILING_FOR: Duration = Duration::from_secs(10);
@@ -25,9 +25,9 @@ const FIRST_SIZE: f64 = 16.0;
 #[derive(Debug, Default)]
 pub struct LastResort {
     /// The end of the first handler that was far too late since the last success, and the number of such handlers.
-    failing: Option<(Moment, u32)>,
+    failing: Option<(MonotonicTime, u32)>,
     size: Option<f64>,
-    until: Moment,
+    until: MonotonicTime,
 }
 
 impl LastResort {
@@ -37,7 +37,7 @@ impl LastResort {
     }
 
     /// A handler has finished after `took`, and `late_by` after its deadline.
-    pub fn handle_ended(&mut self, now: Moment, took: Duration, late_by: Duration, had_permit: bool) {
+    pub fn handle_ended(&mut self, now: MonotonicTime, took: Duration, late_by: Duration, had_permit: bool) {
         // Handlers that began before the limit prove nothing about its size.
         if had_permit && let Some(size) = &mut self.size {
             // If even a small limit has timeouts, it doesn't help and must be lifted.
@@ -61,11 +61,11 @@ impl LastResort {
     }
 
     /// Returns whether the method needs neither a limit nor a watch any more.
-    pub fn is_over(&self, now: Moment) -> bool {
+    pub fn is_over(&self, now: MonotonicTime) -> bool {
         now >= self.until || (self.failing.is_none() && self.size.is_none())
     }
 
-    fn handle_failure(&mut self, now: Moment) {
+    fn handle_failure(&mut self, now: MonotonicTime) {
         let (since, count) = self.failing.get_or_insert((now, 0));
         *count = count.saturating_add(1);
         if self.size.is_none() {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Depths, Durations, Work};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 const HANDLERS: usize = 0;
 const EFFECTS: usize = 1;
@@ -39,7 +39,7 @@ pub struct Limit<T> {
     /// Rises with each request and each turn.
     number: u64,
     totals: Totals,
-    totals_at: Moment,
+    totals_at: MonotonicTime,
 }
 
 /// The number of permits.
@@ -152,7 +152,7 @@ struct Permits {
 struct Share<T> {
     permits: Permits,
     /// For each of the two queues, the requests with the times at which they were made.
-    queues: [BTreeMap<Ticket, (T, Moment)>; 2],
+    queues: [BTreeMap<Ticket, (T, MonotonicTime)>; 2],
     /// For each of the two queues, the limit's number at the tenant's last turn.
     served_at: [u64; 2],
     /// Its keys among the turns.
@@ -171,7 +171,7 @@ impl<T> Limit<T> {
             waiting: 0,
             number: 0,
             totals: Totals::default(),
-            totals_at: Moment::ZERO,
+            totals_at: MonotonicTime::ZERO,
         }
     }
 
@@ -181,7 +181,7 @@ impl<T> Limit<T> {
     }
 
     /// Changes the size. The holders of surplus permits keep them.
-    pub fn resize(&mut self, now: Moment, size: Size) {
+    pub fn resize(&mut self, now: MonotonicTime, size: Size) {
         self.advance_totals(now);
         self.size = size;
         let tenants: Vec<Tenant> = self.tenants.keys().cloned().collect();
@@ -189,7 +189,7 @@ impl<T> Limit<T> {
     }
 
     /// Queues a request, until [`Self::grant_next`] returns it or it is [withdrawn](Self::withdraw).
-    pub fn push(&mut self, now: Moment, request: &Request, item: T) -> Ticket {
+    pub fn push(&mut self, now: MonotonicTime, request: &Request, item: T) -> Ticket {
         self.number += 1;
         let priority = Priority {
             depth: Reverse(request.depth),
@@ -220,7 +220,7 @@ impl<T> Limit<T> {
     }
 
     /// Returns the next request that gets a permit. [`Self::release`] must follow for it.
-    pub fn grant_next(&mut self, now: Moment) -> Option<T> {
+    pub fn grant_next(&mut self, now: MonotonicTime) -> Option<T> {
         let firsts = self.turns.iter().filter_map(BTreeMap::first_key_value);
         let (turn, tenant) = firsts.filter(|(turn, _)| self.has_room(turn.first)).min()?;
         let ticket = turn.first;
@@ -242,7 +242,7 @@ impl<T> Limit<T> {
     }
 
     /// Takes back a permit that was held for this time.
-    pub fn release(&mut self, now: Moment, request: &Request, held: Duration) {
+    pub fn release(&mut self, now: MonotonicTime, request: &Request, held: Duration) {
         self.advance_totals(now);
         self.permits.remove(request, held);
         if let Some(share) = self.tenants.get_mut(&request.tenant) {
@@ -296,7 +296,7 @@ impl<T> Limit<T> {
     }
 
     /// The totals until now.
-    pub fn totals(&self, now: Moment) -> Totals {
+    pub fn totals(&self, now: MonotonicTime) -> Totals {
         let size = self.size.concurrent.max(1);
         let busy = now.since(self.totals_at) * self.permits.running.min(size) / size;
         Totals { busy: self.totals.busy + busy, ..self.totals }
@@ -318,7 +318,7 @@ impl<T> Limit<T> {
             && (!ticket.priority.is_rebuild || self.permits.rebuilds < most_of(for_effects))
     }
 
-    fn advance_totals(&mut self, now: Moment) {
+    fn advance_totals(&mut self, now: MonotonicTime) {
         self.totals = self.totals(now);
         self.totals_at = now;
     }

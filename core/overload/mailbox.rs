@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::durations::SAMPLES;
 use super::{CASTS_REPORTED_WITHIN, Depths, Durations, SLOW_FROM, Work, overdue_after, spare};
 use crate::ids::MessageId;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time for which a method stays behind after the last sign of it, plus one handler.
 const BEHIND_FOR: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ const BEHIND_FOR: Duration = Duration::from_secs(1);
 pub struct Admission {
     methods: Vec<Method>,
     /// The expected end of the running call.
-    running_until: Moment,
+    running_until: MonotonicTime,
     /// Number of quick handlers after which calls are no longer reported.
     quick_left: usize,
     casts: Option<WaitingCasts>,
@@ -40,9 +40,9 @@ pub struct Call {
     /// Its method.
     pub method: MessageId,
     /// Time of its arrival.
-    pub arrived_at: Moment,
+    pub arrived_at: MonotonicTime,
     /// Its caller waits no longer than this.
-    pub deadline: Moment,
+    pub deadline: MonotonicTime,
     /// What shedding the call would cost.
     pub work: Work,
     /// See [`super::Request::depth`].
@@ -52,9 +52,9 @@ pub struct Call {
 /// The slow casts in the mailbox.
 #[derive(Clone, Copy, Debug)]
 struct WaitingCasts {
-    end_at: Moment,
+    end_at: MonotonicTime,
     /// Casts that are dropped report nothing, so a report holds only until the next one is overdue.
-    forgotten_at: Moment,
+    forgotten_at: MonotonicTime,
 }
 
 #[derive(Debug)]
@@ -63,13 +63,13 @@ struct Method {
     durations: Durations,
     waiting: u32,
     /// No waiting call runs after this time.
-    last_deadline: Moment,
+    last_deadline: MonotonicTime,
     /// One of the waiting calls. Behind a long queue, its turn would show too late that it is overdue.
     watched: Option<Call>,
     /// The time that the method's last overdue call has used. That proves nothing about calls with much longer
     /// timeouts.
     overdue: Duration,
-    behind_until: Moment,
+    behind_until: MonotonicTime,
     /// True if a call was shed since the method's last handler finished.
     has_refused: bool,
 }
@@ -114,7 +114,7 @@ impl Admission {
     }
 
     /// A call that has arrived waits no longer, because it is next or has completed.
-    pub fn handle_left(&mut self, now: Moment, call: Call) {
+    pub fn handle_left(&mut self, now: MonotonicTime, call: Call) {
         self.begun -= u32::from(call.work == Work::Begun);
         self.holders.remove(call.depth);
         let method = self.method(call.method);
@@ -125,7 +125,7 @@ impl Admission {
 
     /// A call is next, whether or not its arrival was reported. Returns whether it runs; then [`Self::handle_ended`] must
     /// follow.
-    pub fn handle_turn(&mut self, now: Moment, call: Call, sheds: impl FnOnce() -> bool) -> bool {
+    pub fn handle_turn(&mut self, now: MonotonicTime, call: Call, sheds: impl FnOnce() -> bool) -> bool {
         let delays_begun_work = call.work == Work::New && self.begun > 0;
         let method = self.method(call.method);
         method.note_wait(now, call);
@@ -142,7 +142,7 @@ impl Admission {
     }
 
     /// The turn that began at `begun_at` is over. `is_refused` is true if a later queue has shed the call.
-    pub fn handle_ended(&mut self, now: Moment, call: Call, begun_at: Moment, is_refused: bool) {
+    pub fn handle_ended(&mut self, now: MonotonicTime, call: Call, begun_at: MonotonicTime, is_refused: bool) {
         self.running_until = now;
         let method = self.method(call.method);
 
@@ -168,12 +168,12 @@ impl Admission {
     }
 
     /// A slow cast has finished after `took`, and the waiting casts need `work` in total.
-    pub fn handle_waiting_casts(&mut self, now: Moment, took: Duration, work: Duration) {
+    pub fn handle_waiting_casts(&mut self, now: MonotonicTime, took: Duration, work: Duration) {
         let casts = WaitingCasts { end_at: now + work, forgotten_at: now + 2 * took + CASTS_REPORTED_WITHIN };
         self.casts = (!work.is_zero()).then_some(casts);
     }
 
-    fn would_be_late(&mut self, now: Moment, call: Call) -> bool {
+    fn would_be_late(&mut self, now: MonotonicTime, call: Call) -> bool {
         let busy_until = self.casts.map_or(self.running_until, |casts| casts.end_at.max(self.running_until));
         let busy = busy_until.since(now);
         let wait = self.expected_wait(now, busy);
@@ -191,7 +191,7 @@ impl Admission {
     }
 
     /// Time until a call that arrives now would be next, if the running call and the casts need `busy`.
-    fn expected_wait(&self, now: Moment, busy: Duration) -> Duration {
+    fn expected_wait(&self, now: MonotonicTime, busy: Duration) -> Duration {
         let mut queued = Duration::ZERO;
         let mut last_deadline = now;
         for method in self.methods.iter().filter(|method| method.waiting > 0) {
@@ -217,7 +217,7 @@ impl Call {
         self.deadline.since(self.arrived_at)
     }
 
-    fn is_overdue(self, now: Moment) -> bool {
+    fn is_overdue(self, now: MonotonicTime) -> bool {
         now.since(self.arrived_at) > overdue_after(self.within())
     }
 }
@@ -228,27 +228,27 @@ impl Method {
             id,
             durations: Durations::default(),
             waiting: 0,
-            last_deadline: Moment::ZERO,
+            last_deadline: MonotonicTime::ZERO,
             watched: None,
             overdue: Duration::ZERO,
-            behind_until: Moment::ZERO,
+            behind_until: MonotonicTime::ZERO,
             has_refused: false,
         }
     }
 
-    fn note_wait(&mut self, now: Moment, call: Call) {
+    fn note_wait(&mut self, now: MonotonicTime, call: Call) {
         if call.is_overdue(now) {
             self.fall_behind(now, now.since(call.arrived_at));
         }
     }
 
-    fn fall_behind(&mut self, now: Moment, overdue: Duration) {
+    fn fall_behind(&mut self, now: MonotonicTime, overdue: Duration) {
         self.overdue = overdue;
         self.behind_until = now + BEHIND_FOR + self.durations.usual();
     }
 
     /// Returns whether its overdue calls have used so much time that this call would be overdue too.
-    fn is_behind(&self, now: Moment, call: Call) -> bool {
+    fn is_behind(&self, now: MonotonicTime, call: Call) -> bool {
         let too_long = overdue_after(call.within());
         let waits_too_long =
             |watched: Call| watched.is_overdue(now) && now.since(watched.arrived_at) > too_long;
@@ -256,7 +256,7 @@ impl Method {
     }
 
     /// Expected duration of its waiting calls. Those that expire take no time.
-    fn backlog(&self, now: Moment) -> Duration {
+    fn backlog(&self, now: MonotonicTime) -> Duration {
         (self.durations.usual() * self.waiting).min(self.last_deadline.since(now))
     }
 }

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::overdue_after;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Shortest slice.
 const SLICE_MIN: Duration = Duration::from_millis(4);
@@ -36,7 +36,7 @@ struct RunQueue<T> {
 #[derive(Debug)]
 struct Step<T> {
     item: T,
-    since: Moment,
+    since: MonotonicTime,
     /// The time that the step's call had left. `None` if the step is never shed.
     within: Option<Duration>,
 }
@@ -79,7 +79,7 @@ impl<T> Slices<T> {
     }
 
     /// A step begins to wait. That of a call which has `within` left is removed once it is overdue.
-    pub fn push(&mut self, now: Moment, method: usize, within: Option<Duration>, item: T) {
+    pub fn push(&mut self, now: MonotonicTime, method: usize, within: Option<Duration>, item: T) {
         self.line(method).steps.push_back(Step { item, since: now, within });
     }
 
@@ -106,7 +106,7 @@ impl<T> Slices<T> {
 
     /// Removes the first steps of each queue that are overdue, or have left. If they used their queue's share, a long
     /// queue would never reach a step that is in time.
-    pub fn remove_void(&mut self, now: Moment, has_left: impl Fn(&T) -> bool) {
+    pub fn remove_void(&mut self, now: MonotonicTime, has_left: impl Fn(&T) -> bool) {
         for line in &mut self.lines {
             while let Some(step) = line.steps.front() {
                 let waited = now.since(step.since);

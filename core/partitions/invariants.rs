@@ -27,7 +27,7 @@ use crate::ids::{Epoch, Generation, GroupId, NodeBoot, NodeName, PartitionId, Re
 use crate::partitions::fence::Fence;
 use crate::partitions::request_stats::Counts;
 use crate::sorting::CollectOrdered;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Number of violations that are kept as text. All violations are counted.
 pub const VIOLATIONS_KEPT: usize = 64;
@@ -109,9 +109,9 @@ pub struct Violation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServingInterval {
     /// Start of the interval.
-    pub from: Moment,
+    pub from: MonotonicTime,
     /// End of the interval, exclusive.
-    pub until: Moment,
+    pub until: MonotonicTime,
 }
 
 impl ServingInterval {

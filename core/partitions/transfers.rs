@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::SortedMap;
 use crate::ids::{NodeName, PartitionId};
 use crate::mark;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum numbers of concurrent transfers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,9 +71,9 @@ pub struct TransferProgress {
     /// The transfer.
     pub handover: Handover,
     /// Time of the request.
-    pub requested_at: Moment,
+    pub requested_at: MonotonicTime,
     /// Time of the start. `None`: it waits.
-    pub started_at: Option<Moment>,
+    pub started_at: Option<MonotonicTime>,
     /// Number of bytes that have arrived.
     pub bytes_done: u64,
     /// Total number of bytes, if known.
@@ -83,7 +83,7 @@ pub struct TransferProgress {
 #[derive(Clone, Debug)]
 struct WaitingTransfer {
     handover: Handover,
-    requested_at: Moment,
+    requested_at: MonotonicTime,
     overtaken: u32,
 }
 
@@ -111,7 +111,7 @@ impl TransferQueue {
 
     /// Requests a transfer, unless it is already running or waiting. Returns the transfers that may start now, the
     /// oldest first.
-    pub fn handle_requested(&mut self, now: Moment, handover: Handover) -> Vec<Handover> {
+    pub fn handle_requested(&mut self, now: MonotonicTime, handover: Handover) -> Vec<Handover> {
         if !self.running.contains_key(&handover) && !self.waiting.iter().any(|w| w.handover == handover) {
             self.waiting.push_back(WaitingTransfer { handover, requested_at: now, overtaken: 0 });
         }
@@ -127,14 +127,14 @@ impl TransferQueue {
     }
 
     /// A transfer was completed, abandoned or is no longer needed. Returns the transfers that may start now.
-    pub fn handle_ended(&mut self, now: Moment, handover: &Handover) -> Vec<Handover> {
+    pub fn handle_ended(&mut self, now: MonotonicTime, handover: &Handover) -> Vec<Handover> {
         self.running.remove(handover);
         self.waiting.retain(|waiting| waiting.handover != *handover);
         self.start(now)
     }
 
     /// Changes the limits. Running transfers continue. Returns the transfers that may start now.
-    pub fn handle_limits(&mut self, now: Moment, limits: Limits) -> Vec<Handover> {
+    pub fn handle_limits(&mut self, now: MonotonicTime, limits: Limits) -> Vec<Handover> {
         self.limits = Self::new(limits).limits;
         self.start(now)
     }
@@ -166,7 +166,7 @@ impl TransferQueue {
         self.running.values().cloned().chain(self.waiting.iter().map(waiting_progress))
     }
 
-    fn start(&mut self, now: Moment) -> Vec<Handover> {
+    fn start(&mut self, now: MonotonicTime) -> Vec<Handover> {
         let mut load = Load::of(self.running.keys());
         let mut started = Vec::new();
         let mut overtaken = Vec::new();
@@ -257,7 +257,7 @@ pub struct TokenBucket {
     tokens: u64,
     /// Fraction of a token, in bytes times nanoseconds per second.
     fraction: u64,
-    filled_at: Moment,
+    filled_at: MonotonicTime,
 }
 
 const NANOS: u128 = 1_000_000_000;
@@ -268,13 +268,13 @@ pub enum Allowance {
     /// Send this number of bytes now. They are deducted from the bucket.
     Now(u64),
     /// Ask again at this time, not earlier.
-    At(Moment),
+    At(MonotonicTime),
 }
 
 impl TokenBucket {
     /// Creates a full bucket. `bytes_per_second` is `None` for no limit, and zero counts as one. `burst` is the maximum
     /// number of bytes that may be sent together, at least 1.
-    pub fn new(now: Moment, bytes_per_second: Option<u64>, burst: u64) -> Self {
+    pub fn new(now: MonotonicTime, bytes_per_second: Option<u64>, burst: u64) -> Self {
         let burst = burst.max(1);
         let bytes_per_second = bytes_per_second.map(|rate| rate.max(1));
         Self { bytes_per_second, burst, tokens: burst, fraction: 0, filled_at: now }
@@ -282,7 +282,7 @@ impl TokenBucket {
 
     /// Requests permission for `wanted` bytes, at least 1. The bucket grants all available bytes up to `wanted`, once
     /// it has the smaller of `wanted` and half a burst. Until then it returns the time at which it will have them.
-    pub fn take(&mut self, now: Moment, wanted: u64) -> Allowance {
+    pub fn take(&mut self, now: MonotonicTime, wanted: u64) -> Allowance {
         let Some(rate) = self.bytes_per_second else { return Allowance::Now(wanted) };
         self.fill(now);
         let enough = wanted.max(1).min(self.burst.div_ceil(2));
@@ -296,7 +296,7 @@ impl TokenBucket {
         Allowance::At(now + Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
     }
 
-    fn fill(&mut self, now: Moment) {
+    fn fill(&mut self, now: MonotonicTime) {
         let elapsed = now.since(self.filled_at).as_nanos();
         self.filled_at = self.filled_at.max(now);
         let Some(rate) = self.bytes_per_second else { return };

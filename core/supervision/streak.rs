@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Number of failures from which a streak is a problem.
 const FAILURES_MIN: u64 = 3;
@@ -15,20 +15,20 @@ const CALM_AFTER: Duration = Duration::from_secs(10);
 /// Failures that follow each other closely.
 #[derive(Clone, Copy, Debug)]
 pub struct Streak {
-    first: Moment,
-    last: Moment,
+    first: MonotonicTime,
+    last: MonotonicTime,
     last_gap: Duration,
     failures: u64,
 }
 
 impl Streak {
     /// Begins a streak with its first failure.
-    pub const fn new(now: Moment) -> Self {
+    pub const fn new(now: MonotonicTime) -> Self {
         Self { first: now, last: now, last_gap: Duration::ZERO, failures: 1 }
     }
 
     /// Adds a failure.
-    pub fn handle_failure(&mut self, now: Moment) {
+    pub fn handle_failure(&mut self, now: MonotonicTime) {
         let last_gap = now.since(self.last);
         *self = if last_gap > GAP_MAX {
             Self::new(now)
@@ -38,12 +38,12 @@ impl Streak {
     }
 
     /// Returns the age of the streak while it is a problem.
-    pub fn troubled_for(&self, now: Moment) -> Option<Duration> {
+    pub fn troubled_for(&self, now: MonotonicTime) -> Option<Duration> {
         (self.failures >= FAILURES_MIN && !self.is_calm(now)).then(|| now.since(self.first))
     }
 
     /// Returns whether the failures seem to have stopped.
-    pub fn is_calm(&self, now: Moment) -> bool {
+    pub fn is_calm(&self, now: MonotonicTime) -> bool {
         now.since(self.last) >= (2 * self.last_gap).clamp(CALM_AFTER, GAP_MAX)
     }
 
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     fn is_trouble(failures: &[u64], now: u64) -> bool {
-        let at = |second: u64| Moment::from_millis(1000 * second);
+        let at = |second: u64| MonotonicTime::from_millis(1000 * second);
         let mut streak = Streak::new(at(failures[0]));
         failures[1..].iter().for_each(|second| streak.handle_failure(at(*second)));
         streak.troubled_for(at(now)).is_some()

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{FailingWork, SUCCEEDED_AFTER, WorkStreak};
 use crate::SortedMap;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Number of failing methods that are remembered. Timers and tasks can have any number of names.
 const METHODS_MAX: usize = 256;
@@ -41,7 +41,7 @@ struct TrackedStreak<H> {
     streak: Option<WorkStreak>,
     /// Increases with each change, on whichever node.
     version: u64,
-    changed_at: Moment,
+    changed_at: MonotonicTime,
     sharing: Sharing,
     reports_left: u8,
     host: Option<H>,
@@ -66,7 +66,7 @@ impl<H> StreakTable<H> {
     /// Returns the streak to which the caller adds a failure, which is `new` if the actor has none. `None`: the table is full.
     pub fn record_failure(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         method: &str,
         actor: &str,
         sharing: Sharing,
@@ -81,7 +81,7 @@ impl<H> StreakTable<H> {
     }
 
     /// Clears the streak of an actor. Returns whether it had one.
-    pub fn record_success(&mut self, now: Moment, method: &str, actor: &str) -> bool {
+    pub fn record_success(&mut self, now: MonotonicTime, method: &str, actor: &str) -> bool {
         let tracked = self.methods.get_mut(method).and_then(|actors| actors.get_mut(actor));
         let Some(tracked) = tracked.filter(|it| it.streak.is_some()) else { return false };
         tracked.end(now);
@@ -89,7 +89,7 @@ impl<H> StreakTable<H> {
     }
 
     /// Takes another node's streak, unless this node knows a later version.
-    pub fn handle_update(&mut self, now: Moment, update: StreakUpdate) {
+    pub fn handle_update(&mut self, now: MonotonicTime, update: StreakUpdate) {
         let Some(tracked) = self.entry(now, &update.method, &update.actor) else { return };
         // Of two concurrent changes the success wins, because persistent failures soon begin another streak.
         if (update.version, update.streak.is_none()) > (tracked.version, tracked.streak.is_none()) {
@@ -101,7 +101,7 @@ impl<H> StreakTable<H> {
     }
 
     /// Clears the streaks whose actors have left, and forgets the streaks that are over.
-    pub fn expire(&mut self, now: Moment, has_left: impl Fn(&H) -> bool) {
+    pub fn expire(&mut self, now: MonotonicTime, has_left: impl Fn(&H) -> bool) {
         self.methods.retain(|_, actors| {
             actors.retain(|_, tracked| {
                 if tracked.host.as_ref().is_some_and(&has_left) {
@@ -123,7 +123,7 @@ impl<H> StreakTable<H> {
     }
 
     /// Returns up to `limit` changes for the next report. The other changes wait for a later report.
-    pub fn take_updates(&mut self, now: Moment, limit: usize) -> Vec<StreakUpdate> {
+    pub fn take_updates(&mut self, now: MonotonicTime, limit: usize) -> Vec<StreakUpdate> {
         let mut updates = Vec::new();
         for (method, actors) in self.methods.iter_mut() {
             for (actor, tracked) in actors.iter_mut() {
@@ -144,7 +144,7 @@ impl<H> StreakTable<H> {
     }
 
     /// Returns the methods that keep failing, among the streaks with this sharing.
-    pub fn failing(&self, now: Moment, kind: &str, sharing: Sharing) -> Vec<FailingWork> {
+    pub fn failing(&self, now: MonotonicTime, kind: &str, sharing: Sharing) -> Vec<FailingWork> {
         let mut failing = Vec::new();
         for (method, actors) in self.methods.iter() {
             let streaks =
@@ -165,7 +165,7 @@ impl<H> StreakTable<H> {
     }
 
     /// Only a streak that is over or quiet frees its place. Otherwise many failing actors would displace each other forever.
-    fn entry(&mut self, now: Moment, method: &str, actor: &str) -> Option<&mut TrackedStreak<H>> {
+    fn entry(&mut self, now: MonotonicTime, method: &str, actor: &str) -> Option<&mut TrackedStreak<H>> {
         let is_idle = |tracked: &TrackedStreak<H>| tracked.streak.as_ref().is_none_or(|it| it.is_quiet(now));
         if self.methods.len() >= METHODS_MAX && !self.methods.contains_key(method) {
             let (idle, _) = self.methods.iter().find(|(_, actors)| actors.values().all(is_idle))?;
@@ -190,14 +190,14 @@ impl<H> StreakTable<H> {
 }
 
 impl<H> TrackedStreak<H> {
-    fn end(&mut self, now: Moment) {
+    fn end(&mut self, now: MonotonicTime) {
         self.host = None;
         if self.streak.take().is_some() {
             self.count_change(now);
         }
     }
 
-    fn count_change(&mut self, now: Moment) {
+    fn count_change(&mut self, now: MonotonicTime) {
         self.version = self.version.saturating_add(1);
         self.changed_at = now;
         self.announce();
@@ -217,8 +217,8 @@ mod tests {
 
     type Table = StreakTable<()>;
 
-    fn at(second: u64) -> Moment {
-        Moment::from_millis(1000 * second)
+    fn at(second: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(1000 * second)
     }
 
     fn fail(table: &mut Table, second: u64, node: &str) {

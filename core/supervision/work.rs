@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shortened;
 use crate::cluster::health::Reason;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Failures count once they span this time, which outlasts a failover.
 pub(crate) const LASTING: Duration = Duration::from_secs(30);
@@ -94,7 +94,7 @@ pub struct WorkStreak {
     /// Age of the last failure at `measured_at`. Nodes have no common clock, so they exchange only ages.
     age: Duration,
     #[serde(skip)]
-    measured_at: Moment,
+    measured_at: MonotonicTime,
     /// Time from the first failure to the last.
     span: Duration,
     longest_gap: Duration,
@@ -113,7 +113,7 @@ pub struct WorkStreak {
 
 impl WorkStreak {
     /// Creates a streak without a failure.
-    pub const fn new(work: Work, recovery: Recovery, now: Moment) -> Self {
+    pub const fn new(work: Work, recovery: Recovery, now: MonotonicTime) -> Self {
         Self {
             work,
             recovery,
@@ -132,7 +132,7 @@ impl WorkStreak {
     }
 
     /// Adds a failure of the actor with this key.
-    pub fn handle_failure(&mut self, now: Moment, key: &str, error: &str, node: Option<&str>) {
+    pub fn handle_failure(&mut self, now: MonotonicTime, key: &str, error: &str, node: Option<&str>) {
         if self.is_over(now) {
             *self = Self::new(self.work, self.recovery, now);
         }
@@ -163,18 +163,18 @@ impl WorkStreak {
 
     /// Returns the streak for other nodes.
     #[must_use]
-    pub fn sent_at(&self, now: Moment) -> Self {
+    pub fn sent_at(&self, now: MonotonicTime) -> Self {
         Self { age: self.age(now), ..self.clone() }
     }
 
     /// Returns another node's streak for this node.
     #[must_use]
-    pub fn received_at(self, now: Moment) -> Self {
+    pub fn received_at(self, now: MonotonicTime) -> Self {
         Self { measured_at: now, ..self }
     }
 
     /// Returns whether the failures seem to have stopped.
-    pub fn is_quiet(&self, now: Moment) -> bool {
+    pub fn is_quiet(&self, now: MonotonicTime) -> bool {
         let quiet_after = match self.recovery {
             Recovery::Success if self.work == Work::Task => {
                 self.longest_gap.saturating_mul(3).clamp(QUIET_MIN, TASK_QUIET_MAX)
@@ -189,7 +189,7 @@ impl WorkStreak {
     }
 
     /// Returns whether the work has recovered without a success, so that its next failure begins a new streak.
-    pub fn is_over(&self, now: Moment) -> bool {
+    pub fn is_over(&self, now: MonotonicTime) -> bool {
         if self.work == Work::Restart && self.age(now) >= SUCCEEDED_AFTER {
             return true;
         }
@@ -197,12 +197,12 @@ impl WorkStreak {
     }
 
     /// Describes a streak of failures, if it is to be reported.
-    pub fn as_failures(&self, now: Moment, kind: &str, method: &str) -> Option<FailingWork> {
+    pub fn as_failures(&self, now: MonotonicTime, kind: &str, method: &str) -> Option<FailingWork> {
         (self.lasts() && !self.is_quiet(now)).then(|| self.describe(now, kind, method))
     }
 
     /// Describes a streak of rejections, if it is to be reported. A few consecutive rejections are normal.
-    pub fn as_rejections(&self, now: Moment, kind: &str, method: &str) -> Option<FailingWork> {
+    pub fn as_rejections(&self, now: MonotonicTime, kind: &str, method: &str) -> Option<FailingWork> {
         self.as_failures(now, kind, method).filter(|_| self.count >= REJECTIONS_MIN)
     }
 
@@ -210,11 +210,11 @@ impl WorkStreak {
         self.span >= LASTING && (self.recovery == Recovery::Success || self.outages >= OUTAGES_MIN)
     }
 
-    fn age(&self, now: Moment) -> Duration {
+    fn age(&self, now: MonotonicTime) -> Duration {
         self.age.saturating_add(now.since(self.measured_at))
     }
 
-    fn describe(&self, now: Moment, kind: &str, method: &str) -> FailingWork {
+    fn describe(&self, now: MonotonicTime, kind: &str, method: &str) -> FailingWork {
         FailingWork {
             work: self.work.as_str().to_owned(),
             kind: kind.to_owned(),
@@ -348,8 +348,8 @@ mod tests {
 
     const DAY: u64 = 86_400;
 
-    fn at(second: u64) -> Moment {
-        Moment::from_millis(1000 * second)
+    fn at(second: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(1000 * second)
     }
 
     fn streak(work: Work, failures: &[u64]) -> WorkStreak {

@@ -16,7 +16,7 @@ use super::{
 use crate::cluster::topics::{Presence, Topic};
 use crate::ids::{NodeBoot, NodeName};
 use crate::names::ActorAddress;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 impl Exchange {
     /// A session with a boot of a node was established. The node receives all announcements that it reads.
@@ -105,7 +105,7 @@ impl Exchange {
 
     /// Takes the next batch for a node, if there is one and no other is in flight. The caller sends it and reports the
     /// result with [`Self::handle_reply`] or [`Self::handle_failed`].
-    pub fn take_batch(&mut self, now: Moment, to: &NodeName) -> Option<Arc<Batch>> {
+    pub fn take_batch(&mut self, now: MonotonicTime, to: &NodeName) -> Option<Arc<Batch>> {
         self.queue_unsent_topics(to);
         let announced = Announced { this: &self.this, topics: &self.topics, groups: &self.groups };
         let queue = &mut self.peers.get_mut(to)?.queue;
@@ -158,7 +158,7 @@ impl Exchange {
     }
 
     /// The delay of an [`Effect::RetryAfter`] has passed. Returns the batch to send.
-    pub fn handle_retry(&mut self, now: Moment, to: &NodeName) -> Option<Arc<Batch>> {
+    pub fn handle_retry(&mut self, now: MonotonicTime, to: &NodeName) -> Option<Arc<Batch>> {
         let rejected = self.peers.get_mut(to)?.queue.handle_retry();
         rejected.or_else(|| self.take_batch(now, to))
     }

@@ -15,7 +15,7 @@ use super::GroupKey;
 use super::packet::{self, HEADER_LEN};
 use crate::SortedMap;
 use crate::cluster::topics::Topic;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// The most unanswered express batches to one node, for subscriptions and for members each. They share the data lane's
 /// 16,384 requests with calls.
@@ -84,7 +84,7 @@ impl Batch {
 #[derive(Debug)]
 struct SentBatch {
     batch: Arc<Batch>,
-    at: Moment,
+    at: MonotonicTime,
     /// The barrier that the node passes when it accepts the batch.
     barrier: u64,
 }
@@ -174,14 +174,14 @@ impl MessageQueue {
     }
 
     /// Time at which the unanswered batch was sent.
-    pub(super) fn in_flight_since(&self) -> Option<Moment> {
+    pub(super) fn in_flight_since(&self) -> Option<MonotonicTime> {
         self.in_flight.as_ref().map(|sent| sent.at)
     }
 
     /// Takes the next batch. The caller writes each announcement, because that depends on its state.
     pub(super) fn take_batch(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         batch_len: usize,
         put: impl Fn(&AnnouncementKey, &mut BytesMut),
     ) -> Option<Arc<Batch>> {

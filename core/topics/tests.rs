@@ -22,7 +22,7 @@ fn group(name: &str) -> GroupKey {
     GroupKey::Actors(Name::new(name).unwrap())
 }
 
-const NOW: Moment = Moment::ZERO;
+const NOW: MonotonicTime = MonotonicTime::ZERO;
 
 /// Events that one subscriber received, as the numbers that publishers count up.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -22,7 +22,7 @@ use std::fmt;
 
 use super::{Call, Operation, Reply};
 use tumen_core::random;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 /// Reason why operations count as not explained.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -134,8 +134,8 @@ impl StateRequirement {
 /// An operation with a reply.
 #[derive(Clone, Copy, Debug)]
 struct CompletedOperation {
-    called_at: Moment,
-    replied_at: Moment,
+    called_at: MonotonicTime,
+    replied_at: MonotonicTime,
     needs: StateRequirement,
     /// State after the operation. `None`: it changes nothing.
     sets: Option<State>,
@@ -146,7 +146,7 @@ struct CompletedOperation {
 /// An operation without a reply that may have an effect.
 #[derive(Clone, Copy, Debug)]
 struct PendingOperation {
-    called_at: Moment,
+    called_at: MonotonicTime,
     needs: StateRequirement,
     sets: State,
 }
@@ -434,7 +434,7 @@ impl Search {
 
     /// Operations with a reply that may come next: they were called before any unplaced operation received its reply.
     fn candidates(&self) -> impl Iterator<Item = usize> {
-        let mut first_reply = Moment::MAX;
+        let mut first_reply = MonotonicTime::MAX;
         (self.front..self.completed.len()).filter(|at| !self.is_placed[*at]).take_while(move |at| {
             let comes_too_late = self.completed[*at].called_at > first_reply;
             first_reply = first_reply.min(self.completed[*at].replied_at);
@@ -460,7 +460,7 @@ impl Search {
     fn choices(&self) -> Vec<Choice> {
         let mut candidates: Vec<usize> = self.candidates().collect();
         candidates.sort_by_key(|at| self.completed[*at].replied_at);
-        let first_reply = candidates.first().map_or(Moment::MAX, |at| self.completed[*at].replied_at);
+        let first_reply = candidates.first().map_or(MonotonicTime::MAX, |at| self.completed[*at].replied_at);
         let callable = self.pending.partition_point(|operation| operation.called_at <= first_reply);
         let mut choices = Vec::new();
         for completed in candidates {

@@ -9,8 +9,8 @@ type Op = Operation<u32>;
 
 const EFFORT_MAX: u64 = 1_000_000;
 
-fn ms(millis: u64) -> Moment {
-    Moment::from_millis(millis)
+fn ms(millis: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(millis)
 }
 
 fn op(from: u64, to: u64, call: Call<u32>, reply: Reply<u32>) -> Op {

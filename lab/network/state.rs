@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::transport::SendWindow;
 use tumen_core::cluster::transport::dial_schedule::{Dial, DialSchedule};
@@ -90,14 +90,14 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn moment(&self) -> Moment {
+    pub(super) fn moment(&self) -> MonotonicTime {
         epoch() + self.origin.elapsed()
     }
 }
 
 /// Starts at one hour, so that subtracting a timeout from the current time never reaches zero.
-pub(super) const fn epoch() -> Moment {
-    Moment::from_millis(3_600_000)
+pub(super) const fn epoch() -> MonotonicTime {
+    MonotonicTime::from_millis(3_600_000)
 }
 
 /// A planned event.

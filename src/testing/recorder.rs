@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_lab::history::{Call, History, HistorySummary, Reply, Violation};
 
 use crate::error::Result;
@@ -29,7 +29,7 @@ const EFFORT_MAX: u64 = 5_000_000;
 pub struct Recorder<V> {
     origin: Instant,
     /// The history, and the time of its last event.
-    state: Mutex<(History<String, V>, Moment)>,
+    state: Mutex<(History<String, V>, MonotonicTime)>,
 }
 
 // Users' programs may rely on these, which the locks of parking_lot don't imply.
@@ -49,7 +49,7 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
     /// let recorder = tumen::testing::Recorder::<u64>::new();
     /// ```
     pub fn new() -> Self {
-        Self { origin: Instant::now(), state: Mutex::new((History::new(), Moment::ZERO)) }
+        Self { origin: Instant::now(), state: Mutex::new((History::new(), MonotonicTime::ZERO)) }
     }
 
     /// Runs and records a call that reads a key.
@@ -141,9 +141,9 @@ impl<V: Ord + Clone + Debug> Recorder<V> {
     }
 
     /// Virtual time stands still between events, so each gets a nanosecond of its own.
-    fn add_event<T>(&self, add: impl FnOnce(&mut History<String, V>, Moment) -> T) -> T {
+    fn add_event<T>(&self, add: impl FnOnce(&mut History<String, V>, MonotonicTime) -> T) -> T {
         let (history, last) = &mut *self.state.lock();
-        *last = (Moment::ZERO + self.origin.elapsed()).max(*last + Duration::from_nanos(1));
+        *last = (MonotonicTime::ZERO + self.origin.elapsed()).max(*last + Duration::from_nanos(1));
         add(history, *last)
     }
 }

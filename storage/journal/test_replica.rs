@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::{Epoch, Generation, Life, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
@@ -39,7 +39,7 @@ impl TestReplica {
             entries: [Entry { epoch, body: Body::Data(Bytes::from(vec![7; 9])) }].into_iter().collect(),
             commit_index: 0,
         };
-        log.handle_request(Moment::ZERO, &Config::default(), append);
+        log.handle_request(MonotonicTime::ZERO, &Config::default(), append);
         Arc::new(Self { partition, log: Mutex::new(log) })
     }
 }

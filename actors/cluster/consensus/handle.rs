@@ -14,7 +14,7 @@ use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, Life, NodeName, Term};
 use tumen_core::sorting::CollectOrdered;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::rpc::{MESSAGE_LEN_MAX, RaftPort, Reply, Request, RequestError};
 use super::serve;
@@ -70,7 +70,7 @@ impl Handle {
 
     /// Returns the last time that any voter that elected this node in `term` heard from a previous leader. The value is
     /// returned only once.
-    pub fn take_last_contact(&self, term: Term) -> Option<Moment> {
+    pub fn take_last_contact(&self, term: Term) -> Option<MonotonicTime> {
         self.shared.connections.contacts.lock().take_last_contact(term)
     }
 
@@ -102,7 +102,7 @@ impl Handle {
     }
 
     /// Returns the time of the last accepted message from a leader. Zero before the first one.
-    pub fn last_leader_message(&self) -> Moment {
+    pub fn last_leader_message(&self) -> MonotonicTime {
         self.shared.last_leader_message()
     }
 
@@ -112,7 +112,7 @@ impl Handle {
     }
 
     /// Requests a node's store id from that node.
-    pub async fn store_id_of(&self, node: &NodeName, deadline: Moment) -> Result<Life, VoterNotReady> {
+    pub async fn store_id_of(&self, node: &NodeName, deadline: MonotonicTime) -> Result<Life, VoterNotReady> {
         if node == self.shared.store.node() {
             return Ok(self.store_id());
         }
@@ -130,7 +130,7 @@ impl Handle {
         founding: Founding,
         inherited: &Configuration,
         others: &Voters,
-        deadline: Moment,
+        deadline: MonotonicTime,
     ) -> Result<Outcome, CommitError> {
         let mut voters = others.clone();
         voters.insert(self.store_id(), self.shared.store.node().clone());
@@ -180,7 +180,7 @@ impl Handle {
     ///
     /// If no majority has acknowledged this leader recently, the leader first requests an acknowledgement. A command
     /// that can't be committed is therefore never appended, and the caller knows that nothing changed.
-    pub async fn commit(&self, command: Command, deadline: Moment) -> Result<Outcome, CommitError> {
+    pub async fn commit(&self, command: Command, deadline: MonotonicTime) -> Result<Outcome, CommitError> {
         let raft = self.raft_if_leader()?;
         let len = codec::packed_len(&command);
         if len > COMMAND_LEN_MAX {
@@ -217,7 +217,7 @@ impl Handle {
     ///
     /// # Errors
     /// [`CommitError::NotLeader`] and [`CommitError::Timeout`]. Neither changes anything.
-    pub async fn quorum_ack(&self, deadline: Moment) -> Result<Ack, CommitError> {
+    pub async fn quorum_ack(&self, deadline: MonotonicTime) -> Result<Ack, CommitError> {
         let wanted = self.shared.clock.now();
         let mut acks = self.acks();
         let mut leadership = self.leadership();
@@ -248,7 +248,7 @@ impl Handle {
     pub async fn transfer_leadership(
         &self,
         successor: &NodeName,
-        deadline: Moment,
+        deadline: MonotonicTime,
     ) -> Result<(), CommitError> {
         let raft = self.raft_if_leader()?;
         let not_ready = |why| CommitError::NotReady { node: successor.clone(), why };
@@ -275,14 +275,14 @@ impl Handle {
     }
 
     /// Stops openraft on a node that is no longer a voter. Its votes stay in the store.
-    pub async fn retire(&self, deadline: Moment) -> Result<(), CommitError> {
+    pub async fn retire(&self, deadline: MonotonicTime) -> Result<(), CommitError> {
         let (done, retired) = oneshot::channel();
         self.shared.cast(ConsensusMsg::Retire { done });
         self.within(deadline, retired).await?.map_err(|_| CommitError::Stopped { maybe_applied: true })
     }
 
     /// Returns openraft on this node, and starts it if necessary.
-    async fn start(&self, deadline: Moment) -> Result<Arc<Raft>, CommitError> {
+    async fn start(&self, deadline: MonotonicTime) -> Result<Arc<Raft>, CommitError> {
         let started = self.within(deadline, self.shared.start()).await?;
         started.ok_or(CommitError::Stopped { maybe_applied: false })
     }
@@ -300,7 +300,7 @@ impl Handle {
     }
 
     /// Starts openraft on these nodes, and checks that they have the expected store ids.
-    pub(super) async fn prepare(&self, voters: &Voters, deadline: Moment) -> Result<(), CommitError> {
+    pub(super) async fn prepare(&self, voters: &Voters, deadline: MonotonicTime) -> Result<(), CommitError> {
         for (store_id, node) in voters {
             let ready = self.request_store_id(node, Some(*store_id), true, deadline).await;
             ready.map_err(|why| CommitError::NotReady { node: node.clone(), why })?;
@@ -313,7 +313,7 @@ impl Handle {
         node: &NodeName,
         store_id: Option<Life>,
         prepare: bool,
-        deadline: Moment,
+        deadline: MonotonicTime,
     ) -> Result<Life, VoterNotReady> {
         match self.send_request(node, store_id, Request::StoreId { prepare }, deadline).await? {
             Reply::StoreId(store_id) => Ok(store_id),
@@ -326,7 +326,7 @@ impl Handle {
         node: &NodeName,
         store_id: Option<Life>,
         request: Request,
-        deadline: Moment,
+        deadline: MonotonicTime,
     ) -> Result<Reply, RequestError> {
         self.shared
             .connections
@@ -355,7 +355,7 @@ impl Handle {
     /// Waits for a future until the deadline.
     pub(super) async fn within<T>(
         &self,
-        deadline: Moment,
+        deadline: MonotonicTime,
         future: impl Future<Output = T>,
     ) -> Result<T, CommitError> {
         let left = self.shared.clock.until(deadline);

@@ -15,7 +15,7 @@ use tumen_core::cluster::consensus::lease::Contacts;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Life, NodeName, Term};
 use tumen_core::sorting::CollectOrdered;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::raft_network::VoterConnections;
 use super::raft_store::Proposals;
@@ -201,8 +201,8 @@ impl ConsensusParts {
         self.last_leader.message_at.fetch_max(self.clock.now().as_nanos(), Ordering::Relaxed);
     }
 
-    pub(super) fn last_leader_message(&self) -> Moment {
-        Moment::from_nanos(self.last_leader.message_at.load(Ordering::Relaxed))
+    pub(super) fn last_leader_message(&self) -> MonotonicTime {
+        MonotonicTime::from_nanos(self.last_leader.message_at.load(Ordering::Relaxed))
     }
 
     /// Returns true if this node was the last known leader.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tumen_core::cluster::consensus::control::ControlState;
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::ids::{Life, NodeName, Term};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::rpc::Refusal;
 use super::types::LogId;
@@ -32,7 +32,7 @@ pub struct Leadership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {
     /// Time by this node's clock, taken before the majority was asked.
-    pub at: Moment,
+    pub at: MonotonicTime,
     /// The term.
     pub term: Term,
 }

@@ -13,7 +13,7 @@ use openraft::ChangeMembers;
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::ids::{Life, NodeName};
 use tumen_core::sorting::CollectOrdered;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::handle::{Handle, voter_change_error};
 use super::shared::ConsensusParts;
@@ -28,7 +28,7 @@ impl Handle {
     ///
     /// # Errors
     /// [`CommitError::Timeout`] with `maybe_applied`: the change has begun, and the present or next leader completes it.
-    pub async fn set_voters(&self, next: &Voters, deadline: Moment) -> Result<(), CommitError> {
+    pub async fn set_voters(&self, next: &Voters, deadline: MonotonicTime) -> Result<(), CommitError> {
         if next.len().is_multiple_of(2) {
             return Err(CommitError::EvenVoterCount(next.len()));
         }
@@ -58,7 +58,7 @@ impl Handle {
         raft: &Raft,
         next: &Voters,
         new: &Voters,
-        deadline: Moment,
+        deadline: MonotonicTime,
     ) -> Result<(), CommitError> {
         for (store_id, node) in new {
             let learns = raft.add_learner(store_id.0, VoterNode::of(node.clone()), false);

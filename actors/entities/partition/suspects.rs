@@ -8,7 +8,7 @@ use tumen_core::entities::effects::is_effect;
 use tumen_core::entities::messages::Letter;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::supervision::Activity;
-use tumen_core::{Moment, UnixMillis};
+use tumen_core::{MonotonicTime, UnixMillis};
 
 use super::Partition;
 use crate::clock::Clock;
@@ -24,7 +24,7 @@ pub(crate) struct Suspects {
     watched: Watched,
     clock: Clock,
     /// When this primary started. Work that was due before then may have crashed the previous primary.
-    started_at: Moment,
+    started_at: MonotonicTime,
 }
 
 impl Suspects {

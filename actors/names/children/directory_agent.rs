@@ -17,7 +17,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef, ActorStatus};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::labels::NodeTraits;
 use tumen_core::cluster::membership::member::child_kinds_of;
@@ -118,7 +118,7 @@ impl DirectoryAgent {
         Self { context, fence }
     }
 
-    fn now(&self) -> Moment {
+    fn now(&self) -> MonotonicTime {
         self.context.clock.now()
     }
 

@@ -30,7 +30,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::backoff::Backoff;
 use tumen_core::call_chain::CallChain;
 use tumen_core::call_header::WITH_HEADER;
@@ -691,7 +691,7 @@ impl Messenger {
         // Concurrent calls to a shard have no order, so none fails because it was overtaken.
         let out_of_order = item.idempotent || (item.shard.is_some() && !item.is_cast());
         let keeps_place = item.keeps_place;
-        let deadline = if item.is_cast() { Moment::MAX } else { self.shared.clock.now() + remaining };
+        let deadline = if item.is_cast() { MonotonicTime::MAX } else { self.shared.clock.now() + remaining };
         match queue.enqueue(in_flight, QueuedMessage { bytes, deadline, out_of_order, keeps_place, item }) {
             EnqueueResult::Waits => {}
             EnqueueResult::NeedsTask => {

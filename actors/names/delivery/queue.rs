@@ -17,7 +17,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::children::shards::{self, Layout, Target};
 use tumen_core::names::queue::{
@@ -238,7 +238,7 @@ impl NameQueue {
     }
 
     /// Removes one message whose deadline has passed.
-    pub(crate) fn take_expired(&self, now: Moment) -> Option<NameMessage> {
+    pub(crate) fn take_expired(&self, now: MonotonicTime) -> Option<NameMessage> {
         self.inner.lock().messages.take_expired(now)
     }
 
@@ -281,7 +281,7 @@ impl NameQueue {
     }
 
     /// The earliest deadline of the waiting messages, and the number of sent messages without a result.
-    pub(crate) fn progress(&self) -> (Option<Moment>, usize) {
+    pub(crate) fn progress(&self) -> (Option<MonotonicTime>, usize) {
         let inner = self.inner.lock();
         (inner.messages.next_deadline(), inner.messages.in_flight())
     }

@@ -62,7 +62,7 @@ mod takeover;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::arbiter::{self, ADDRESSES_MAX, Action, LocalFacts, Obstacle, Record, Role};
 use tumen_core::cluster::membership::bootstrap::FoundingAction;
 use tumen_core::cluster::membership::start_marks::Mark;
@@ -95,7 +95,7 @@ pub(crate) fn start(parts: &Arc<Opaque<NodeParts>>, arbitration: &Arc<Arbitratio
 
 async fn run_rounds(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let mut ticks = upkeep::Ticks::every(CHECK_EVERY);
-    let mut read_at: Option<Moment> = None;
+    let mut read_at: Option<MonotonicTime> = None;
     let mut dialled = Vec::new();
     loop {
         let is_urgent = tokio::select! {

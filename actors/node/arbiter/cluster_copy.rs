@@ -11,7 +11,7 @@ mod text;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::names::arbiter::cluster_copy::ClusterCopy;
 
 pub(crate) use self::places::{CopyFailure, Overwrite};
@@ -37,7 +37,7 @@ pub(crate) struct Progress {
     /// Length of the stored copy as one text.
     pub(crate) len: usize,
     /// The last time at which it had all changes.
-    pub(crate) current_at: Moment,
+    pub(crate) current_at: MonotonicTime,
 }
 
 impl CopyClient {
@@ -52,7 +52,7 @@ impl CopyClient {
     }
 
     /// Notes that the stored copy has all changes, and returns the time.
-    pub(crate) fn note_current(&self, clock: &Clock, stored: &Stored) -> Moment {
+    pub(crate) fn note_current(&self, clock: &Clock, stored: &Stored) -> MonotonicTime {
         let current_at = clock.now();
         *self.progress.lock() = Some(Progress { len: stored.header.len, current_at });
         current_at

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::arbiter::needs_consent;
 use tumen_core::cluster::consensus::control::InSyncUpdate;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
@@ -65,7 +65,7 @@ impl ConsentGate {
     }
 
     /// Returns the time of an update's first request. If each retry needed a later renewal, a slow store would never consent.
-    fn ask(&self, update: &InSyncUpdate) -> Moment {
+    fn ask(&self, update: &InSyncUpdate) -> MonotonicTime {
         let mut state = self.arbitration.state.lock();
         if let Some((known, asked_at)) = state.consent_requests.get(&update.partition)
             && known == update
@@ -81,7 +81,7 @@ impl ConsentGate {
     }
 
     /// A permit expires one window after its renewal began. A borrowed permit may have another node's longer window.
-    fn has_renewed_since(&self, lineage: Lineage, since: Moment) -> bool {
+    fn has_renewed_since(&self, lineage: Lineage, since: MonotonicTime) -> bool {
         let window = self.arbitration.window;
         let longest = self.arbitration.state.lock().watch.known().map_or(window, |it| it.window.max(window));
         let permit = *self.lease.permit();

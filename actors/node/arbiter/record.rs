@@ -11,7 +11,7 @@ use tumen_core::cluster::arbiter::{Config, CopyStatus, Descent, Obstacle, Watch}
 use tumen_core::cluster::consensus::control::InSyncUpdate;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::PartitionId;
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 pub(crate) use self::store::{Failure, Store};
 use super::cluster_copy::CopyClient;
@@ -44,9 +44,9 @@ pub(crate) struct State {
     /// Why the last round failed.
     pub(crate) failure: Option<Failure>,
     pub(crate) obstacle: Option<Obstacle>,
-    pub(crate) went_back_at: Option<Moment>,
+    pub(crate) went_back_at: Option<MonotonicTime>,
     /// The last time at which there may have been an *outsider*: a node without the arbiter.
-    pub(crate) outsiders_at: Moment,
+    pub(crate) outsiders_at: MonotonicTime,
     /// True if the node would bootstrap a cluster if it had no arbiter.
     pub(crate) may_found: bool,
     /// True if an operator allows this node to abandon the current record's data.
@@ -54,13 +54,13 @@ pub(crate) struct State {
     /// True while the record lets this node, as the leader, admit outsiders.
     pub(crate) admits_outsiders: bool,
     /// The last time at which a session opened.
-    pub(crate) peer_up_at: Option<Moment>,
+    pub(crate) peer_up_at: Option<MonotonicTime>,
     /// The history in the last record that named this node's lineage.
     pub(crate) own_history: Descent,
     /// Each partition's last change that needed the arbiter's consent, with the time of its first request.
-    pub(crate) consent_requests: SortedMap<PartitionId, (InSyncUpdate, Moment)>,
+    pub(crate) consent_requests: SortedMap<PartitionId, (InSyncUpdate, MonotonicTime)>,
     /// A permit that lasts until this time satisfies all of `consent_requests`.
-    pub(crate) wanted_permit_end: Moment,
+    pub(crate) wanted_permit_end: MonotonicTime,
 }
 
 impl Arbitration {
@@ -90,7 +90,7 @@ impl Arbitration {
             peer_up_at: None,
             own_history: Descent::default(),
             consent_requests: SortedMap::new(),
-            wanted_permit_end: Moment::ZERO,
+            wanted_permit_end: MonotonicTime::ZERO,
         };
         let mut copy_store = if settings.is_caller { None } else { arbiter.store.copy_store() };
         let unwanted_copy = if arbiter.keeps_copy { None } else { copy_store.take() };
@@ -150,7 +150,7 @@ impl Arbitration {
     }
 
     /// See [`Watch::sees_no_other_server`].
-    pub(crate) fn sees_no_other_server(&self, now: Moment, lease_end: Moment) -> bool {
+    pub(crate) fn sees_no_other_server(&self, now: MonotonicTime, lease_end: MonotonicTime) -> bool {
         self.state.lock().watch.sees_no_other_server(now, lease_end)
     }
 

@@ -24,7 +24,7 @@ use std::time::Duration;
 use self::departure::OwnDeparture;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::health::{Reason, Told};
 use tumen_core::cluster::placement::coordinator::UnreadableReplicas;
@@ -389,9 +389,9 @@ fn add_losses(
 /// Returns the events to publish. `published` contains the partitions that were published as lost, each with the last time when
 /// it was so.
 fn loss_events(
-    now: Moment,
+    now: MonotonicTime,
     lost: &LostPartitions,
-    published: &mut BTreeMap<PartitionId, Moment>,
+    published: &mut BTreeMap<PartitionId, MonotonicTime>,
 ) -> Vec<Event> {
     let mut events = Vec::new();
     for (partition, epoch) in lost {
@@ -415,7 +415,7 @@ mod tests {
 
     #[test]
     fn a_partition_that_is_lost_again_soon_was_not_found_in_between() {
-        let at = Moment::from_millis;
+        let at = MonotonicTime::from_millis;
         let partition = PartitionId::user(3);
         let lost = LostPartitions::from([(partition, Epoch(2))]);
         let none = LostPartitions::new();

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::local_view::{Connectivity, LeaseWatch};
 use tumen_core::cluster::placement::coordinator::RebalancePolicy;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -38,7 +38,7 @@ const AT_REST_AFTER: Duration = Duration::from_secs(30);
 pub(crate) async fn follow_connectivity(parts: Arc<Opaque<NodeParts>>, link_reports: LinkReports) {
     let mut lease_watch = LeaseWatch::default();
     let mut majority_watch = LeaseWatch::default();
-    let mut reported_at = Moment::ZERO;
+    let mut reported_at = MonotonicTime::ZERO;
     let mut leaderless_since = None;
     let mut ticks = upkeep::Ticks::every(CHECK_CONNECTIVITY_EVERY);
 
@@ -94,7 +94,7 @@ fn receives_snapshots(parts: &NodeParts, snapshot: &Snapshot) -> bool {
 pub(crate) async fn check_invariants(parts: Arc<Opaque<NodeParts>>, rebalance: RebalancePolicy) {
     let mut ticks = upkeep::Ticks::every(CHECK_INVARIANTS_EVERY);
     let mut known = Version::ZERO;
-    let mut since = Moment::ZERO;
+    let mut since = MonotonicTime::ZERO;
     loop {
         ticks.tick().await;
         parts

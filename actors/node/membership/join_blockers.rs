@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::bootstrap::members_file::KnownMember;
 use tumen_core::cluster::membership::bootstrap::{FoundingAction, FoundingDecision, Search};
 use tumen_core::cluster::membership::greeting::PeerRefusal;
@@ -51,7 +51,7 @@ pub(crate) struct ClusterAdmission {
     /// The rejections that this node has received from its seeds.
     seed_refusals: Mutex<SeedRefusals>,
     /// The other cluster of the same name that this node met last, and the time of the meeting.
-    last_rival: Mutex<Option<(RivalCluster, Moment)>>,
+    last_rival: Mutex<Option<(RivalCluster, MonotonicTime)>>,
 }
 
 /// The state of a node that may bootstrap a cluster.

@@ -16,7 +16,7 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::consensus::control::Founding;
 use tumen_core::cluster::consensus::requests::ClusterRequest;
 use tumen_core::cluster::membership::greeting::{ClusterSummary, MeetingOutcome};
@@ -249,7 +249,7 @@ fn compare_configurations(parts: &NodeParts) {
 /// Lost partitions whose loss this node, as the leader, is about to accept.
 #[derive(Debug, Default)]
 struct PendingLosses {
-    since: BTreeMap<(PartitionId, Epoch), Moment>,
+    since: BTreeMap<(PartitionId, Epoch), MonotonicTime>,
     request_task: Option<tokio::task::JoinHandle<()>>,
 }
 
@@ -271,7 +271,7 @@ impl PendingLosses {
             return;
         }
 
-        let due = |(_, since): &(_, &Moment)| now.since(**since) >= ACCEPT_LOSS_AFTER;
+        let due = |(_, since): &(_, &MonotonicTime)| now.since(**since) >= ACCEPT_LOSS_AFTER;
         let due: Vec<PartitionId> =
             self.since.iter().filter(due).map(|((partition, _), _)| *partition).collect();
         if due.is_empty() {

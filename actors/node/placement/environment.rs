@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::consensus::control::{Command, ControlState};
 use tumen_core::cluster::consensus::lease::{Release, Reply, Setting};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest, RequestResult};
@@ -98,7 +98,7 @@ impl CoordinatorEnvironment for NodeEnvironment {
         self.parts.upgrade()?.view.announced_voters(term)
     }
 
-    fn take_last_contact(&self, term: Term) -> Option<Moment> {
+    fn take_last_contact(&self, term: Term) -> Option<MonotonicTime> {
         self.parts.upgrade()?.raft.consensus().take_last_contact(term)
     }
 

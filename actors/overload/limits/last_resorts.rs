@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use tumen_core::call_chain::CallChain;
 use tumen_core::overload::{LastResort, Request, Sort, Tenant, Work};
 use tumen_core::partitions::request::{CallError, MessageId};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use super::permits::{ConcurrencyLimit, Permit};
 use super::{BUCKETS, bucket_of};
@@ -126,7 +126,7 @@ impl LastResorts {
             .collect()
     }
 
-    fn now(&self) -> Moment {
-        Moment::ZERO + self.origin.elapsed()
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO + self.origin.elapsed()
     }
 }

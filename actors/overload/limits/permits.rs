@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::overload::{Limit, Request, Size, TenantLoad, Ticket, Totals};
 use tumen_core::sorting::SharedSort;
 
@@ -42,13 +42,13 @@ pub struct LimitReport {
 struct State {
     limit: Limit<Arc<Waiter>>,
     /// The totals at the beginning of the last window, and of the present one.
-    windows: [(Moment, Totals); 2],
+    windows: [(MonotonicTime, Totals); 2],
 }
 
 #[derive(Debug, Default)]
 struct Waiter {
     /// Set under the limit's lock.
-    granted_at: OnceLock<Moment>,
+    granted_at: OnceLock<MonotonicTime>,
     waker: AtomicWaker,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct Permit {
 
 impl ConcurrencyLimit {
     pub(crate) fn new(size: Size) -> Arc<Self> {
-        let state = State { limit: Limit::new(size), windows: [(Moment::ZERO, Totals::default()); 2] };
+        let state = State { limit: Limit::new(size), windows: [(MonotonicTime::ZERO, Totals::default()); 2] };
         Arc::new(Self { origin: Instant::now(), state: Mutex::new(state) })
     }
 
@@ -143,7 +143,7 @@ impl ConcurrencyLimit {
     }
 
     /// Changes the limit, and grants the permits that are free then.
-    fn update<T>(&self, change: impl FnOnce(&mut Limit<Arc<Waiter>>, Moment) -> T) -> T {
+    fn update<T>(&self, change: impl FnOnce(&mut Limit<Arc<Waiter>>, MonotonicTime) -> T) -> T {
         let mut state = self.state.lock();
         let now = self.now();
         let result = change(&mut state.limit, now);
@@ -159,8 +159,8 @@ impl ConcurrencyLimit {
         result
     }
 
-    fn now(&self) -> Moment {
-        Moment::ZERO + self.origin.elapsed()
+    fn now(&self) -> MonotonicTime {
+        MonotonicTime::ZERO + self.origin.elapsed()
     }
 }
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::task::coop;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::call_chain::CallChain;
 use tumen_core::overload::SLOW_FROM;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -303,7 +303,7 @@ impl PartitionWorker {
     }
 
     #[inline]
-    fn permission_to_reply(&self, slot: &WorkerSlot, now: Moment) -> Permission {
+    fn permission_to_reply(&self, slot: &WorkerSlot, now: MonotonicTime) -> Permission {
         if !slot.may_reply() {
             return Permission::Fenced;
         }
@@ -510,7 +510,7 @@ struct BatchContext {
     /// The reason why the instance can't continue. The callers of the remaining messages send them again.
     failure: Option<Interrupted>,
 
-    now: Moment,
+    now: MonotonicTime,
 }
 
 impl BatchContext {

@@ -35,7 +35,7 @@ use tumen_core::partitions::session::client::{
 };
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::resting::seed_for_casts;
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use super::call::{Call, EndedAttempt};
 use super::casts::LineId;
@@ -88,7 +88,7 @@ pub(super) struct NumberedAttempt<'a> {
 }
 
 /// The method of [`SessionClient`] that handles one of the ways in which a session is terminated.
-type EndSession = fn(&mut SessionClient, Moment, SessionId) -> Vec<Effect>;
+type EndSession = fn(&mut SessionClient, MonotonicTime, SessionId) -> Vec<Effect>;
 
 /// The result of all attempts under one identity.
 enum CallOutcome {
@@ -466,7 +466,7 @@ struct Inner {
     failures: SortedMap<RequestTicket, CallError>,
     /// Number of callers.
     callers: usize,
-    last_used_at: Moment,
+    last_used_at: MonotonicTime,
     /// The session was removed from the table. Callers look for the next one.
     is_removed: bool,
 }
@@ -491,7 +491,7 @@ pub(super) struct RequestSlot<'a> {
 
 impl ClientSessions {
     /// Returns the session for these requests and creates it if there is none. `None`: the node has too many sessions.
-    fn get_or_create(&self, used_for: SessionUse, now: Moment) -> Option<Arc<ClientSession>> {
+    fn get_or_create(&self, used_for: SessionUse, now: MonotonicTime) -> Option<Arc<ClientSession>> {
         let found = self.by_use.read().get(&used_for).cloned();
         if found.is_some() {
             return found;
@@ -504,7 +504,7 @@ impl ClientSessions {
     }
 
     /// Closes sessions that have no callers and have been idle for long. Returns the messages for the primaries.
-    fn handle_tick(&self, now: Moment) -> Vec<(PartitionId, SessionControl)> {
+    fn handle_tick(&self, now: MonotonicTime) -> Vec<(PartitionId, SessionControl)> {
         let mut requests = Vec::new();
         let mut idle = Vec::new();
         for session in self.all() {
@@ -574,7 +574,7 @@ fn outgoing_requests(
 }
 
 impl ClientSession {
-    fn new(used_for: SessionUse, now: Moment) -> Self {
+    fn new(used_for: SessionUse, now: MonotonicTime) -> Self {
         let seed = match used_for {
             SessionUse::Calls(_) => clock::random_u128(),
             SessionUse::Casts(_) => seed_for_casts(clock::random_u128()),
@@ -600,7 +600,7 @@ impl ClientSession {
     fn begin_request<'a>(
         self: &Arc<Self>,
         router: &'a Router,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Option<(RequestSlot<'a>, Option<NumberedRequest>)> {
         let mut inner = self.inner.lock();
         if inner.is_removed {
@@ -629,7 +629,7 @@ impl ClientSession {
     /// Handles the result of opening the session: its id, or the reason why it failed.
     fn handle_open_result(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         nonce: u128,
         opened: Result<SessionId, CallError>,
     ) -> Vec<OutgoingMessage> {
@@ -650,7 +650,7 @@ impl ClientSession {
 
 impl Inner {
     /// Records that a caller has taken the next ticket.
-    const fn add_caller(&mut self, now: Moment) {
+    const fn add_caller(&mut self, now: MonotonicTime) {
         self.next_ticket += 1;
         self.callers += 1;
         self.last_used_at = now;
@@ -779,7 +779,7 @@ impl<'a> RequestSlot<'a> {
     }
 
     /// Completes the request with `act`, and returns its error.
-    fn end_request(&mut self, act: impl FnOnce(&mut SessionClient, Moment) -> Vec<Effect>) -> CallError {
+    fn end_request(&mut self, act: impl FnOnce(&mut SessionClient, MonotonicTime) -> Vec<Effect>) -> CallError {
         let now = self.router.now();
         let mut inner = self.session.inner.lock();
         inner.callers -= usize::from(!std::mem::replace(&mut self.is_ended, true));

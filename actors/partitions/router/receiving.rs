@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use foldhash::HashMapExt;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::backup;
 use tumen_core::cluster::backup::restore;
 use tumen_core::ids::GroupId;
@@ -110,7 +110,7 @@ impl Serve for Router {
 
 impl Router {
     /// Returns the worker slot for a call if its fence is current and the lease is valid.
-    pub(super) fn admit_slot(&self, fence: Fence, now: Moment) -> Result<Arc<WorkerSlot>, CallError> {
+    pub(super) fn admit_slot(&self, fence: Fence, now: MonotonicTime) -> Result<Arc<WorkerSlot>, CallError> {
         let Some(slot) = self.open_slot(fence) else {
             // The sender must update its table (`Stale`) if its fence is older than the one that this node knows, or if
             // another node is the primary of that fence. Otherwise this node has not applied the snapshot or started

@@ -10,7 +10,7 @@ use tumen_core::partitions::damage::RowsReply;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 use tumen_core::table::KeyRange;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::{POLL_EVERY, Repairs, on_thread};
 use crate::replication::replica::LocalReplica;
@@ -38,7 +38,7 @@ pub(super) struct Laggards(SortedMap<NodeName, Standstill>);
 
 struct Standstill {
     position: LogPosition,
-    since: Moment,
+    since: MonotonicTime,
 }
 
 /// The result of asking one node.
@@ -55,7 +55,7 @@ impl Laggards {
         self.0.contains_key(node)
     }
 
-    fn may_catch_up(&mut self, now: Moment, node: &NodeName, position: LogPosition) -> bool {
+    fn may_catch_up(&mut self, now: MonotonicTime, node: &NodeName, position: LogPosition) -> bool {
         let known = self.0.entry(node.clone()).or_insert(Standstill { position, since: now });
         if known.position != position {
             *known = Standstill { position, since: now };

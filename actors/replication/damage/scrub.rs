@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use crate::clock::Clock;
 use crate::replication::replica_table::ReplicaTable;
@@ -25,7 +25,7 @@ pub(super) struct ScrubProgress {
     /// Number of complete passes.
     pub(super) passes: u64,
     /// The beginning of the last of them, or else the node's start.
-    pub(super) checked_since: Option<Moment>,
+    pub(super) checked_since: Option<MonotonicTime>,
 }
 
 /// The scrub of one node.

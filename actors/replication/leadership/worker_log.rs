@@ -19,7 +19,7 @@ use tumen_core::partitions::replication::Effect;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::erasure::{Erase, Erased};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog, StateMachine};
@@ -148,7 +148,7 @@ impl WorkerLog {
     /// The response to send without running the handler.
     pub fn begin_request(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         mut delivery: Option<&mut Delivery>,
     ) -> Result<RunningRequest<'_>, AttemptOutcome> {
         self.lock(now).begin_request(delivery.as_deref_mut())?;
@@ -188,7 +188,7 @@ impl WorkerLog {
     }
 
     /// Locks the log for a worker that runs several handlers at a time.
-    pub(crate) fn lock(&self, now: Moment) -> LockedLog<'_> {
+    pub(crate) fn lock(&self, now: MonotonicTime) -> LockedLog<'_> {
         LockedLog { log: self, primary: self.replica.lock_primary(), now }
     }
 
@@ -425,7 +425,7 @@ pub(crate) struct LockedLog<'a> {
     log: &'a WorkerLog,
     /// `None`: the replica is no longer primary.
     primary: Option<MappedMutexGuard<'a, PrimaryState>>,
-    now: Moment,
+    now: MonotonicTime,
 }
 
 impl LockedLog<'_> {
@@ -540,7 +540,7 @@ impl RunningRequest<'_> {
     #[inline]
     pub(crate) fn finish_at(
         mut self,
-        now: Moment,
+        now: MonotonicTime,
         delivery: Delivery,
         changes: Changes,
         reply: Reply,

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{Body, ReplicaLog};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::pending_batch::PendingBatch;
 use crate::replication::leadership::state::{State, StateError};
@@ -35,9 +35,9 @@ struct Hold {
     /// Last sequence that may be applied.
     last_sequence: u64,
     /// Time since which the state may lag behind.
-    since: Moment,
+    since: MonotonicTime,
     /// When the pause expires automatically.
-    expires_at: Moment,
+    expires_at: MonotonicTime,
 }
 
 impl AppliedState {
@@ -173,14 +173,14 @@ impl AppliedState {
     }
 
     /// Pauses at the present position, for at most `within`.
-    pub(super) fn hold(&mut self, now: Moment, within: Duration) {
+    pub(super) fn hold(&mut self, now: MonotonicTime, within: Duration) {
         self.hold =
             Some(Hold { last_sequence: self.position.sequence, since: now, expires_at: now + within });
     }
 
     /// Lets a paused state continue up to `sequence`. Returns `false` if the pause is over, or the state is already
     /// past that entry.
-    pub(super) fn move_hold(&mut self, now: Moment, sequence: u64) -> bool {
+    pub(super) fn move_hold(&mut self, now: MonotonicTime, sequence: u64) -> bool {
         match &mut self.hold {
             Some(hold) if now < hold.expires_at && self.position.sequence <= sequence => {
                 hold.last_sequence = sequence;
@@ -198,11 +198,11 @@ impl AppliedState {
         self.cut_end = sequence;
     }
 
-    pub(super) fn held_since(&self) -> Option<Moment> {
+    pub(super) fn held_since(&self) -> Option<MonotonicTime> {
         self.hold.map(|hold| hold.since)
     }
 
-    pub(super) fn expire_hold(&mut self, now: Moment) {
+    pub(super) fn expire_hold(&mut self, now: MonotonicTime) {
         self.hold.take_if(|hold| hold.expires_at <= now);
     }
 

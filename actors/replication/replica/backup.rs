@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::{LocalReplica, PrimaryState, ReplicaActions};
 use crate::replication::leadership::state::StateAtCut;
@@ -23,7 +23,7 @@ impl LocalReplica {
     /// This is not the primary, or another consistent snapshot is being taken.
     pub(crate) fn begin_cut(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         out: &mut ReplicaActions,
     ) -> Result<(LogPosition, u64), CallError> {
@@ -40,7 +40,7 @@ impl LocalReplica {
     }
 
     /// Lets the primary commit again. Returns whether it was paused the whole time.
-    pub(crate) fn end_hold_of_cut(&self, now: Moment, fence: &Fence, out: &mut ReplicaActions) -> bool {
+    pub(crate) fn end_hold_of_cut(&self, now: MonotonicTime, fence: &Fence, out: &mut ReplicaActions) -> bool {
         let mut has_lasted = false;
         self.tell_primary_of(fence, out, |logic| {
             has_lasted = logic.is_held();

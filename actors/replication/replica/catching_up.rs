@@ -5,7 +5,7 @@ use tumen_core::ids::NodeName;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::{LocalReplica, PrimaryState, Role};
 
@@ -23,7 +23,7 @@ impl PrimaryState {
     /// Takes the next entries for the replica on this node. It takes at most about `backlog_len_max` bytes of a backlog.
     pub(crate) fn take_batch(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         node: &NodeName,
         entries_max: usize,
         bytes_max: usize,
@@ -68,7 +68,7 @@ impl LocalReplica {
 
     /// Returns whether the replicas on these nodes all count. The primary knows that of all replicas. Another replica knows
     /// it only of itself, and must also have caught up.
-    pub(crate) fn are_complete(&self, now: Moment, nodes: &[NodeName]) -> bool {
+    pub(crate) fn are_complete(&self, now: MonotonicTime, nodes: &[NodeName]) -> bool {
         let inner = self.read();
         match &inner.role {
             Role::Primary(primary) => {
@@ -80,7 +80,7 @@ impl LocalReplica {
 
     /// Returns whether this is a secondary replica that is not complete, although a replica on its node counts: by the last
     /// message of its primary, or by the snapshot (`is_counted`).
-    pub(crate) fn lags(&self, now: Moment, is_counted: bool) -> bool {
+    pub(crate) fn lags(&self, now: MonotonicTime, is_counted: bool) -> bool {
         let inner = self.read();
         matches!(inner.role, Role::Secondary(_))
             && (is_counted || inner.standing.in_sync_store_id().is_some())

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::Found;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 use tumen_core::wire::{StableHasher, stable_hash};
 
 use super::{LocalReplica, ReplicaActions};
@@ -23,7 +23,7 @@ impl LocalReplica {
     /// state is unusable or has a damaged file.
     pub(crate) fn hold_state(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         within: Duration,
         out: &mut ReplicaActions,
     ) -> Option<LogPosition> {
@@ -40,7 +40,7 @@ impl LocalReplica {
 
     /// Applies the log up to `at`, and returns the state's hash there. The state must be frozen at or before `at`.
     /// [`Found::Behind`]: the entries up to `at` are not committed here yet.
-    pub(crate) fn hash_at(&self, now: Moment, at: LogPosition, out: &mut ReplicaActions) -> Found {
+    pub(crate) fn hash_at(&self, now: MonotonicTime, at: LogPosition, out: &mut ReplicaActions) -> Found {
         let mut inner = self.lock();
         if inner.applied.error().is_some() || inner.applied.table().damage().is_some() {
             return Found::Missing;

@@ -4,7 +4,7 @@ use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, WriteNumber};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 use tumen_storage::journal::Journaled;
 
 use super::disk_state::DiskUsage;
@@ -111,7 +111,7 @@ impl LocalReplica {
     }
 
     /// Called once this write and all earlier ones are on disk.
-    pub(crate) fn handle_written(&self, now: Moment, ticket: WriteNumber, out: &mut ReplicaActions) {
+    pub(crate) fn handle_written(&self, now: MonotonicTime, ticket: WriteNumber, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, out| {
             inner.role.handle_written(now, ticket, effects);
             if let Some(disk_state) = &mut inner.disk_state {
@@ -137,7 +137,7 @@ impl LocalReplica {
     /// never free that state.
     pub(crate) fn handle_state_written(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         position: LogPosition,
         state: StateRecord,
         out: &mut ReplicaActions,

@@ -22,7 +22,7 @@ use tumen_core::partitions::session::key_rows::{CopiedKey, KeyRows, mark_deletio
 use tumen_core::partitions::session::open_requests::{OpenDecision, OpenRequests};
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits, Sessions};
 use tumen_core::table::{Payload, Row};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::applied_state::AppliedState;
 use super::entry_buffer::EntryBuffer;
@@ -49,7 +49,7 @@ pub(crate) struct PrimaryState {
     /// Time for which an idempotency key is kept.
     key_retention: Duration,
     /// Time of the last event for which entries may have waited.
-    now: Moment,
+    now: MonotonicTime,
     /// Executed requests up to the end of the log. Set once the partition is open.
     sessions: Option<Sessions>,
     /// The table at the end of the log. Set once the partition is open.
@@ -150,7 +150,7 @@ impl PrimaryState {
             log_mode: config.mode,
             pending_entries_max: config.pending_entries_max,
             key_retention: config.key_retention,
-            now: Moment::ZERO,
+            now: MonotonicTime::ZERO,
             sessions: None,
             rows: None,
             former_epoch: None,
@@ -242,7 +242,7 @@ impl PrimaryState {
     /// Decides whether to run the handler of a request. A request whose key has a note may get another identity.
     pub(crate) fn begin_request(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         delivery: Option<&mut Delivery>,
     ) -> Result<(), AttemptOutcome> {
         // A note may need an entry of its own.
@@ -292,7 +292,7 @@ impl PrimaryState {
     /// The entries and replies leave only with [`Self::flush`] or the next other event of this replica.
     pub(crate) fn finish_request(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         kind: KindIndex,
         handled: Handled,
@@ -395,7 +395,7 @@ impl PrimaryState {
     /// Sends the entries that were logged since the last call, and the replies that don't wait for other replicas.
     pub(crate) fn flush(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         effects: &mut Vec<Effect<Bytes>>,
         out: &mut ReplicaActions,
@@ -410,7 +410,7 @@ impl PrimaryState {
     /// committed.
     pub(crate) fn append_entry(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         entry: Entry,
         effects: &mut Vec<Effect<Bytes>>,
@@ -448,7 +448,7 @@ impl PrimaryState {
     /// Opens a client session, or finds the one that this nonce has opened.
     pub(crate) fn open_session(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         nonce: u128,
         delivery: Delivery,
@@ -474,7 +474,7 @@ impl PrimaryState {
     }
 
     /// Records that a client is alive, and has received all replies below `lowest`.
-    pub(crate) fn acknowledge(&mut self, now: Moment, session: SessionId, lowest: u64) {
+    pub(crate) fn acknowledge(&mut self, now: MonotonicTime, session: SessionId, lowest: u64) {
         if let Some(sessions) = &self.sessions {
             self.open_requests.handle_acknowledged(now, sessions, session, lowest);
         }
@@ -483,7 +483,7 @@ impl PrimaryState {
     /// Closes a session that its client no longer uses.
     pub(crate) fn end_session(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         session: SessionId,
         effects: &mut Vec<Effect<Bytes>>,
@@ -499,7 +499,7 @@ impl PrimaryState {
     /// Removes expired sessions and idempotency keys, and frees unused memory.
     pub(super) fn expire_sessions(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         key_retention: Duration,
         effects: &mut Vec<Effect<Bytes>>,
     ) {
@@ -539,7 +539,7 @@ impl PrimaryState {
     }
 
     /// The present time of the clock by which idempotency keys expire.
-    pub(super) fn key_time(&mut self, now: Moment) -> Option<u64> {
+    pub(super) fn key_time(&mut self, now: MonotonicTime) -> Option<u64> {
         let clock = &mut self.rows.as_mut()?.clock;
         clock.handle_time(now + upkeep::skipped());
         Some(clock.time())
@@ -548,7 +548,7 @@ impl PrimaryState {
     /// Logs a restore's change to the idempotency keys. Returns whether the command has to be sent again.
     pub(crate) fn change_keys(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         order: &KeyOrder,
     ) -> Result<bool, CallError> {
@@ -571,7 +571,7 @@ impl PrimaryState {
     /// Logs a restore's changes together with its keys, so that no failover keeps only one of the two.
     pub(crate) fn append_with_keys(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         mut changes: Changes,
         NewKeys { deleted, keys }: NewKeys<'_>,
@@ -616,7 +616,7 @@ impl PrimaryState {
     /// See [`WorkerLog::confirm_restore`](crate::replication::WorkerLog::confirm_restore).
     pub(crate) fn confirm_restore(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         id: Option<ConfigVersion>,
         mut sequence: u64,
@@ -640,7 +640,7 @@ impl PrimaryState {
     }
 
     /// Entries may have waited for what has happened at this time.
-    pub(super) const fn note_time(&mut self, now: Moment) {
+    pub(super) const fn note_time(&mut self, now: MonotonicTime) {
         self.now = now;
     }
 
@@ -711,7 +711,7 @@ impl PrimaryState {
     }
 
     /// Requests that carry the commit index to replicas without other traffic.
-    pub(super) fn take_commit_updates(&mut self, now: Moment) -> Vec<Effect<Bytes>> {
+    pub(super) fn take_commit_updates(&mut self, now: MonotonicTime) -> Vec<Effect<Bytes>> {
         let nodes: Vec<NodeName> = self.logic.progress().map(|(node, _)| node.clone()).collect();
         let updates = nodes.into_iter().filter_map(|to| {
             let request = self.logic.take_commit_update(now, &to)?;
@@ -721,7 +721,7 @@ impl PrimaryState {
     }
 
     /// Starts to track the phases of an entry.
-    fn track_phases(&mut self, now: Moment, position: LogPosition) {
+    fn track_phases(&mut self, now: MonotonicTime, position: LogPosition) {
         if let Some(progress) = &mut self.phase_progress {
             progress.handle_appended(now, position.sequence);
         }
@@ -739,7 +739,7 @@ impl PrimaryState {
     /// Appends an entry and records the request in it as executed.
     pub(crate) fn append(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: &Fence,
         entry: Entry,
     ) -> Result<LogPosition, CallError> {

@@ -9,7 +9,7 @@ use tumen_core::partitions::replication::{
     AckPolicy, Config, DeferredReply, DiskWrite, Effect, Phase, ReplicaLog, WriteNumber,
 };
 use tumen_core::partitions::request::CallError;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::primary::PrimaryState;
 use super::{Freshness, PrimaryStatus};
@@ -71,7 +71,7 @@ impl Role {
     #[inline]
     pub(super) fn handle_request(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         config: &Config,
         request: Request<Bytes>,
         effects: &mut Vec<Effect<Bytes>>,
@@ -90,7 +90,7 @@ impl Role {
     /// Called once this write and all earlier ones are on disk.
     pub(super) fn handle_written(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         ticket: WriteNumber,
         effects: &mut Vec<Effect<Bytes>>,
     ) {
@@ -107,7 +107,7 @@ impl Role {
     /// Called once the state of this position is on disk. Returns whether the log refers to that state from now on.
     pub(super) fn handle_state_written(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         position: LogPosition,
         keep: u64,
         effects: &mut Vec<Effect<Bytes>>,
@@ -138,7 +138,7 @@ impl Role {
     /// Trims the log, keeping only `kept_len` bytes of saved entries. The state at `applied` counts as saved.
     pub(super) fn drop_saved_entries(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         applied: Option<LogPosition>,
         kept_len: usize,
         effects: &mut Vec<Effect<Bytes>>,
@@ -183,7 +183,7 @@ impl Role {
     }
 
     /// Returns when the log certainly had the newest commit index.
-    pub(super) fn freshness(&self, now: Moment) -> Freshness {
+    pub(super) fn freshness(&self, now: MonotonicTime) -> Freshness {
         match self {
             Self::Primary(primary) if primary.logic.may_serve(primary.logic.fence()) => Freshness::Primary,
             // A primary that can't open, because too few replicas are left, still has the state from before.

@@ -1,7 +1,7 @@
 //! The sizes of one replica, and trimming its log to free space.
 
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::{DiskState, Inner, LocalReplica, ReplicaActions, TableUsage};
 use crate::overload::capacity::Stored;
@@ -67,7 +67,7 @@ impl LocalReplica {
 
     /// Drops the entries that a state snapshot has, and that the log keeps for replicas that might lag, except the last
     /// `kept_len` bytes.
-    pub(crate) fn drop_saved_entries(&self, now: Moment, kept_len: usize, out: &mut ReplicaActions) {
+    pub(crate) fn drop_saved_entries(&self, now: MonotonicTime, kept_len: usize, out: &mut ReplicaActions) {
         self.with(out, |inner, effects, _| {
             // Without a disk, the state in memory is the state snapshot.
             let applied = inner.disk_state.is_none().then_some(inner.applied.position());

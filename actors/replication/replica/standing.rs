@@ -7,7 +7,7 @@ use tumen_core::ids::{Life, NodeBoot};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::ReplicaLog;
 use tumen_core::partitions::replication::wire::{Reply, Request};
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::{ReplicaActions, SeenPrimary};
 
@@ -24,12 +24,12 @@ enum Lag {
     /// It had all committed entries with the last message.
     None,
     /// The replica has been missing some since this time.
-    Since(Moment),
+    Since(MonotonicTime),
 }
 
 impl Lag {
     /// Updates the lag from the replica's reply to entries that came with this commit index.
-    const fn handle_append(&mut self, now: Moment, commit_index: u64, reply: &Reply<Bytes>) {
+    const fn handle_append(&mut self, now: MonotonicTime, commit_index: u64, reply: &Reply<Bytes>) {
         *self = match (reply, *self) {
             (Reply::Acked { end, .. }, _) if *end >= commit_index => Self::None,
             (Reply::Acked { .. } | Reply::Behind { .. }, Self::None) => Self::Since(now),
@@ -83,7 +83,7 @@ impl Standing {
     #[inline]
     pub(super) fn handle_answered(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         announced: Option<Announced>,
         reply: &Reply<Bytes>,
     ) {
@@ -116,7 +116,7 @@ impl Standing {
     }
 
     /// Returns whether the secondary replica with this log counts and has caught up.
-    pub(super) fn is_complete(&self, now: Moment, log: &ReplicaLog<Bytes>) -> bool {
+    pub(super) fn is_complete(&self, now: MonotonicTime, log: &ReplicaLog<Bytes>) -> bool {
         let has_caught_up = match self.lag {
             Lag::Unknown => false,
             Lag::None => true,

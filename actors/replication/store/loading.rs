@@ -19,7 +19,7 @@ use tumen_core::ids::{ClusterId, GroupId, NodeName, PartitionId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, Config, ReplicaLog};
 use tumen_core::storage::MemoryBudget;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 use tumen_storage::compat::run_files::{self, MissingWrites};
 
 use super::journal::replay::{self, Found, Replayed};
@@ -610,7 +610,7 @@ impl Reader {
 /// Tells the replicas that these writes are on disk. No request has reached them yet, so there are no actions.
 fn confirm_writes(writes: SyncedWrites) {
     for (replica, ticket) in writes {
-        replica.handle_written(Moment::ZERO, ticket, &mut ReplicaActions::default());
+        replica.handle_written(MonotonicTime::ZERO, ticket, &mut ReplicaActions::default());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::{Epoch, Generation, Life, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
@@ -50,7 +50,7 @@ fn append(
         entries,
         commit_index,
     };
-    replica_log.handle_request(Moment::ZERO, &Config::default(), request);
+    replica_log.handle_request(MonotonicTime::ZERO, &Config::default(), request);
 }
 
 /// A replica, its disk state, and everything that its journal ever had.

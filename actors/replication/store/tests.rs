@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::ids::{Boot, Epoch, Generation, Life, NodeBoot, NodeName};
 use tumen_core::partitions::fence::Fence;
@@ -197,7 +197,7 @@ impl World {
             commit_index,
         };
         replica.handle_request(
-            Moment::ZERO,
+            MonotonicTime::ZERO,
             &NodeBoot::new(name(), Boot(1)),
             request,
             &mut ReplicaActions::default(),
@@ -213,13 +213,13 @@ impl World {
         let bytes = Bytes::from(vec![7; 1 + random(1000) as usize]);
         let record = self.disk().write_state(partition, bytes.clone().into(), None).await?;
         if random(2) == 0 || log.sealed_fence().epoch == Epoch::ZERO {
-            replica.handle_state_written(Moment::ZERO, log.commit_position(), record, out);
+            replica.handle_state_written(MonotonicTime::ZERO, log.commit_position(), record, out);
         } else {
             let fence = *log.sealed_fence();
             let store_id = log.id().life;
             let position = LogPosition::new(fence.epoch, log.last().sequence + 1 + random(3));
             let header = StateSnapshotHeader { fence, store_id, in_sync_store_id: Some(store_id), position };
-            replica.handle_state_snapshot(Moment::ZERO, header, bytes.into(), Some(record), out).unwrap();
+            replica.handle_state_snapshot(MonotonicTime::ZERO, header, bytes.into(), Some(record), out).unwrap();
         }
         self.record_change(partition);
         Ok(())
@@ -228,7 +228,7 @@ impl World {
     async fn save(&mut self) -> Result<(), StoreError> {
         self.replicas.values().for_each(|replica| self.disk().queue_write(replica, false));
         for (replica, ticket) in self.disk().save().await? {
-            replica.handle_written(Moment::ZERO, ticket, &mut ReplicaActions::default());
+            replica.handle_written(MonotonicTime::ZERO, ticket, &mut ReplicaActions::default());
         }
         assert!(self.replicas.values().all(|replica| !replica.read_log(Clone::clone).has_writes()));
         self.record_on_disk();

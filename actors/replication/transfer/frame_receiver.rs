@@ -10,7 +10,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::WriteNumber;
 use tumen_core::partitions::replication::heartbeats::{LastRound, RoundChanges};
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use super::frames::{self, MalformedMessage, ReplyFrame, ReplySlot, SlottedReply};
 use crate::replication::capacity_guard::CapacityGuard;
@@ -38,7 +38,7 @@ pub(in crate::replication) struct FrameReceiver {
 
 struct KeptRound {
     round: LastRound,
-    received_at: Moment,
+    received_at: MonotonicTime,
 }
 
 impl FrameReceiver {
@@ -120,7 +120,7 @@ impl FrameReceiver {
 
     fn restore_round(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeBoot,
         changes: RoundChanges,
     ) -> Option<Vec<Request<Bytes>>> {

@@ -10,7 +10,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::transfers::Handover;
 use tumen_core::partitions::transfers::messages::InterruptedCopy;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use crate::replication::replica_table::ReplicaTable;
 use crate::replication::state_parts::StateParts;
@@ -52,13 +52,13 @@ struct Kept {
 }
 
 struct Expiring<T> {
-    until: Moment,
+    until: MonotonicTime,
     copy: T,
 }
 
 /// The hold of a copy that has arrived.
 struct KeptHold {
-    until: Moment,
+    until: MonotonicTime,
     fence: Fence,
     _hold: Arc<Hold>,
 }
@@ -68,7 +68,7 @@ impl KeptCopies {
         self.0.lock().leaving.remove(handover).map(|kept| kept.copy)
     }
 
-    pub(super) fn handle_sent(&self, now: Moment, handover: &Handover, leaving: Leaving, has_arrived: bool) {
+    pub(super) fn handle_sent(&self, now: MonotonicTime, handover: &Handover, leaving: Leaving, has_arrived: bool) {
         let mut kept = self.0.lock();
         kept.holds.remove(handover);
         if has_arrived {
@@ -85,14 +85,14 @@ impl KeptCopies {
         self.0.lock().arriving.remove(&partition).map(|kept| kept.copy)
     }
 
-    pub(super) fn keep_arriving(&self, now: Moment, partition: PartitionId, copy: PartialCopy) {
+    pub(super) fn keep_arriving(&self, now: MonotonicTime, partition: PartitionId, copy: PartialCopy) {
         let mut kept = self.0.lock();
         if kept.arriving.len() < KEPT_MAX {
             kept.arriving.insert(partition, Expiring { until: now + KEPT_FOR, copy });
         }
     }
 
-    pub(in super::super) fn expire(&self, replicas: &ReplicaTable, now: Moment) {
+    pub(in super::super) fn expire(&self, replicas: &ReplicaTable, now: MonotonicTime) {
         let mut kept = self.0.lock();
         kept.leaving.retain(|_, it| now < it.until);
         kept.arriving.retain(|_, it| now < it.until);

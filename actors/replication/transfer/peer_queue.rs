@@ -23,7 +23,7 @@ use tumen_core::partitions::replication::Awaited;
 use tumen_core::partitions::replication::heartbeats::{Heartbeats, LastRound};
 use tumen_core::partitions::replication::wire::{Reply, Request};
 use tumen_core::partitions::transfers::window::BurstWindow;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::frames;
 use super::schedule::Transfers;
@@ -141,7 +141,7 @@ impl PeerQueues {
     pub(in crate::replication) fn can_arrive(
         &self,
         driver: &impl Perform,
-        now: Moment,
+        now: MonotonicTime,
         node: &NodeName,
         partition: PartitionId,
         awaited: Awaited,
@@ -192,7 +192,7 @@ struct QueueState {
     /// Partitions whose fetch is queued here or in flight.
     fetching: BTreeSet<PartitionId>,
     /// When the node last responded to a fetch by announcing a state snapshot.
-    announced_at: Option<Moment>,
+    announced_at: Option<MonotonicTime>,
 }
 
 /// Replicas in the order of their arrival, each partition once.
@@ -205,14 +205,14 @@ struct ReplicaQueue {
 #[derive(Clone, Copy)]
 struct Burst {
     window: BurstWindow,
-    began_at: Moment,
+    began_at: MonotonicTime,
     /// Number of bytes that may still be sent. Zero: the link is being measured.
     len_left: usize,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct SentFrame {
-    sent_at: Moment,
+    sent_at: MonotonicTime,
     /// Approximate size of its entries, or of those that it fetches, in bytes.
     len: usize,
 }
@@ -233,7 +233,7 @@ impl ReplicaQueue {
 }
 
 impl Burst {
-    const fn new(now: Moment, window: BurstWindow) -> Self {
+    const fn new(now: MonotonicTime, window: BurstWindow) -> Self {
         Self { window, began_at: now, len_left: window.burst_len() }
     }
 }
@@ -250,7 +250,7 @@ impl QueueState {
     }
 
     /// The present burst, or a new one.
-    fn burst(&mut self, now: Moment) -> &mut Burst {
+    fn burst(&mut self, now: MonotonicTime) -> &mut Burst {
         self.burst.take_if(|burst| burst.len_left > 0 && now.since(burst.began_at) > BURST_EXPIRES_AFTER);
         self.burst.get_or_insert_with(|| Burst::new(now, BurstWindow::default()))
     }
@@ -300,7 +300,7 @@ impl PeerQueue {
     }
 
     /// Begins the next burst, and queues the replicas that waited for it before all others.
-    fn begin_burst(&self, now: Moment, window: BurstWindow) {
+    fn begin_burst(&self, now: MonotonicTime, window: BurstWindow) {
         self.with(|state| {
             state.burst = Some(Burst::new(now, window));
             let later = std::mem::replace(&mut state.ready, std::mem::take(&mut state.parked)).take();
@@ -450,7 +450,7 @@ impl<P: Perform> FrameSender<P> {
     }
 
     /// Deducts sent bytes from the burst and parks replicas. If the burst is spent, measures the link for the next one.
-    fn charge_burst(self: &Arc<Self>, now: Moment, len: usize, parked: Vec<Arc<LocalReplica>>) {
+    fn charge_burst(self: &Arc<Self>, now: MonotonicTime, len: usize, parked: Vec<Arc<LocalReplica>>) {
         let spent = self.queue.with(|state| {
             let burst = state.burst(now);
             burst.len_left = burst.len_left.saturating_sub(len);

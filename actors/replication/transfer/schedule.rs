@@ -24,7 +24,7 @@ use tumen_core::partitions::transfers::{
     Allowance, Handover, Limits, TokenBucket, TransferProgress, TransferQueue,
 };
 use tumen_core::sorting::CollectOrdered;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use super::compress::{CompressionCounters, CompressionStats, Layout};
 use crate::clock::Clock;
@@ -78,7 +78,7 @@ pub enum TransferEvent {
 #[derive(Clone, Copy, Debug)]
 struct RequestedTransfer {
     header: StateSnapshotHeader,
-    requested_at: Moment,
+    requested_at: MonotonicTime,
 }
 
 /// Outgoing transfers.
@@ -96,7 +96,7 @@ struct OutgoingTransfers {
 struct IncomingTransfers {
     scheduler: TransferQueue,
     /// Admitted transfers whose first byte hasn't arrived.
-    reserved: BTreeMap<Handover, Moment>,
+    reserved: BTreeMap<Handover, MonotonicTime>,
 }
 
 /// The transfers that stopping nodes wait for.
@@ -105,7 +105,7 @@ struct UrgentTransfers {
     /// Each with its receiver.
     copies: BTreeSet<(PartitionId, NodeName)>,
     /// No other transfer begins before this time.
-    expected_until: Moment,
+    expected_until: MonotonicTime,
 }
 
 impl UrgentTransfers {
@@ -133,7 +133,7 @@ pub(crate) struct Transfers {
 }
 
 impl Transfers {
-    pub(crate) fn new(now: Moment, me: NodeName, pace: Pace) -> Self {
+    pub(crate) fn new(now: MonotonicTime, me: NodeName, pace: Pace) -> Self {
         // Each state machine enforces the limit of one side. The other node enforces its own.
         let outgoing = Limits { from_node_max: pace.limits.from_node_max, ..UNBOUNDED };
         let incoming = Limits { to_node_max: pace.limits.to_node_max, ..UNBOUNDED };
@@ -184,7 +184,7 @@ impl Transfers {
     }
 
     /// Handles a change in the number of members. Returns the transfers that may begin.
-    pub(crate) fn handle_members(&self, now: Moment, nodes: u32) -> Vec<Handover> {
+    pub(crate) fn handle_members(&self, now: MonotonicTime, nodes: u32) -> Vec<Handover> {
         let share = self.pace.limits.share_of(nodes);
 
         let outgoing = Limits { from_node_max: share.from_node_max, ..UNBOUNDED };
@@ -192,7 +192,7 @@ impl Transfers {
     }
 
     /// Replaces the set of transfers that have priority.
-    pub(crate) fn set_urgent(&self, now: Moment, copies: BTreeSet<(PartitionId, NodeName)>) {
+    pub(crate) fn set_urgent(&self, now: MonotonicTime, copies: BTreeSet<(PartitionId, NodeName)>) {
         let mut urgent = self.urgent.lock();
         if !copies.is_subset(&urgent.copies) {
             urgent.expected_until = now + KEPT_FREE_FOR;
@@ -201,7 +201,7 @@ impl Transfers {
     }
 
     /// Returns whether an outgoing transfer has to yield its slot to an urgent one.
-    pub(super) fn must_yield(&self, now: Moment, handover: &Handover) -> bool {
+    pub(super) fn must_yield(&self, now: MonotonicTime, handover: &Handover) -> bool {
         let sending = self.sending.lock();
         let urgent = self.urgent.lock();
         if urgent.copies.is_empty() || urgent.contains(handover) {
@@ -213,7 +213,7 @@ impl Transfers {
     /// Adds an outgoing transfer. Returns the transfers that may begin.
     pub(super) fn handle_requested(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         to: NodeName,
         header: StateSnapshotHeader,
     ) -> Vec<Handover> {
@@ -225,7 +225,7 @@ impl Transfers {
     }
 
     /// Queues a transfer again after its pause, if it is still needed. Returns the transfers that may begin.
-    pub(super) fn handle_retry_due(&self, now: Moment, handover: &Handover) -> Vec<Handover> {
+    pub(super) fn handle_retry_due(&self, now: MonotonicTime, handover: &Handover) -> Vec<Handover> {
         let mut sending = self.sending.lock();
         match sending.requested.contains_key(handover) {
             true => sending.scheduler.handle_requested(now, handover.clone()),
@@ -250,7 +250,7 @@ impl Transfers {
 
     /// Records that a new primary is fetching a state snapshot. Returns false if that snapshot is already queued or
     /// being sent.
-    pub(super) fn handle_fetched(&self, now: Moment, handover: &Handover) -> bool {
+    pub(super) fn handle_fetched(&self, now: MonotonicTime, handover: &Handover) -> bool {
         let mut sending = self.sending.lock();
         let is_new = !sending.fetched.contains_key(handover);
         sending.fetched.entry(handover.clone()).or_insert_with(|| TransferProgress {
@@ -277,7 +277,7 @@ impl Transfers {
     /// another header in the meantime, it is queued again. Returns the transfers that may begin.
     pub(super) fn handle_send_ended(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         handover: &Handover,
         header: &StateSnapshotHeader,
         is_retried: bool,
@@ -295,7 +295,7 @@ impl Transfers {
     }
 
     /// Removes waiting transfers that are no longer needed.
-    pub(super) fn retain(&self, now: Moment, is_wanted: impl Fn(&Handover, &StateSnapshotHeader) -> bool) {
+    pub(super) fn retain(&self, now: MonotonicTime, is_wanted: impl Fn(&Handover, &StateSnapshotHeader) -> bool) {
         // `is_wanted` locks replicas, so code that holds a replica's lock must never take this one.
         let mut sending = self.sending.lock();
         let OutgoingTransfers { scheduler, requested, .. } = &mut *sending;
@@ -309,21 +309,21 @@ impl Transfers {
     }
 
     /// Returns how many of these bytes may leave now, or the time of the next try.
-    fn take_bandwidth(&self, now: Moment, wanted: usize) -> Allowance {
+    fn take_bandwidth(&self, now: MonotonicTime, wanted: usize) -> Allowance {
         self.bucket.lock().take(now, wanted.min(CHUNK_LEN_MAX) as u64)
     }
 
     /// Decides whether another node may send a state now.
     pub(super) fn admit(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         from: NodeName,
         header: &StateSnapshotHeader,
     ) -> TransferDecision {
         let handover = Handover { partition: header.fence.partition, from, to: self.me.clone() };
         let mut receiving = self.receiving.lock();
         let IncomingTransfers { scheduler, reserved } = &mut *receiving;
-        let is_expired = |_: &Handover, since: &mut Moment| now.since(*since) >= RESERVED_FOR;
+        let is_expired = |_: &Handover, since: &mut MonotonicTime| now.since(*since) >= RESERVED_FOR;
         for (expired, _) in reserved.extract_if(.., is_expired).collect::<Vec<_>>() {
             scheduler.handle_ended(now, &expired);
         }
@@ -353,7 +353,7 @@ impl Transfers {
 
     /// Records that a state begins to arrive. If it wasn't admitted, this node has requested it in order to become the
     /// primary.
-    pub(super) fn handle_receive_started(&self, now: Moment, handover: &Handover) {
+    pub(super) fn handle_receive_started(&self, now: MonotonicTime, handover: &Handover) {
         let mut receiving = self.receiving.lock();
         if receiving.reserved.remove(handover).is_none() {
             receiving.scheduler.handle_requested(now, handover.clone());
@@ -366,7 +366,7 @@ impl Transfers {
     }
 
     /// Records that an incoming transfer has finished, successfully or not.
-    pub(super) fn handle_receive_ended(&self, now: Moment, handover: &Handover) {
+    pub(super) fn handle_receive_ended(&self, now: MonotonicTime, handover: &Handover) {
         self.receiving.lock().scheduler.handle_ended(now, handover);
     }
 
@@ -378,7 +378,7 @@ impl Transfers {
     }
 
     /// Returns whether a state arrives, or is about to.
-    pub(super) fn is_expecting_any(&self, now: Moment) -> bool {
+    pub(super) fn is_expecting_any(&self, now: MonotonicTime) -> bool {
         let receiving = self.receiving.lock();
         let mut handovers = receiving.scheduler.progress().map(|progress| progress.handover);
         handovers.any(|handover| {
@@ -387,7 +387,7 @@ impl Transfers {
     }
 
     /// All transfers from and to this node, for operators.
-    pub(super) fn list(&self, now: Moment) -> Vec<Shown> {
+    pub(super) fn list(&self, now: MonotonicTime) -> Vec<Shown> {
         let mut transfers = Vec::new();
         let sending = self.sending.lock();
         let running = (sending.scheduler.progress())
@@ -459,8 +459,8 @@ mod tests {
         Transfers::new(at(0), node(1), Pace { limits, bytes_per_second: None })
     }
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     #[test]

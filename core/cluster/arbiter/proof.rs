@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Whether the record that a node reads is the cluster's record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -26,11 +26,11 @@ pub enum Sharing {
 pub(super) struct Proof {
     sharing: Sharing,
     /// The last time at which a read has found another node's write.
-    changed_at: Option<Moment>,
+    changed_at: Option<MonotonicTime>,
     /// The latest end of a permit that a peer has reported.
-    lent_until: Moment,
+    lent_until: MonotonicTime,
     /// The value of `lent_until` when the last read returned. The next read must find the write behind that permit.
-    lent_before_read: Moment,
+    lent_before_read: MonotonicTime,
 }
 
 impl Proof {
@@ -39,7 +39,7 @@ impl Proof {
     }
 
     /// A read has found another node's write.
-    pub(super) fn handle_changed(&mut self, now: Moment, window: Duration) {
+    pub(super) fn handle_changed(&mut self, now: MonotonicTime, window: Duration) {
         // A duplicate of the record also changes when somebody copies it again, but not twice within a window.
         let is_repeated = self.changed_at.is_some_and(|at| now.since(at) < window);
         if self.sharing != Sharing::Disproven || is_repeated {
@@ -49,7 +49,7 @@ impl Proof {
     }
 
     /// A read has found the record unchanged `since` that time.
-    pub(super) fn handle_unchanged(&mut self, since: Moment, window: Duration) {
+    pub(super) fn handle_unchanged(&mut self, since: MonotonicTime, window: Duration) {
         // No permit outlasts its write by more than a window. The extra half window tolerates a store that has lost a
         // write or two.
         if self.lent_before_read > since + window * 3 / 2 {
@@ -59,7 +59,7 @@ impl Proof {
     }
 
     /// A peer has reported a permit that its own write gave it.
-    pub(super) fn handle_lent(&mut self, end: Moment) {
+    pub(super) fn handle_lent(&mut self, end: MonotonicTime) {
         self.lent_until = self.lent_until.max(end);
     }
 

@@ -14,7 +14,7 @@ use crate::cluster::membership::sides;
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ClusterId, ClusterName, Generation, Term};
 use crate::mark;
-use crate::time::{Moment, UnixMillis};
+use crate::time::{MonotonicTime, UnixMillis};
 
 /// One node's settings.
 #[derive(Clone, Debug, Hash)]
@@ -71,7 +71,7 @@ impl Role {
 #[derive(Clone, Debug)]
 pub struct LocalFacts {
     /// The current monotonic time.
-    pub now: Moment,
+    pub now: MonotonicTime,
     /// The later of the node's wall clock and its snapshot's time.
     pub time: UnixMillis,
     /// The time of the node's snapshot, which comes from a leader's clock.
@@ -177,11 +177,11 @@ pub struct Watch {
     /// before.
     known: Option<Record>,
     /// All requests since then have succeeded, and have found `stored`.
-    unchanged_since: Option<Moment>,
+    unchanged_since: Option<MonotonicTime>,
     /// The time at which the last successful request returned.
-    answered_at: Option<Moment>,
+    answered_at: Option<MonotonicTime>,
     /// `known` was written no earlier than this.
-    written_after: Moment,
+    written_after: MonotonicTime,
     proof: Proof,
     /// True if the last change was a renewal.
     was_renewed: bool,
@@ -201,7 +201,7 @@ impl Watch {
             known: None,
             unchanged_since: None,
             answered_at: None,
-            written_after: Moment::ZERO,
+            written_after: MonotonicTime::ZERO,
             proof: Proof::default(),
             was_renewed: false,
             has_written: false,
@@ -211,7 +211,7 @@ impl Watch {
     }
 
     /// A read has returned at `now`. Reads and swaps must not overlap.
-    pub fn handle_read(&mut self, now: Moment, record: Option<Record>) {
+    pub fn handle_read(&mut self, now: MonotonicTime, record: Option<Record>) {
         let previous_answer = self.answered_at.replace(now);
         let window = self.window().max(self.config.window);
         if record == self.stored {
@@ -226,7 +226,7 @@ impl Watch {
         }
     }
 
-    fn handle_change(&mut self, now: Moment, written_after: Moment, record: Option<Record>) {
+    fn handle_change(&mut self, now: MonotonicTime, written_after: MonotonicTime, record: Option<Record>) {
         // An older record counts only once somebody writes on top of it.
         let previous = self.stored.as_ref().or(self.known.as_ref());
         let is_newer = record.as_ref().map(|it| it.time) >= previous.map(|it| it.time);
@@ -244,7 +244,7 @@ impl Watch {
     }
 
     /// This node's swap, which it began at `stamp`, has certainly succeeded.
-    pub fn handle_written(&mut self, now: Moment, stamp: Moment, record: Record) {
+    pub fn handle_written(&mut self, now: MonotonicTime, stamp: MonotonicTime, record: Record) {
         self.has_written = true;
         self.has_lost_partitions &= record.loss != Some((Loss::Partitions, record.time));
         self.answered_at = Some(now);
@@ -264,7 +264,7 @@ impl Watch {
     }
 
     /// A peer has reported a permit from its own renewal, which lasts at least until `end`.
-    pub fn handle_lent(&mut self, end: Moment) {
+    pub fn handle_lent(&mut self, end: MonotonicTime) {
         self.proof.handle_lent(end);
     }
 
@@ -311,7 +311,7 @@ impl Watch {
 
     /// Returns whether this node can read the record, and finds no write by another node after its own lease has
     /// expired. Such a write would show that the other nodes are serving without this one.
-    pub fn sees_no_other_server(&self, now: Moment, lease_end: Moment) -> bool {
+    pub fn sees_no_other_server(&self, now: MonotonicTime, lease_end: MonotonicTime) -> bool {
         let window = self.window().max(self.config.window);
         let can_read =
             self.unchanged_since.is_some() && self.answered_at.is_some_and(|at| now.since(at) <= window);
@@ -577,7 +577,7 @@ impl Watch {
         }
     }
 
-    fn is_expired(&self, now: Moment, rank: u32) -> bool {
+    fn is_expired(&self, now: MonotonicTime, rank: u32) -> bool {
         let wait = self.config.lease.with_drift(self.window()) + self.window() * rank / 10;
         self.unchanged_since.is_some_and(|since| now.since(since) >= wait)
     }

@@ -30,7 +30,7 @@ use std::time::Duration;
 use crate::backoff::Backoff;
 use crate::cluster::consensus::slow_disks::Allowance;
 use crate::ids::Life;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Number of pre-vote rounds that a voter runs at short intervals. After that, the interval doubles each time, up to a
 /// lease.
@@ -92,11 +92,11 @@ pub struct Election {
     electorate: Electorate,
     is_leader: bool,
     /// Time of the last message from a leader, or of this voter's start.
-    last_leader_message: Moment,
+    last_leader_message: MonotonicTime,
     /// Until then, a candidate that this voter voted for has time to win. That may be the voter itself.
-    granted_until: Moment,
+    granted_until: MonotonicTime,
     /// No question is sent before this.
-    next_attempt: Moment,
+    next_attempt: MonotonicTime,
     /// Voters that agreed in this round.
     pre_votes: Option<BTreeSet<Life>>,
     round: u64,
@@ -107,7 +107,7 @@ pub struct Election {
     /// True if the current proof of a crash has made this voter stand without a pre-vote.
     stood_on_proof: bool,
     /// Time at which the leader called this voter to succeed it.
-    called_at: Option<Moment>,
+    called_at: Option<MonotonicTime>,
     /// Recent time for a majority to respond.
     round_trip: Duration,
     /// Additional time for this voter's disk. The other voters often have similar disks.
@@ -117,7 +117,7 @@ pub struct Election {
 
 impl Election {
     /// Creates a voter that starts now. Two voters with the same `seed` begin their pre-votes at the same moment.
-    pub fn new(now: Moment, me: Life, timing: Timing, seed: u64) -> Self {
+    pub fn new(now: MonotonicTime, me: Life, timing: Timing, seed: u64) -> Self {
         let mut election = Self {
             timing,
             me,
@@ -151,7 +151,7 @@ impl Election {
     }
 
     /// A leader's message was accepted.
-    pub fn handle_leader_message(&mut self, now: Moment) {
+    pub fn handle_leader_message(&mut self, now: MonotonicTime) {
         self.last_leader_message = self.last_leader_message.max(now);
         self.pre_votes = None;
         self.rounds_without_leader = 0;
@@ -170,7 +170,7 @@ impl Election {
     }
 
     /// This voter voted for another one, which now has some time to win without a rival.
-    pub fn handle_vote_granted(&mut self, now: Moment) {
+    pub fn handle_vote_granted(&mut self, now: MonotonicTime) {
         let retry = if self.crash_proven { self.timing.retry_proven } else { self.timing.retry };
         self.pre_votes = None;
         self.called_at = None;
@@ -179,7 +179,7 @@ impl Election {
     }
 
     /// The voters changed, or this voter began or ceased to lead.
-    pub fn handle_membership(&mut self, now: Moment, electorate: Electorate, is_leader: bool) {
+    pub fn handle_membership(&mut self, now: MonotonicTime, electorate: Electorate, is_leader: bool) {
         if self.is_leader && !is_leader {
             // The new leader has a lease's time to send its first message.
             self.handle_leader_message(now);
@@ -198,7 +198,7 @@ impl Election {
     }
 
     /// The leader's process is proven gone. The proof is dropped when a leader's message arrives.
-    pub fn handle_leader_crash(&mut self, now: Moment) {
+    pub fn handle_leader_crash(&mut self, now: MonotonicTime) {
         if !self.is_leader {
             self.stood_on_proof &= self.crash_proven;
             self.rounds_without_leader = if self.crash_proven { self.rounds_without_leader } else { 0 };
@@ -208,19 +208,19 @@ impl Election {
     }
 
     /// The leader is leaving, and calls this voter to succeed it.
-    pub fn handle_leadership_transfer(&mut self, now: Moment) {
+    pub fn handle_leadership_transfer(&mut self, now: MonotonicTime) {
         self.called_at = Some(now);
         self.rounds_without_leader = 0;
         self.next_attempt = self.last_leader_message + self.timing.lease;
     }
 
     /// Another voter has entries that this one is missing, and should stand first.
-    pub fn handle_log_behind(&mut self, now: Moment) {
+    pub fn handle_log_behind(&mut self, now: MonotonicTime) {
         self.next_attempt = self.next_attempt.max(now + self.timing.retry_proven * 3);
     }
 
     /// Time has passed. Call this again at the time of [`Self::wake_at`].
-    pub fn handle_tick(&mut self, now: Moment) -> Option<Effect> {
+    pub fn handle_tick(&mut self, now: MonotonicTime) -> Option<Effect> {
         if self.wake_at()? > now {
             return None;
         }
@@ -253,7 +253,7 @@ impl Election {
     }
 
     /// Another voter would vote for this one.
-    pub fn handle_pre_vote(&mut self, now: Moment, round: u64, voter: Life) -> Option<Effect> {
+    pub fn handle_pre_vote(&mut self, now: MonotonicTime, round: u64, voter: Life) -> Option<Effect> {
         if round != self.round || self.is_leader {
             return None;
         }
@@ -265,7 +265,7 @@ impl Election {
         Some(self.stand_for_election(now))
     }
 
-    fn stand_for_election(&mut self, now: Moment) -> Effect {
+    fn stand_for_election(&mut self, now: MonotonicTime) -> Effect {
         let retry = if self.crash_proven { self.timing.retry_proven } else { self.timing.retry };
         self.pre_votes = None;
         let decided_at = now + retry + self.allowance.for_election();
@@ -279,18 +279,18 @@ impl Election {
     }
 
     /// Time of the last message from a leader, or of this voter's start.
-    pub const fn last_leader_message(&self) -> Moment {
+    pub const fn last_leader_message(&self) -> MonotonicTime {
         self.last_leader_message
     }
 
     /// Time of the next call of [`Self::handle_tick`]. `None` while there is nothing to wait for.
-    pub fn wake_at(&self) -> Option<Moment> {
+    pub fn wake_at(&self) -> Option<MonotonicTime> {
         (!self.is_leader && self.electorate.contains(self.me)).then_some(self.next_attempt)
     }
 
     /// Returns whether this voter would vote for another one. `up_to_date` is true if the other has all entries that this
     /// one has.
-    pub fn would_vote(&self, now: Moment, up_to_date: bool) -> bool {
+    pub fn would_vote(&self, now: MonotonicTime, up_to_date: bool) -> bool {
         let silence = self.timing.lease + self.allowance.for_message();
         let leader_missing = self.crash_proven || now >= self.last_leader_message + silence;
         up_to_date && leader_missing && !self.is_leader && now >= self.granted_until
@@ -318,8 +318,8 @@ mod tests {
         Timing { lease: 300 * MS, spread: 50 * MS, retry: 80 * MS, retry_proven: 15 * MS }
     }
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(10_000 + millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(10_000 + millis)
     }
 
     fn three() -> Electorate {

@@ -16,8 +16,8 @@ use crate::time::UnixMillis;
 
 const LIMIT: u64 = 1_000;
 
-fn at(seconds: u64) -> Moment {
-    Moment::from_millis(seconds * 1_000)
+fn at(seconds: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(seconds * 1_000)
 }
 
 fn boot(n: u64) -> NodeBoot {
@@ -104,7 +104,7 @@ impl Scene {
         }
     }
 
-    fn look(&mut self, now: Moment) -> (Arc<Assessment>, Vec<Change>) {
+    fn look(&mut self, now: MonotonicTime) -> (Arc<Assessment>, Vec<Change>) {
         let me = boot(1);
         self.monitor.look(&Seen {
             now,
@@ -120,7 +120,7 @@ impl Scene {
     }
 
     /// Returns the status, and the codes of the reasons.
-    fn codes(&mut self, now: Moment) -> (Status, Vec<&'static str>) {
+    fn codes(&mut self, now: MonotonicTime) -> (Status, Vec<&'static str>) {
         let (assessment, _) = self.look(now);
         (assessment.status, assessment.reasons.iter().map(Reason::code).collect())
     }

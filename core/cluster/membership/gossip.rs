@@ -43,7 +43,7 @@ use crate::SortedMap;
 use crate::cluster::membership::member::NodeInfo;
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::random::SeededRng;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 pub use self::config::{Config, ConfigError, PACKET_LEN_MAX};
 pub use self::packet::{IDENTITY_LEN_MAX, PacketError};
@@ -60,7 +60,7 @@ pub enum Effect {
         packet: Bytes,
     },
     /// Call [`Membership::handle_timer`] at this time. It replaces the time that was requested before.
-    WakeAt(Moment),
+    WakeAt(MonotonicTime),
     /// The node's view has changed.
     ViewChanged(Arc<View>),
     /// Keep a session with `node` open, which listens at `address`. Dial it repeatedly until [`Effect::Forget`].
@@ -96,12 +96,12 @@ pub struct Membership {
     marked_down: SortedMap<NodeName, Boot>,
     /// Nodes whose state will be sent to all others in the next packet.
     unsent_updates: BTreeSet<NodeName>,
-    timers: SortedMap<(Moment, u64), Timer>,
+    timers: SortedMap<(MonotonicTime, u64), Timer>,
     timers_created: u64,
     /// True if a [`Timer::CompareLists`] is set.
     compare_scheduled: bool,
     /// The wake-up that was last requested.
-    requested_wake: Option<Moment>,
+    requested_wake: Option<MonotonicTime>,
     superseded_by: Option<NodeBoot>,
     has_left: bool,
     /// Hash over the identities of the nodes that count as alive, this one included, and their number.
@@ -119,7 +119,7 @@ struct KnownNode {
     identity: Identity,
     incarnation: u16,
     state: State,
-    since: Moment,
+    since: MonotonicTime,
     source: Source,
     dialled: bool,
 }
@@ -128,9 +128,9 @@ struct KnownNode {
 struct Session {
     boot: Boot,
     /// Time at which the sender's rate limit is fully restored (the generic cell rate algorithm, ITU-T I.371).
-    busy_until: Moment,
+    busy_until: MonotonicTime,
     /// Time at which the whole list was last sent. The list is large.
-    list_sent_at: Option<Moment>,
+    list_sent_at: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Debug)]
@@ -171,7 +171,7 @@ impl Membership {
         info: NodeInfo,
         former: Option<&View>,
         seed: u64,
-        now: Moment,
+        now: MonotonicTime,
     ) -> Result<(Self, Vec<Effect>), ConfigError> {
         config.check()?;
         let texts = [Some(&*info.address), info.http.as_deref(), info.zone.as_ref().map(|zone| &*zone.0)];
@@ -217,7 +217,7 @@ impl Membership {
     }
 
     /// A session with `peer` opened.
-    pub fn handle_session_up(&mut self, now: Moment, peer: &NodeInfo) -> Vec<Effect> {
+    pub fn handle_session_up(&mut self, now: MonotonicTime, peer: &NodeInfo) -> Vec<Effect> {
         let name = peer.name();
         let boot = peer.boot();
         if self.has_left || name == self.name() {
@@ -234,7 +234,7 @@ impl Membership {
     }
 
     /// The session with `peer` was closed. The node becomes suspected, because its process may have exited too.
-    pub fn handle_session_down(&mut self, now: Moment, peer: &NodeBoot) -> Vec<Effect> {
+    pub fn handle_session_down(&mut self, now: MonotonicTime, peer: &NodeBoot) -> Vec<Effect> {
         if self.has_left || self.sessions.get(&peer.node).is_none_or(|session| session.boot != peer.boot) {
             return self.take_effects(now);
         }
@@ -262,7 +262,7 @@ impl Membership {
     /// The packet was dropped and nothing changed.
     pub fn handle_packet(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeName,
         packet: &[u8],
     ) -> Result<Vec<Effect>, PacketError> {
@@ -292,7 +292,7 @@ impl Membership {
     }
 
     /// The time of an [`Effect::WakeAt`] has come. A call that is too early or repeated does no harm.
-    pub fn handle_timer(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Effect> {
         // If the call was too early, the wake-up is requested again.
         self.requested_wake = None;
         self.postpone_timers(now);
@@ -329,7 +329,7 @@ impl Membership {
 
     /// An operator marks `node` as up, with its address if `address` is given. This reverts [`Self::handle_marked_down`]. A
     /// repeated call changes nothing.
-    pub fn handle_marked_up(&mut self, now: Moment, node: &NodeName, address: Option<String>) -> Vec<Effect> {
+    pub fn handle_marked_up(&mut self, now: MonotonicTime, node: &NodeName, address: Option<String>) -> Vec<Effect> {
         if self.has_left || node == self.name() {
             return self.take_effects(now);
         }
@@ -350,7 +350,7 @@ impl Membership {
     /// An operator marks `node` as down. It leaves this node's view, whatever others report, until
     /// [`Self::handle_marked_up`] or until a newer boot of it appears. A node cannot remove itself from its own view,
     /// and an unknown name cannot be removed. A repeated call changes nothing.
-    pub fn handle_marked_down(&mut self, now: Moment, node: &NodeName) -> Vec<Effect> {
+    pub fn handle_marked_down(&mut self, now: MonotonicTime, node: &NodeName) -> Vec<Effect> {
         if let Some(known) = self.known_nodes.get(node) {
             let boot = known.identity.boot();
             if self.marked_down.insert(node.clone(), boot) != Some(boot) {
@@ -362,7 +362,7 @@ impl Membership {
     }
 
     /// This node leaves. It notifies all others, and ignores all later events.
-    pub fn handle_leave(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_leave(&mut self, now: MonotonicTime) -> Vec<Effect> {
         if !self.has_left {
             let goodbye = packet::leave(self.swim.identity());
             self.swim.leave();

@@ -16,7 +16,7 @@ use std::time::Duration;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::placement::snapshot::{Assignment, Snapshot};
 use crate::ids::{ClusterId, Epoch, NodeBoot, NodeName, PartitionId};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::wire::StableHasher;
 
 /// Time after losing its lease at which a node counts as isolated. An election takes less time.
@@ -33,13 +33,13 @@ static NO_LOSSES: BTreeMap<PartitionId, Epoch> = BTreeMap::new();
 pub struct LeaseWatch {
     cluster: Option<ClusterId>,
     had_lease: bool,
-    unleased_since: Option<Moment>,
+    unleased_since: Option<MonotonicTime>,
 }
 
 impl LeaseWatch {
     /// Runs one check, and returns whether the node is isolated. `cluster` is the cluster of its newest snapshot. A
     /// node without a snapshot never counts as isolated.
-    pub fn check(&mut self, now: Moment, cluster: Option<ClusterId>, leased: bool) -> bool {
+    pub fn check(&mut self, now: MonotonicTime, cluster: Option<ClusterId>, leased: bool) -> bool {
         if cluster != self.cluster || cluster.is_none() {
             *self = Self { cluster, ..Self::default() };
         }
@@ -210,8 +210,8 @@ mod tests {
     use crate::names;
     use crate::time::UnixMillis;
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     fn boot(n: u64) -> NodeBoot {

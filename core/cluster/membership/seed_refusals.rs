@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::SortedMap;
 use crate::cluster::membership::greeting::PeerRefusal;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time for which every seed must have rejected the node before it stops trying to join. A name that is taken may
 /// belong to this node's previous run, which other nodes consider alive until its lease has expired.
@@ -14,7 +14,7 @@ pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, Default)]
 pub struct SeedRefusals {
     seeds: Vec<String>,
-    refusals: SortedMap<String, (Moment, PeerRefusal)>,
+    refusals: SortedMap<String, (MonotonicTime, PeerRefusal)>,
 }
 
 impl SeedRefusals {
@@ -24,7 +24,7 @@ impl SeedRefusals {
     }
 
     /// The node at this address rejected this node, or was rejected by it.
-    pub fn handle_refused(&mut self, now: Moment, address: &str, refusal: &PeerRefusal) {
+    pub fn handle_refused(&mut self, now: MonotonicTime, address: &str, refusal: &PeerRefusal) {
         if !is_temporary(refusal) && self.seeds.iter().any(|seed| seed == address) {
             let since = self.refusals.get(address).map_or(now, |(since, _)| *since);
             self.refusals.insert(address.to_owned(), (since, refusal.clone()));
@@ -44,7 +44,7 @@ impl SeedRefusals {
     }
 
     /// Returns why joining is hopeless, or `None` if it is not.
-    pub fn hopeless_reason(&self, now: Moment) -> Option<String> {
+    pub fn hopeless_reason(&self, now: MonotonicTime) -> Option<String> {
         let long = |seed: &String| {
             self.refusals.get(seed).is_some_and(|(since, _)| now.since(*since) >= GIVE_UP_AFTER)
         };
@@ -80,8 +80,8 @@ mod tests {
         SeedRefusals::new(vec!["a:1".into(), "b:1".into()])
     }
 
-    fn at(seconds: u64) -> Moment {
-        Moment::ZERO + SOON * u32::try_from(seconds).unwrap()
+    fn at(seconds: u64) -> MonotonicTime {
+        MonotonicTime::ZERO + SOON * u32::try_from(seconds).unwrap()
     }
 
     #[test]

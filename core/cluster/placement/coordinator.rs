@@ -85,7 +85,7 @@ use crate::cluster::placement::weights::Weights;
 use crate::compat::format_switch::FormatSwitch;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::mark;
-use crate::time::{Moment, UnixMillis};
+use crate::time::{MonotonicTime, UnixMillis};
 
 /// Pause in planning after releases did not arrive, a strategy failed, or a snapshot was too large.
 const PLANNING_PAUSE: Duration = Duration::from_secs(5);
@@ -94,7 +94,7 @@ const PLANNING_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
     /// Monotonic time, on which decisions are based.
-    pub moment: Moment,
+    pub moment: MonotonicTime,
     /// Wall clock time, which the snapshot contains for people to read.
     pub unix: UnixMillis,
 }
@@ -135,7 +135,7 @@ pub enum Effect {
     /// for a write to the configuration.
     Propose(Command),
     /// Call [`Coordinator::handle_tick`] at this time, or earlier.
-    WakeAt(Moment),
+    WakeAt(MonotonicTime),
 }
 
 /// Decision logic of the leader. Other nodes run it too, so that they know all nodes when they are elected.
@@ -172,7 +172,7 @@ pub struct Coordinator {
     creation_requested: bool,
     rebalance_requested: bool,
     /// Planning for balance pauses until then, after a strategy failed or releases did not arrive.
-    planning_paused_until: Moment,
+    planning_paused_until: MonotonicTime,
     /// Last failure of a strategy, until it is logged.
     strategy_failure: Option<AskError>,
     /// Why the cluster's table of kind ids is unknown, which prevents any snapshot. Kept until it is logged.
@@ -215,7 +215,7 @@ impl Coordinator {
             next_requirements: None,
             creation_requested: false,
             rebalance_requested: false,
-            planning_paused_until: Moment::ZERO,
+            planning_paused_until: MonotonicTime::ZERO,
             strategy_failure: None,
             kinds_failure: None,
         }
@@ -249,7 +249,7 @@ impl Coordinator {
     }
 
     /// Sets the nodes that vote. The set is empty while a new leader doesn't know them.
-    pub fn set_voters(&mut self, now: Moment, voters: BTreeSet<NodeName>) {
+    pub fn set_voters(&mut self, now: MonotonicTime, voters: BTreeSet<NodeName>) {
         let members = self.control.snapshot.as_ref().map_or(0, |snapshot| snapshot.members.len());
         if members > VOTERS_MAX && voters != self.voters {
             self.follow_up.repeat(now, self.config.rebalance == RebalancePolicy::Auto);
@@ -371,7 +371,7 @@ impl Coordinator {
 
     /// This node has won `term`, and none of its electors had contact with an earlier leader after `contact`. Call this
     /// before [`Self::handle_leadership`].
-    pub fn handle_last_contact(&mut self, now: Now, term: Term, contact: Moment) {
+    pub fn handle_last_contact(&mut self, now: Now, term: Term, contact: MonotonicTime) {
         self.grantor.handle_elected(now.moment, term);
         self.grantor.handle_last_contact(term, contact);
     }
@@ -389,7 +389,7 @@ impl Coordinator {
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
-    pub fn handle_quorum_ack(&mut self, now: Now, term: Term, stamp: Moment) -> Vec<Effect> {
+    pub fn handle_quorum_ack(&mut self, now: Now, term: Term, stamp: MonotonicTime) -> Vec<Effect> {
         self.leadership.handle_quorum_ack(now.moment, term, stamp, self.grantor.setting().bound);
         self.grantor.handle_quorum_ack(term, stamp);
         self.decide(now)
@@ -540,7 +540,7 @@ impl Coordinator {
     }
 
     /// Returns the members that this leader keeps from becoming primaries. Empty on other nodes.
-    pub fn paused_failbacks(&self, now: Moment) -> Vec<PausedFailback> {
+    pub fn paused_failbacks(&self, now: MonotonicTime) -> Vec<PausedFailback> {
         let is_deciding = self.leadership.is_leader() && self.config.rebalance == RebalancePolicy::Auto;
         if is_deciding && let Some(snapshot) = &self.control.snapshot {
             self.primaries.failbacks().describe_pauses(now, snapshot)

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::SortedMap;
 use crate::ids::{Kind, NodeBoot};
 use crate::sorting::{CollectOrdered, SharedSort};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time for the other nodes to report a failure that occurs on all of them. No partition moves before this time has
 /// passed.
@@ -93,29 +93,29 @@ pub struct FailedStarts {
     trial: Option<Trial>,
     /// Number of recent trials.
     trials: u32,
-    last_failure_at: Option<Moment>,
+    last_failure_at: Option<MonotonicTime>,
     is_trial_requested: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Failure {
     stage: Stage,
-    began_at: Moment,
+    began_at: MonotonicTime,
     /// Last time at which the worker failed on any node.
-    seen_at: Moment,
+    seen_at: MonotonicTime,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Trial {
     partition: u32,
-    ends_at: Moment,
+    ends_at: MonotonicTime,
 }
 
 impl FailedStarts {
     /// Runs one check. `failing` are the workers whose starts fail here now, and `others` the reports of the other nodes.
     pub fn handle_check(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         failing: &BTreeSet<WorkerId>,
         whereabouts: impl Fn(&WorkerId) -> Whereabouts,
         others: &Reports,
@@ -146,7 +146,7 @@ impl FailedStarts {
         moved.map(|(worker, _)| &worker.kind).collect_set()
     }
 
-    fn record(&mut self, now: Moment, failing: &BTreeSet<WorkerId>, others: &Reports) {
+    fn record(&mut self, now: MonotonicTime, failing: &BTreeSet<WorkerId>, others: &Reports) {
         if self.last_failure_at.take_if(|at| now.since(*at) >= FORGIVEN_AFTER).is_some() {
             self.trials = 0;
         }
@@ -170,7 +170,7 @@ impl FailedStarts {
 
     fn forget_cured(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         failing: &BTreeSet<WorkerId>,
         whereabouts: impl Fn(&WorkerId) -> Whereabouts,
     ) {
@@ -191,7 +191,7 @@ impl FailedStarts {
         self.failures.retain(|worker, failure| !cured.contains(&worker.kind) || failure.seen_at == now);
     }
 
-    fn end_trial(&mut self, now: Moment, failing: &BTreeSet<WorkerId>) {
+    fn end_trial(&mut self, now: MonotonicTime, failing: &BTreeSet<WorkerId>) {
         let Some(trial) = self.trial else { return };
         let is_tried = |worker: &WorkerId| worker.partition == trial.partition;
         if now >= trial.ends_at {
@@ -206,7 +206,7 @@ impl FailedStarts {
         }
     }
 
-    fn begin_trial(&mut self, now: Moment) {
+    fn begin_trial(&mut self, now: MonotonicTime) {
         let is_requested = std::mem::take(&mut self.is_trial_requested);
         let pause = FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(self.trials)).min(LONGEST_PAUSE);
         // A worker that also fails on its new primary is never due for a trial, so its partition doesn't move in

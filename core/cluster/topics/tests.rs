@@ -28,7 +28,7 @@ struct Net {
     full: BTreeSet<(usize, usize)>,
     inbox: BTreeMap<(usize, SubscriberId), Vec<Message>>,
     wakes: BTreeSet<usize>,
-    now: Moment,
+    now: MonotonicTime,
 }
 
 impl Net {
@@ -38,7 +38,7 @@ impl Net {
         let full = BTreeSet::new();
         let inbox = BTreeMap::new();
         let wakes = BTreeSet::new();
-        let mut net = Self { nodes, full, inbox, wakes, now: Moment::ZERO };
+        let mut net = Self { nodes, full, inbox, wakes, now: MonotonicTime::ZERO };
         for a in 0..count {
             (0..count).filter(|b| a != *b).for_each(|b| net.connect_one_way(a, b));
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Only the last two windows with requests count, because the sender's clock may have stood still before.
 const WINDOW: Duration = Duration::from_secs(5);
@@ -18,18 +18,18 @@ const DRIFT: u32 = 1000;
 pub struct Delays {
     /// The quickest request of the present window, and that of the one before.
     quickest: [Option<Passage>; 2],
-    window_ends_at: Moment,
+    window_ends_at: MonotonicTime,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Passage {
-    sent_at: Moment,
-    read_at: Moment,
+    sent_at: MonotonicTime,
+    read_at: MonotonicTime,
 }
 
 impl Delays {
     /// Returns the delay of a request that was sent at this time of its sender's clock.
-    pub fn handle_read(&mut self, now: Moment, sent_at: Moment) -> Duration {
+    pub fn handle_read(&mut self, now: MonotonicTime, sent_at: MonotonicTime) -> Duration {
         if now >= self.window_ends_at {
             self.quickest = [None, self.quickest[0]];
             self.window_ends_at = now + WINDOW;

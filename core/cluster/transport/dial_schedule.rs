@@ -18,7 +18,7 @@ use super::Backoff;
 use super::reachability::{DialAttempts, UnreachableAddress};
 use crate::SortedMap;
 use crate::ids::NodeName;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::wire::StableHasher;
 
 /// Longest wait between two dials of an address where no node responds. A restarted node listens for a second before it
@@ -57,14 +57,14 @@ enum State {
     /// A session is open, so there is nothing to do.
     Connected,
     /// The next dial is due at this time.
-    Due(Moment),
+    Due(MonotonicTime),
     /// A dial is in progress.
     Dialling,
 }
 
 impl State {
     /// Longest time until the next dial. Zero while one is in progress.
-    fn time_to_dial(self, now: Moment) -> Duration {
+    fn time_to_dial(self, now: MonotonicTime) -> Duration {
         match self {
             Self::Due(due) => due.since(now),
             Self::Connected | Self::Dialling => Duration::ZERO,
@@ -95,7 +95,7 @@ impl Entry {
 }
 
 impl Entry {
-    fn unreached(&self, now: Moment, cause: &str) -> UnreachableAddress {
+    fn unreached(&self, now: MonotonicTime, cause: &str) -> UnreachableAddress {
         let next_try = self.state.time_to_dial(now);
         UnreachableAddress { address: self.address.clone(), cause: cause.to_owned(), next_try }
     }
@@ -131,7 +131,7 @@ impl DialSchedule {
     }
 
     /// Adds a seed address.
-    pub fn handle_seed_added(&mut self, now: Moment, address: &str) {
+    pub fn handle_seed_added(&mut self, now: MonotonicTime, address: &str) {
         let seed = || Entry::new(address, State::Due(now));
         self.entries.entry(Target::Seed(address.to_owned())).or_insert_with(seed);
     }
@@ -148,7 +148,7 @@ impl DialSchedule {
     }
 
     /// `node` is known to be at `address`.
-    pub fn handle_node_known(&mut self, now: Moment, node: &NodeName, address: &str) {
+    pub fn handle_node_known(&mut self, now: MonotonicTime, node: &NodeName, address: &str) {
         if *node == self.me {
             return;
         }
@@ -192,7 +192,7 @@ impl DialSchedule {
     }
 
     /// The session with `node` was closed.
-    pub fn handle_session_down(&mut self, now: Moment, node: &NodeName) {
+    pub fn handle_session_down(&mut self, now: MonotonicTime, node: &NodeName) {
         self.connected.remove(node);
         let due = self.first_dial(now, node);
         if let Some(entry) = self.entries.get_mut(&Target::Node(node.clone())) {
@@ -202,7 +202,7 @@ impl DialSchedule {
 
     /// A dial found `node`, which is or will become a peer. A seed address has done its part once there is a session. If
     /// none opens for a while, or if another node was expected there, the target is dialled again.
-    pub fn handle_found(&mut self, now: Moment, target: &Target, node: &NodeName) {
+    pub fn handle_found(&mut self, now: MonotonicTime, target: &Target, node: &NodeName) {
         if let Target::Seed(address) = target
             && self.entries.contains_key(target)
         {
@@ -227,7 +227,7 @@ impl DialSchedule {
     }
 
     /// No node responded. Returns the number of consecutive failures.
-    pub fn handle_failed(&mut self, now: Moment, target: &Target) -> u32 {
+    pub fn handle_failed(&mut self, now: MonotonicTime, target: &Target) -> u32 {
         // Nodes that disappeared long ago must not slow down the dials of the others.
         let wanted =
             self.entries.iter().filter(|(target, entry)| self.long_wait(target, entry).is_none()).count();
@@ -247,13 +247,13 @@ impl DialSchedule {
     }
 
     /// Two nodes exchanged greetings, but do not become peers. Returns the number of consecutive failures.
-    pub fn handle_refused(&mut self, now: Moment, target: &Target) -> u32 {
+    pub fn handle_refused(&mut self, now: MonotonicTime, target: &Target) -> u32 {
         self.record_failure(now, target, self.backoff.longest)
     }
 
     /// Records why the last dial led to no node. Returns the report, if it should be logged now. If the address belongs
     /// to a known node, the loss of that node was reported instead.
-    pub fn handle_cause(&mut self, now: Moment, target: &Target, cause: &str) -> Option<UnreachableAddress> {
+    pub fn handle_cause(&mut self, now: MonotonicTime, target: &Target, cause: &str) -> Option<UnreachableAddress> {
         let entry = self.entries.get_mut(target)?;
         if !entry.attempts.handle_failed(now, cause) {
             return None;
@@ -264,7 +264,7 @@ impl DialSchedule {
         (!is_known).then_some(reported)
     }
     /// Wait until the next dial of a target, for the log.
-    pub fn retry_in(&self, now: Moment, target: &Target) -> Duration {
+    pub fn retry_in(&self, now: MonotonicTime, target: &Target) -> Duration {
         self.entries.get(target).map_or(Duration::ZERO, |entry| entry.state.time_to_dial(now))
     }
 
@@ -274,7 +274,7 @@ impl DialSchedule {
     }
 
     /// The addresses that were dialled to find other nodes and led to none at the last try, sorted.
-    pub fn unreached(&self, now: Moment) -> Vec<UnreachableAddress> {
+    pub fn unreached(&self, now: MonotonicTime) -> Vec<UnreachableAddress> {
         let known = self.node_addresses();
         let failing = |(target, entry): (&Target, &Entry)| {
             let is_known = matches!(target, Target::Seed(_)) && known.contains(&*entry.address);
@@ -292,7 +292,7 @@ impl DialSchedule {
         nodes.map(|(_, entry)| &*entry.address).collect()
     }
 
-    fn record_failure(&mut self, now: Moment, target: &Target, longest: Duration) -> u32 {
+    fn record_failure(&mut self, now: MonotonicTime, target: &Target, longest: Duration) -> u32 {
         let long_wait = self.entries.get(target).and_then(|entry| self.long_wait(target, entry));
         let backoff =
             Backoff { longest: long_wait.unwrap_or(self.backoff.longest.min(longest)), ..self.backoff };
@@ -310,7 +310,7 @@ impl DialSchedule {
     }
 
     /// Returns the dials to make now.
-    pub fn take_due_dials(&mut self, now: Moment) -> Vec<Dial> {
+    pub fn take_due_dials(&mut self, now: MonotonicTime) -> Vec<Dial> {
         let mut dials = Vec::new();
         for (target, entry) in &mut self.entries {
             if matches!(entry.state, State::Due(due) if due <= now) {
@@ -323,7 +323,7 @@ impl DialSchedule {
     }
 
     /// Time at which [`DialSchedule::take_due_dials`] will return the next dial.
-    pub fn next_due(&self) -> Option<Moment> {
+    pub fn next_due(&self) -> Option<MonotonicTime> {
         let due = |entry: &Entry| match entry.state {
             State::Due(due) => Some(due),
             State::Connected | State::Dialling => None,
@@ -331,11 +331,11 @@ impl DialSchedule {
         self.entries.values().filter_map(due).min()
     }
 
-    fn first_dial(&self, now: Moment, node: &NodeName) -> Moment {
+    fn first_dial(&self, now: MonotonicTime, node: &NodeName) -> MonotonicTime {
         if self.me < *node { now } else { now + self.dial_delay }
     }
 
-    fn retry(&mut self, target: &Target, at: Moment) {
+    fn retry(&mut self, target: &Target, at: MonotonicTime) {
         if let Some(entry) = self.entries.get_mut(target)
             && entry.state == State::Dialling
         {
@@ -348,8 +348,8 @@ impl DialSchedule {
 mod tests {
     use super::*;
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     fn name(name: &str) -> NodeName {

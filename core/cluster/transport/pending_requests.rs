@@ -1,6 +1,6 @@
 //! Requests that wait for a response, each with a deadline.
 
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Resolution of [`PendingRequests`]'s deadlines, as a power of two in nanoseconds (8.4 ms).
 const TICK_BITS: u32 = 23;
@@ -58,7 +58,7 @@ impl<T> PendingRequests<T> {
     ///
     /// # Panics
     /// If more than four billion requests wait together.
-    pub fn insert(&mut self, value: T, due: Moment) -> u64 {
+    pub fn insert(&mut self, value: T, due: MonotonicTime) -> u64 {
         // A tick is over when the next one begins. No deadline lies in a tick that the wheel has already passed.
         let due = ((due.as_nanos() >> TICK_BITS) + 1).max(self.current_tick + 1);
         let index = if self.free == NO_SLOT {
@@ -105,7 +105,7 @@ impl<T> PendingRequests<T> {
     }
 
     /// Removes all requests whose deadline has passed, and appends them to `expired`.
-    pub fn expire(&mut self, now: Moment, expired: &mut Vec<T>) {
+    pub fn expire(&mut self, now: MonotonicTime, expired: &mut Vec<T>) {
         let now = now.as_nanos() >> TICK_BITS;
         if now <= self.current_tick {
             return;
@@ -135,13 +135,13 @@ impl<T> PendingRequests<T> {
 
     /// Time at which to call [`PendingRequests::expire`] again, at most a tick after the first deadline. `None` if no
     /// request waits.
-    pub fn next_due(&self) -> Option<Moment> {
+    pub fn next_due(&self) -> Option<MonotonicTime> {
         if self.is_empty() {
             return None;
         }
         let ticks = self.current_tick + 1..=self.current_tick + WHEEL_TICKS as u64;
         let tick = ticks.into_iter().find(|tick| self.wheel[Self::bucket(*tick)] != NO_SLOT)?;
-        Some(Moment::from_nanos(tick << TICK_BITS))
+        Some(MonotonicTime::from_nanos(tick << TICK_BITS))
     }
 
     fn remove(&mut self, index: u32) -> Option<T> {
@@ -181,8 +181,8 @@ mod tests {
 
     const TICK: Duration = Duration::from_nanos(1 << TICK_BITS);
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     #[test]
@@ -221,7 +221,7 @@ mod tests {
         #[test]
         fn every_request_leaves_once_by_reply_or_by_deadline(steps in proptest::collection::vec(step(), 1..300)) {
             let mut pending = PendingRequests::new();
-            let mut model: BTreeMap<u64, (u32, Moment)> = BTreeMap::new();
+            let mut model: BTreeMap<u64, (u32, MonotonicTime)> = BTreeMap::new();
             let mut now = at(3_600_000);
             let mut next = 0_u32;
             for step in steps {

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use crate::SortedMap;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Returns how long one connection may stall, if a whole session may be silent for `silent_after`.
 ///
@@ -40,7 +40,7 @@ impl Sample {
 /// A time in which bytes are missing, and none arrive.
 #[derive(Clone, Copy, Debug)]
 struct Stall {
-    since: Moment,
+    since: MonotonicTime,
     read: u64,
 }
 
@@ -49,17 +49,17 @@ struct Stall {
 pub struct Progress {
     report_every: Duration,
     stalls: SortedMap<u64, Stall>,
-    last_report: Moment,
+    last_report: MonotonicTime,
 }
 
 impl Progress {
     /// Creates the state of a session whose peer reports at this interval.
     pub const fn new(report_every: Duration) -> Self {
-        Self { report_every, stalls: SortedMap::new(), last_report: Moment::ZERO }
+        Self { report_every, stalls: SortedMap::new(), last_report: MonotonicTime::ZERO }
     }
 
     /// A report arrived. `samples` has all connections of the session. Returns the numbers of the dead ones.
-    pub fn handle_report(&mut self, now: Moment, samples: &[Sample], silent_after: Duration) -> Vec<u64> {
+    pub fn handle_report(&mut self, now: MonotonicTime, samples: &[Sample], silent_after: Duration) -> Vec<u64> {
         // After a network outage or a freeze, TCP resumes each connection at a different time.
         if now.since(self.last_report) > silent_after {
             self.stalls.clear();
@@ -100,7 +100,7 @@ mod tests {
         let mut progress = Progress::new(REPORT_EVERY);
         times.find(|millis| {
             let other = Sample { connection: 0, written: Some(*millis), read: *millis, ..WHOLE };
-            progress.handle_report(Moment::from_millis(*millis), &[other, sample(*millis)], silent_after)
+            progress.handle_report(MonotonicTime::from_millis(*millis), &[other, sample(*millis)], silent_after)
                 == [2]
         })
     }

@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::cluster::membership::greeting::PeerRefusal;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time for which an address must lead to no node before that is reported. Nodes that are started together find each other
 /// sooner.
@@ -53,7 +53,7 @@ pub fn list_addresses(unreached: &[UnreachableAddress]) -> String {
 /// Record of the tries of one address since a node last responded there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DialAttempts {
-    since: Option<Moment>,
+    since: Option<MonotonicTime>,
     cause: Option<String>,
     reported: Option<Reported>,
 }
@@ -61,18 +61,18 @@ pub struct DialAttempts {
 /// The last report of a failure.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Reported {
-    at: Moment,
+    at: MonotonicTime,
     cause: String,
 }
 
 impl DialAttempts {
     /// A try begins.
-    pub fn handle_started(&mut self, now: Moment) {
+    pub fn handle_started(&mut self, now: MonotonicTime) {
         self.since.get_or_insert(now);
     }
 
     /// A try led to no node. Returns whether to report that.
-    pub fn handle_failed(&mut self, now: Moment, cause: &str) -> bool {
+    pub fn handle_failed(&mut self, now: MonotonicTime, cause: &str) -> bool {
         let since = *self.since.get_or_insert(now);
         self.cause = Some(cause.to_owned());
         let is_new_cause = self
@@ -140,8 +140,8 @@ mod tests {
     use crate::cluster::membership::greeting::SettingMismatch;
     use crate::ids::ClusterName;
 
-    fn at(millis: u64) -> Moment {
-        Moment::from_millis(millis)
+    fn at(millis: u64) -> MonotonicTime {
+        MonotonicTime::from_millis(millis)
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::cluster::deploys::release::Release;
 use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::membership::member::NodeInfo;
 use crate::ids::{NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Interval between the heartbeats of a relayed session, and the first interval between searches.
 const HEARTBEAT_EVERY: Duration = Duration::from_millis(250);
@@ -171,9 +171,9 @@ struct Relayed {
 /// The search for a relay to one node.
 #[derive(Debug)]
 struct Search {
-    next_at: Moment,
+    next_at: MonotonicTime,
     wait: Duration,
-    urgent_until: Moment,
+    urgent_until: MonotonicTime,
     sighting: Option<Sighting>,
     /// The session that is being opened.
     opening: Option<Route>,
@@ -184,8 +184,8 @@ struct Search {
 struct Sighting {
     peer: NodeBoot,
     via: NodeName,
-    first: Moment,
-    last: Moment,
+    first: MonotonicTime,
+    last: MonotonicTime,
 }
 
 /// One node's relayed sessions, and its work as a relay.
@@ -198,7 +198,7 @@ pub struct Relays {
     wanted: BTreeSet<NodeName>,
     searches: SortedMap<NodeName, Search>,
     sessions: SortedMap<NodeName, Relayed>,
-    next_heartbeat: Moment,
+    next_heartbeat: MonotonicTime,
     /// Silence after which a relayed session is closed.
     silent_after: Duration,
     last_session: u64,
@@ -216,7 +216,7 @@ impl Relays {
             wanted: BTreeSet::new(),
             searches: SortedMap::new(),
             sessions: SortedMap::new(),
-            next_heartbeat: Moment::ZERO,
+            next_heartbeat: MonotonicTime::ZERO,
             silent_after: SILENT_AFTER,
             last_session: 0,
             search_count: 0,
@@ -233,7 +233,7 @@ impl Relays {
     }
 
     /// This node wants a session with `node`. Returns true if that is new.
-    pub fn handle_known(&mut self, now: Moment, node: &NodeName) -> bool {
+    pub fn handle_known(&mut self, now: MonotonicTime, node: &NodeName) -> bool {
         let is_new = self.me < *node && self.wanted.insert(node.clone());
         if is_new {
             self.begin_search(now, node, false);
@@ -248,14 +248,14 @@ impl Relays {
     }
 
     /// A direct session begins. Carry out the effects before it is announced.
-    pub fn handle_direct_up(&mut self, now: Moment, peer: &NodeInfo) -> Vec<Effect> {
+    pub fn handle_direct_up(&mut self, now: MonotonicTime, peer: &NodeInfo) -> Vec<Effect> {
         self.direct.insert(peer.name().clone(), (peer.release() >= Release::V0_1_2).then(|| peer.id.clone()));
         self.searches.remove(peer.name());
         self.end(now, peer.name(), End::Replaced)
     }
 
     /// A direct session was closed. `was_silent` is true if the reason was that no messages arrived.
-    pub fn handle_direct_down(&mut self, now: Moment, peer: &NodeName, was_silent: bool) -> Vec<Effect> {
+    pub fn handle_direct_down(&mut self, now: MonotonicTime, peer: &NodeName, was_silent: bool) -> Vec<Effect> {
         self.direct.remove(peer);
         self.begin_search(now, peer, was_silent);
         self.end_all(now, |session| (session.route.via == *peer).then_some(End::Closed))
@@ -269,7 +269,7 @@ impl Relays {
     }
 
     /// This node stops. It closes its relayed sessions, and accepts no others.
-    pub fn handle_stop(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_stop(&mut self, now: MonotonicTime) -> Vec<Effect> {
         self.is_stopped = true;
         self.searches.clear();
         self.end_all(now, |_| Some(End::Stopped))
@@ -278,7 +278,7 @@ impl Relays {
     /// A frame arrived over a direct session. `greeting` is this node's, if [`Frame::needs_greeting`].
     pub fn handle_frame(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeBoot,
         frame: Frame,
         greeting: Option<Greeting>,
@@ -306,7 +306,7 @@ impl Relays {
     }
 
     /// Call this at the time of [`Self::wake_at`], and after [`Self::handle_disconnect`].
-    pub fn handle_tick(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_tick(&mut self, now: MonotonicTime) -> Vec<Effect> {
         let mut effects = self.end_all(now, |session| session.is_disconnected.then_some(End::Disconnected));
         if now >= self.next_heartbeat {
             self.next_heartbeat = now + HEARTBEAT_EVERY;
@@ -335,7 +335,7 @@ impl Relays {
     }
 
     /// Time of the next tick. `None` while all wanted sessions are direct.
-    pub fn wake_at(&self) -> Option<Moment> {
+    pub fn wake_at(&self) -> Option<MonotonicTime> {
         let heartbeat = (!self.sessions.is_empty()).then_some(self.next_heartbeat);
         self.searches.values().map(|search| search.next_at).chain(heartbeat).min()
     }
@@ -345,18 +345,18 @@ impl Relays {
         self.direct.get(node)?.as_ref()
     }
 
-    fn begin_search(&mut self, now: Moment, node: &NodeName, is_urgent: bool) {
+    fn begin_search(&mut self, now: MonotonicTime, node: &NodeName, is_urgent: bool) {
         let has_session = self.direct.contains_key(node) || self.sessions.contains_key(node);
         if has_session || self.is_stopped || !self.wanted.contains(node) {
             return;
         }
         let (next_at, urgent_until) =
-            if is_urgent { (now, now + URGENT_FOR) } else { (now + HEARTBEAT_EVERY, Moment::ZERO) };
+            if is_urgent { (now, now + URGENT_FOR) } else { (now + HEARTBEAT_EVERY, MonotonicTime::ZERO) };
         let search = Search { next_at, wait: HEARTBEAT_EVERY, urgent_until, sighting: None, opening: None };
         self.searches.insert(node.clone(), search);
     }
 
-    fn search(&mut self, now: Moment) -> Vec<Effect> {
+    fn search(&mut self, now: MonotonicTime) -> Vec<Effect> {
         let relays: Vec<&NodeName> = self.direct.values().flatten().map(|relay| &relay.node).collect();
         let mut effects = Vec::new();
         for (node, search) in self.searches.iter_mut().filter(|(_, search)| search.next_at <= now) {
@@ -376,7 +376,7 @@ impl Relays {
 
     fn handle_found(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         via: &NodeName,
         peer: NodeBoot,
         ours: Greeting,
@@ -397,7 +397,7 @@ impl Relays {
 
     fn handle_message(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         route: Route,
         content: Content,
         ours: Option<Greeting>,
@@ -420,7 +420,7 @@ impl Relays {
     /// Handles a message that belongs to no present session.
     fn handle_opening(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         route: Route,
         content: Content,
         ours: Option<Greeting>,
@@ -461,7 +461,7 @@ impl Relays {
         effects
     }
 
-    fn end_all(&mut self, now: Moment, mut why: impl FnMut(&mut Relayed) -> Option<End>) -> Vec<Effect> {
+    fn end_all(&mut self, now: MonotonicTime, mut why: impl FnMut(&mut Relayed) -> Option<End>) -> Vec<Effect> {
         let ended: Vec<(NodeName, End)> = self
             .sessions
             .iter_mut()
@@ -470,7 +470,7 @@ impl Relays {
         ended.iter().flat_map(|(node, end)| self.end(now, node, *end)).collect()
     }
 
-    fn end(&mut self, now: Moment, node: &NodeName, why: End) -> Vec<Effect> {
+    fn end(&mut self, now: MonotonicTime, node: &NodeName, why: End) -> Vec<Effect> {
         let Some(Relayed { route, .. }) = self.sessions.remove(node) else { return Vec::new() };
         self.begin_search(now, node, why != End::Disconnected);
         vec![route.send(Content::Close), Effect::Down(route, why)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use crate::ids::NodeName;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time for which a dead connection counts.
 pub const COUNTED_FOR: Duration = Duration::from_secs(600);
@@ -15,12 +15,12 @@ const KEPT_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub struct Replacements {
     /// The oldest first.
-    recent: VecDeque<(Moment, NodeName)>,
+    recent: VecDeque<(MonotonicTime, NodeName)>,
 }
 
 impl Replacements {
     /// A connection to this node was found dead, by either end.
-    pub fn handle_dead(&mut self, now: Moment, peer: NodeName) {
+    pub fn handle_dead(&mut self, now: MonotonicTime, peer: NodeName) {
         if self.recent.len() == KEPT_MAX {
             self.recent.pop_front();
         }
@@ -28,7 +28,7 @@ impl Replacements {
     }
 
     /// Returns their number for each node, within [`COUNTED_FOR`].
-    pub fn counts(&self, now: Moment) -> BTreeMap<NodeName, u32> {
+    pub fn counts(&self, now: MonotonicTime) -> BTreeMap<NodeName, u32> {
         let mut counts = BTreeMap::new();
         for (_, peer) in self.recent.iter().filter(|(at, _)| now.since(*at) < COUNTED_FOR) {
             *counts.entry(peer.clone()).or_default() += 1;
@@ -46,11 +46,11 @@ mod tests {
         let peer = NodeName::new("b").unwrap();
         let mut replacements = Replacements::default();
         for _ in 0..2 * KEPT_MAX {
-            replacements.handle_dead(Moment::ZERO, peer.clone());
+            replacements.handle_dead(MonotonicTime::ZERO, peer.clone());
         }
-        assert_eq!(replacements.counts(Moment::ZERO)[&peer], KEPT_MAX as u32);
+        assert_eq!(replacements.counts(MonotonicTime::ZERO)[&peer], KEPT_MAX as u32);
 
-        let later = Moment::ZERO + COUNTED_FOR;
+        let later = MonotonicTime::ZERO + COUNTED_FOR;
         replacements.handle_dead(later, peer.clone());
         assert_eq!(replacements.counts(later)[&peer], 1);
     }

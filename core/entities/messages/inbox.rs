@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::{Fill, Letter, Number};
 use crate::backoff::Backoff;
-use crate::{Moment, UnixMillis};
+use crate::{MonotonicTime, UnixMillis};
 
 /// Pause after a failure.
 const PAUSE: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(60));
@@ -23,7 +23,7 @@ pub struct Inboxes {
     /// Entities whose first message may begin, and that won't be checked anyway when a handler finishes.
     ready: VecDeque<Arc<str>>,
     /// When the pauses expire, of one sender's messages or of a whole inbox.
-    pauses: BTreeSet<(Moment, Arc<str>, Option<Sender>)>,
+    pauses: BTreeSet<(MonotonicTime, Arc<str>, Option<Sender>)>,
     full: BTreeMap<String, Fill>,
     count: usize,
     len: usize,
@@ -55,7 +55,7 @@ struct Failing {
     letter: (Number, Bytes),
     failure: Failure,
     /// `None` if the message is back in its inbox's queue.
-    paused_until: Option<Moment>,
+    paused_until: Option<MonotonicTime>,
     behind: Vec<(Number, Bytes)>,
 }
 
@@ -63,7 +63,7 @@ struct Failing {
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// Time of the first.
-    pub since: Moment,
+    pub since: MonotonicTime,
     /// Their number.
     pub count: u32,
     /// Reason of the last.
@@ -144,7 +144,7 @@ impl Inboxes {
     /// A message has failed, and pauses. `own_pause` may return the pause for a number of failures.
     pub fn handle_failed(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         id: &str,
         number: Number,
         why: String,
@@ -178,14 +178,14 @@ impl Inboxes {
     }
 
     /// Lets all messages of an entity wait until this time.
-    pub fn pause(&mut self, id: &str, until: Moment) {
+    pub fn pause(&mut self, id: &str, until: MonotonicTime) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
         inbox.is_paused = true;
         self.pauses.insert((until, Arc::clone(&inbox.id), None));
     }
 
     /// Resumes the messages whose pauses are over.
-    pub fn handle_time(&mut self, now: Moment) {
+    pub fn handle_time(&mut self, now: MonotonicTime) {
         while self.next_at().is_some_and(|until| until <= now)
             && let Some((_, id, sender)) = self.pauses.pop_first()
         {
@@ -236,7 +236,7 @@ impl Inboxes {
     }
 
     /// End of the first pause.
-    pub fn next_at(&self) -> Option<Moment> {
+    pub fn next_at(&self) -> Option<MonotonicTime> {
         self.pauses.first().map(|(until, ..)| *until)
     }
 

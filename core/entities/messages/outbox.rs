@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::requests::Receipt;
 use super::{Fill, Letter, Number, Tray};
 use crate::backoff::Backoff;
-use crate::{Moment, SortedMap, UnixMillis};
+use crate::{MonotonicTime, SortedMap, UnixMillis};
 
 /// Maximum number of messages in a batch.
 const BATCH_COUNT_MAX: usize = 1024;
@@ -48,7 +48,7 @@ struct Lane {
     /// Number of batches in a row without a receipt.
     failures: u32,
     /// End of the pause after a failure, or the time to ask about `full`.
-    wake_at: Moment,
+    wake_at: MonotonicTime,
     /// The receivers that the last receipt named.
     full: BTreeMap<String, Fill>,
 }
@@ -70,7 +70,7 @@ impl Outbox {
     }
 
     /// Returns the batches to send, each with its target. A batch without messages only requests a receipt.
-    pub fn take_batches(&mut self, now: Moment) -> Vec<(u32, Vec<(Number, Bytes)>)> {
+    pub fn take_batches(&mut self, now: MonotonicTime) -> Vec<(u32, Vec<(Number, Bytes)>)> {
         let mut batches = Vec::new();
         let Self { lanes, idle, replicated } = self;
         idle.retain(|target| {
@@ -103,7 +103,7 @@ impl Outbox {
     /// The batch for `target` has completed, with or without a receipt. Returns the messages whose rows may be deleted.
     pub fn handle_receipt(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         target: u32,
         receipt: Option<Receipt>,
     ) -> Vec<(Tray, Number)> {
@@ -133,7 +133,7 @@ impl Outbox {
     }
 
     /// Time at which [`Self::take_batches`] has something to send without another event.
-    pub fn next_at(&self) -> Option<Moment> {
+    pub fn next_at(&self) -> Option<MonotonicTime> {
         let idle = self.idle.iter().filter_map(|target| self.lanes.get(target));
         idle.filter(|lane| lane.failures > 0 || !lane.full.is_empty()).map(|lane| lane.wake_at).min()
     }

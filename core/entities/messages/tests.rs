@@ -7,7 +7,7 @@ use super::requests::Receipt;
 use super::*;
 use crate::partitions::request::MessageId;
 use crate::table::collections::decode_items;
-use crate::{Moment, UnixMillis};
+use crate::{MonotonicTime, UnixMillis};
 
 const fn letter<'a>(to: &'a str, body: &'a [u8]) -> Letter<'a> {
     let message = MessageId(7);
@@ -26,8 +26,8 @@ const fn letter<'a>(to: &'a str, body: &'a [u8]) -> Letter<'a> {
     }
 }
 
-const fn at(millis: u64) -> Moment {
-    Moment::from_millis(millis)
+const fn at(millis: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(millis)
 }
 
 #[test]

@@ -52,7 +52,7 @@ use crate::names::name::Name;
 use crate::names::registry::claim::{Child, ChildStatus, FencingToken, Reason};
 use crate::names::registry::directory::{Change, Directory, restarts_without_node};
 use crate::supervision::Supervision;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time limits and sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +125,7 @@ pub enum Effect {
         batch: CommandBatch,
     },
     /// Call [`StartCommands::handle_tick`] at this time or earlier.
-    WakeAt(Moment),
+    WakeAt(MonotonicTime),
     /// Report that the restart of a child used the default placement by name, because the child's own placement failed.
     DefaultPlacementUsed {
         /// The child's name.
@@ -139,9 +139,9 @@ pub enum Effect {
 #[derive(Clone, Copy, Debug)]
 struct Task {
     /// Time at which the child entered its stage.
-    since: Moment,
+    since: MonotonicTime,
     /// Time of the next action.
-    due: Moment,
+    due: MonotonicTime,
     /// Number of times that the command of this stage was sent.
     sent_count: u32,
     /// True while a change is being logged.
@@ -162,7 +162,7 @@ pub struct StartCommands {
     members: Vec<MemberFacts>,
     tasks: SortedMap<Name, Task>,
     /// The tasks, ordered by due time.
-    due: BTreeSet<(Moment, Name)>,
+    due: BTreeSet<(MonotonicTime, Name)>,
     /// The fencing tokens of the claims that have a change being logged. No further change is logged for them until
     /// that completes.
     pending_changes: SortedMap<Name, FencingToken>,
@@ -178,7 +178,7 @@ pub struct StartCommands {
     /// Nodes whose removal is being logged.
     removing: BTreeSet<NodeBoot>,
     /// Removals and moves pause until this time, after a change could not be logged.
-    paused_until: Moment,
+    paused_until: MonotonicTime,
     /// True if children may have to move because the members changed, or because such a move could not be logged.
     redistribution_due: bool,
 }
@@ -187,7 +187,7 @@ impl StartCommands {
     /// Starts with the epoch that the primary opened. `directory` is the state that W replicas hold. `placements` are
     /// those of this node.
     pub fn new(
-        now: Moment,
+        now: MonotonicTime,
         id: PartitionId,
         epoch: Epoch,
         config: Config,
@@ -214,7 +214,7 @@ impl StartCommands {
             sets: SortedMap::new(),
             audits: SortedMap::new(),
             removing: BTreeSet::new(),
-            paused_until: Moment::ZERO,
+            paused_until: MonotonicTime::ZERO,
             redistribution_due: false,
         };
 
@@ -230,7 +230,7 @@ impl StartCommands {
     /// nodes that its predecessors gave children.
     pub fn handle_members(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         version: Version,
         members: Vec<MemberFacts>,
@@ -260,14 +260,14 @@ impl StartCommands {
     }
 
     /// Processes a change that W replicas hold. `directory` already contains it.
-    pub fn handle_applied(&mut self, now: Moment, directory: &Directory, change: &Change) -> Vec<Effect> {
+    pub fn handle_applied(&mut self, now: MonotonicTime, directory: &Directory, change: &Change) -> Vec<Effect> {
         self.record_applied(now, directory, change);
         self.handle_tick(now, directory)
     }
 
     /// Like [`Self::handle_applied`], but the actions wait for the next [`Self::handle_tick`]. One tick after many
     /// changes sends each node one batch for all of them.
-    pub fn record_applied(&mut self, now: Moment, directory: &Directory, change: &Change) {
+    pub fn record_applied(&mut self, now: MonotonicTime, directory: &Directory, change: &Change) {
         self.changed_troubles.extend(self.given_up.handle_applied(directory, change));
         self.note_for_sets(now, directory, change);
 
@@ -284,7 +284,7 @@ impl StartCommands {
             Change::MetaPut { key, value } => {
                 // A child that has waited for its siblings may start.
                 if let Some(Record { name, .. }) = Record::decode(key, value)
-                    && self.tasks.get(&name).is_some_and(|task| task.due == Moment::MAX)
+                    && self.tasks.get(&name).is_some_and(|task| task.due == MonotonicTime::MAX)
                 {
                     self.update_task(now, directory, &name);
                 }
@@ -339,7 +339,7 @@ impl StartCommands {
     }
 
     /// A change could not be logged. It is created again if the reason for it persists.
-    pub fn handle_commit_failed(&mut self, now: Moment, change: &Change) {
+    pub fn handle_commit_failed(&mut self, now: MonotonicTime, change: &Change) {
         let retry_at = now + self.config.commit_retry_after;
         self.paused_until = retry_at;
         self.redistribution_due |= matches!(change, Change::Stopping { moves: true, .. });
@@ -370,7 +370,7 @@ impl StartCommands {
     }
 
     /// Processes the passage of time.
-    pub fn handle_tick(&mut self, now: Moment, directory: &Directory) -> Vec<Effect> {
+    pub fn handle_tick(&mut self, now: MonotonicTime, directory: &Directory) -> Vec<Effect> {
         let mut effects = Vec::new();
         if now >= self.paused_until {
             effects.extend(self.remove_departed_nodes(directory));
@@ -394,14 +394,14 @@ impl StartCommands {
         let next =
             self.due.first().map(|(due, _)| *due).into_iter().chain(self.audits.values().map(Audit::next_at));
         let next = next.chain([self.paused_until]).chain(self.next_check_of_sets());
-        let next = next.filter(|due| *due > now && *due < Moment::MAX);
+        let next = next.filter(|due| *due > now && *due < MonotonicTime::MAX);
         effects.extend(next.min().map(Effect::WakeAt));
         effects
     }
 
     /// Returns whether the next wake-up is only for an audit.
-    pub fn awaits_only_audits(&self, now: Moment) -> bool {
-        self.due.first().is_none_or(|(due, _)| *due == Moment::MAX)
+    pub fn awaits_only_audits(&self, now: MonotonicTime) -> bool {
+        self.due.first().is_none_or(|(due, _)| *due == MonotonicTime::MAX)
             && self.paused_until <= now
             && self.next_check_of_sets().is_none()
             && !self.audits.values().any(Audit::holds_commands)
@@ -500,7 +500,7 @@ impl StartCommands {
     /// Takes the next action for a child, depending on its stage.
     fn advance_child(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         name: &Name,
         batches: &mut SortedMap<NodeBoot, Vec<ChildCommand>>,
@@ -518,9 +518,9 @@ impl StartCommands {
         let mut next = Task { due: now + pause, is_unplaced: false, ..task };
         match &child.status {
             ChildStatus::Waiting if directory.tree_record(name).is_some_and(|it| it.phase.delays_start()) => {
-                next.due = Moment::MAX;
+                next.due = MonotonicTime::MAX;
             }
-            ChildStatus::Waiting if is_left_to_set => next.due = Moment::MAX,
+            ChildStatus::Waiting if is_left_to_set => next.due = MonotonicTime::MAX,
             ChildStatus::Waiting => match self.place_child(now, directory, name, task, effects) {
                 Ok(change) => {
                     next.has_pending_change = true;
@@ -535,7 +535,7 @@ impl StartCommands {
             ChildStatus::Starting { node } | ChildStatus::Stopping { node, .. }
                 if serves && task.sent_count > 0 && !self.admit_repetition(now, node, name) =>
             {
-                next.due = Moment::MAX;
+                next.due = MonotonicTime::MAX;
             }
             ChildStatus::Starting { node } if serves && !self.lacks_labels(node, &child.spec) => {
                 let spec = child.spec.clone();
@@ -610,7 +610,7 @@ impl StartCommands {
     }
 
     /// Updates the pending work for a child after its stage changed.
-    fn update_task(&mut self, now: Moment, directory: &Directory, name: &Name) {
+    fn update_task(&mut self, now: MonotonicTime, directory: &Directory, name: &Name) {
         self.pending_changes.remove(name);
         if self.histories.contains_key(name) {
             self.changed_troubles.insert(name.clone());

@@ -18,7 +18,7 @@ use crate::SortedMap;
 use crate::ids::{Kind, NodeBoot};
 use crate::names::children::planner::{Move, MoveOrder};
 use crate::names::{ChildStatus, FencingToken, Name};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Bounds of the number of moves in progress in one lane.
 const WINDOW_MIN: usize = 4;
@@ -48,9 +48,9 @@ pub type StatusOf<'a> = &'a dyn Fn(&Name) -> Option<(FencingToken, ChildStatus)>
 #[derive(Clone, Copy, Debug)]
 pub struct StopTime {
     /// Start of the stop.
-    pub begun: Moment,
+    pub begun: MonotonicTime,
     /// Time by which all children must have stopped.
-    pub until: Moment,
+    pub until: MonotonicTime,
 }
 
 /// The results of the moves so far.
@@ -77,7 +77,7 @@ pub struct Outcome {
 /// State machine of the moves of one plan.
 #[derive(Debug)]
 pub struct Pace {
-    begun: Moment,
+    begun: MonotonicTime,
     lanes: SortedMap<(Option<NodeBoot>, Kind), Lane>,
     /// The kinds of which a child has arrived.
     proven: BTreeSet<Kind>,
@@ -86,7 +86,7 @@ pub struct Pace {
 
 impl Pace {
     /// Queues the moves in their order.
-    pub fn new(now: Moment, moves: Vec<Move>) -> Self {
+    pub fn new(now: MonotonicTime, moves: Vec<Move>) -> Self {
         let mut lanes: SortedMap<_, Lane> = SortedMap::new();
         for Move { order, kind, is_forced, .. } in moves {
             let lane = lanes.entry((order.to.clone(), kind)).or_default();
@@ -99,7 +99,7 @@ impl Pace {
     /// Follows the moves in progress, and returns the commands to send.
     pub fn handle_tick(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         stop: Option<StopTime>,
         status_of: StatusOf<'_>,
     ) -> Vec<MoveOrder> {
@@ -144,7 +144,7 @@ impl Pace {
     }
 
     /// Completes the moves that have a result, and closes the lanes that should take no further ones.
-    fn follow(&mut self, now: Moment, status_of: StatusOf<'_>) {
+    fn follow(&mut self, now: MonotonicTime, status_of: StatusOf<'_>) {
         for ((to, kind), lane) in &mut self.lanes {
             lane.follow(now, status_of, &mut self.outcome);
             if lane.fastest.is_some() {
@@ -165,7 +165,7 @@ impl Pace {
     }
 
     /// Begins the first move of a kind. Kinds may need the same database, so they take turns.
-    fn begin_first_move(&mut self, now: Moment, status_of: StatusOf<'_>) {
+    fn begin_first_move(&mut self, now: MonotonicTime, status_of: StatusOf<'_>) {
         let mut next: Option<&mut Lane> = None;
         for ((_, kind), lane) in &mut self.lanes {
             if lane.is_forced || self.proven.contains(kind) {
@@ -212,7 +212,7 @@ impl Pace {
 
     /// Returns whether a command may still have to be sent.
     pub fn has_orders(&self) -> bool {
-        let is_open = |flight: &Flight| flight.send_at < Moment::MAX;
+        let is_open = |flight: &Flight| flight.send_at < MonotonicTime::MAX;
         self.lanes.values().any(|lane| !lane.queue.is_empty() || lane.flights.iter().any(is_open))
     }
 
@@ -245,7 +245,7 @@ struct Lane {
 }
 
 impl Lane {
-    fn fill(&mut self, now: Moment, window: usize, status_of: StatusOf<'_>) {
+    fn fill(&mut self, now: MonotonicTime, window: usize, status_of: StatusOf<'_>) {
         while self.flights.len() < window
             && let Some(order) = self.queue.pop_front()
         {
@@ -264,7 +264,7 @@ impl Lane {
         }
     }
 
-    fn follow(&mut self, now: Moment, status_of: StatusOf<'_>, outcome: &mut Outcome) {
+    fn follow(&mut self, now: MonotonicTime, status_of: StatusOf<'_>, outcome: &mut Outcome) {
         // Quick children must not widen the window while slow ones pile up in it.
         let late = self.flights.iter().filter(|flight| self.is_late(now.since(flight.begun))).count();
         let may_grow = late < WINDOW_MIN + self.window() / 8;
@@ -275,7 +275,7 @@ impl Lane {
             let is_successor = number != flight.order.number;
             let is_on_target = status.node().is_some_and(|node| flight.order.to.iter().all(|to| to == node));
             if is_successor {
-                flight.send_at = Moment::MAX;
+                flight.send_at = MonotonicTime::MAX;
             } else if matches!(status, ChildStatus::Stopping { .. }) {
                 self.stopping += now.since(flight.seen_at);
             }
@@ -361,8 +361,8 @@ struct Flight {
     is_offer: bool,
     /// True once its start on the planned node has failed.
     has_failed: bool,
-    ordered_at: Moment,
-    begun: Moment,
-    seen_at: Moment,
-    send_at: Moment,
+    ordered_at: MonotonicTime,
+    begun: MonotonicTime,
+    seen_at: MonotonicTime,
+    send_at: MonotonicTime,
 }

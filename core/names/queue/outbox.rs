@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::numbered::Numbered;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Number of messages that can wait in the mailbox of a child or a hosted actor.
 pub const MAILBOX_LEN_MAX: usize = 16_384;
@@ -65,7 +65,7 @@ pub struct Outbox<T> {
 struct ReceiverQueue {
     unsent: VecDeque<u64>,
     has_offered_casts: bool,
-    paused_until: Moment,
+    paused_until: MonotonicTime,
     /// Most messages in the next batch. A full mailbox is offered only one.
     share: usize,
 }
@@ -120,7 +120,7 @@ impl<T> Outbox<T> {
     }
 
     /// Returns the numbers of the next messages to offer. [`Self::handle_answer`] must follow before the next batch.
-    pub fn next_batch(&mut self, now: Moment) -> Vec<u64> {
+    pub fn next_batch(&mut self, now: MonotonicTime) -> Vec<u64> {
         let mut batch = Vec::new();
         let mut usage = Usage::default();
         let in_turn = self.lines.range(self.next_actor..).chain(self.lines.range(..self.next_actor));
@@ -151,7 +151,7 @@ impl<T> Outbox<T> {
     }
 
     /// All messages of the batch are in their mailboxes, except for these, which are in the order of the batch.
-    pub fn handle_answer(&mut self, now: Moment, refused: &[u64]) {
+    pub fn handle_answer(&mut self, now: MonotonicTime, refused: &[u64]) {
         for number in refused.iter().rev() {
             let Some(message) = self.messages.get(*number) else { continue };
             let line = self.lines.entry(message.actor).or_insert_with(ReceiverQueue::new);
@@ -202,7 +202,7 @@ impl<T> Outbox<T> {
     }
 
     /// Time from which a further batch may be due. `None`: all casts have reached their mailboxes.
-    pub fn next_due(&self) -> Option<Moment> {
+    pub fn next_due(&self) -> Option<MonotonicTime> {
         self.lines.values().map(|line| line.paused_until).min()
     }
 
@@ -217,7 +217,7 @@ impl ReceiverQueue {
         Self {
             unsent: VecDeque::new(),
             has_offered_casts: false,
-            paused_until: Moment::ZERO,
+            paused_until: MonotonicTime::ZERO,
             share: usize::MAX,
         }
     }
@@ -251,13 +251,13 @@ mod tests {
     fn refused_casts_keep_their_order_and_delay_no_other_actor() {
         let mut outbox = Outbox::default();
         (0..3).for_each(|_| outbox.push(cast(7)).unwrap());
-        assert_eq!(outbox.next_batch(Moment::ZERO), [1, 2, 3]);
+        assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [1, 2, 3]);
         outbox.push(cast(7)).unwrap();
         outbox.push(cast(8)).unwrap();
-        outbox.handle_answer(Moment::ZERO, &[2, 3]);
-        assert_eq!(outbox.next_batch(Moment::ZERO), [5]);
-        outbox.handle_answer(Moment::ZERO, &[]);
-        assert_eq!(outbox.next_batch(Moment::ZERO + REFUSAL_PAUSE), [2]);
+        outbox.handle_answer(MonotonicTime::ZERO, &[2, 3]);
+        assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [5]);
+        outbox.handle_answer(MonotonicTime::ZERO, &[]);
+        assert_eq!(outbox.next_batch(MonotonicTime::ZERO + REFUSAL_PAUSE), [2]);
         let delivered: Vec<bool> = outbox.close().iter().map(|message| message.maybe_delivered).collect();
         assert_eq!(delivered, [true, true, false, false, true]);
     }
@@ -266,8 +266,8 @@ mod tests {
     fn a_cast_takes_room_until_it_has_ended() {
         let mut outbox = Outbox::default();
         outbox.push(Outgoing { bytes: ACTOR_MAX.bytes, ..cast(7) }).unwrap();
-        assert_eq!(outbox.next_batch(Moment::ZERO), [1]);
-        outbox.handle_answer(Moment::ZERO, &[]);
+        assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [1]);
+        outbox.handle_answer(MonotonicTime::ZERO, &[]);
         assert_eq!(outbox.push(cast(7)), Err(()));
         assert_eq!(outbox.push(cast(8)), Ok(()));
         assert_eq!(outbox.end(1), Some(()));

@@ -13,7 +13,7 @@ fn message(item: u64) -> QueuedMessage<u64> {
     QueuedMessage {
         item,
         bytes: 10,
-        deadline: Moment::from_millis(1000 + item),
+        deadline: MonotonicTime::from_millis(1000 + item),
         out_of_order: false,
         keeps_place: false,
     }
@@ -132,9 +132,9 @@ fn messages_have_their_own_deadlines_and_closing_returns_the_rest() {
     for item in [30, 10, 20] {
         queue.enqueue(message(item)).expect("there is room");
     }
-    assert_eq!(queue.next_deadline(), Some(Moment::from_millis(1010)));
-    assert_eq!(queue.take_expired(Moment::from_millis(1010)), Some(10));
-    assert_eq!(queue.take_expired(Moment::from_millis(1010)), None);
+    assert_eq!(queue.next_deadline(), Some(MonotonicTime::from_millis(1010)));
+    assert_eq!(queue.take_expired(MonotonicTime::from_millis(1010)), Some(10));
+    assert_eq!(queue.take_expired(MonotonicTime::from_millis(1010)), None);
     queue.close();
     assert!(matches!(queue.next_action(instance(1), PATIENT), NextAction::Closed));
     assert!(matches!(queue.enqueue(message(1)), Err((_, EnqueueError::Closed))));

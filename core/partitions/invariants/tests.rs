@@ -19,7 +19,7 @@ fn fence(epoch: u64) -> Fence {
 }
 
 fn during(from: u64, until: u64) -> Option<ServingInterval> {
-    Some(ServingInterval { from: Moment::from_millis(from), until: Moment::from_millis(until) })
+    Some(ServingInterval { from: MonotonicTime::from_millis(from), until: MonotonicTime::from_millis(until) })
 }
 
 #[test]

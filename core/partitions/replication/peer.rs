@@ -8,7 +8,7 @@ use super::{LogPosition, Record, ReplicaId};
 use crate::ids::{Life, NodeName};
 use crate::mark;
 use crate::partitions::fence::Fence;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Method by which a replica catches up with the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -28,7 +28,7 @@ pub(super) struct MissingEntries {
     /// Sequence number of the backlog's last entry. It follows the commit index until all entries up to that index are
     /// sent.
     pub(super) end: u64,
-    pub(super) since: Moment,
+    pub(super) since: MonotonicTime,
     /// Number of bytes that were sent.
     pub(super) sent_len: u64,
 }
@@ -53,9 +53,9 @@ pub(super) struct Peer {
     /// The latest commit index that was sent to the replica.
     sent_commit_index: u64,
     /// Time of the latest message whose response can advance the replication.
-    pub(super) retry_timer: Option<Moment>,
+    pub(super) retry_timer: Option<MonotonicTime>,
     /// Time of the latest message of any kind.
-    pub(super) last_sent: Option<Moment>,
+    pub(super) last_sent: Option<MonotonicTime>,
     /// Set until the replica has acknowledged its backlog.
     pub(super) missing: Option<MissingEntries>,
     /// Maximum number of additional bytes that the log keeps for this replica.
@@ -172,7 +172,7 @@ impl Peer {
 
     /// True if the replica has received nothing in the present period. All partitions of a node have the same periods, so their
     /// heartbeats form one round.
-    pub(super) fn is_idle(&self, now: Moment, heartbeat_every: Duration) -> bool {
+    pub(super) fn is_idle(&self, now: MonotonicTime, heartbeat_every: Duration) -> bool {
         self.stage == Stage::Streaming
             && self.last_sent.is_none_or(|last_sent| now.is_in_later_period(last_sent, heartbeat_every))
     }
@@ -182,7 +182,7 @@ impl Peer {
         self.sealed && self.stage == Stage::Streaming && self.acked == end && !self.lacks_commit_index(end)
     }
 
-    pub(super) fn needs_retry(&self, now: Moment, retry_every: Duration) -> bool {
+    pub(super) fn needs_retry(&self, now: MonotonicTime, retry_every: Duration) -> bool {
         self.retry_timer.is_none_or(|retry_timer| now.since(retry_timer) >= retry_every)
     }
 
@@ -202,7 +202,7 @@ impl Peer {
     /// entry.
     pub(super) fn append<E: Payload>(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         fence: Fence,
         log: &Log<E>,
         commit_index: u64,

@@ -28,7 +28,7 @@ use super::{Change, Config, LogPosition, Record, ReplicaId};
 use crate::ids::{Epoch, NodeName, Revision};
 use crate::mark;
 use crate::partitions::fence::Fence;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 pub use catching_up::{Awaited, BacklogProgress};
 pub use serving::AppendError;
@@ -122,7 +122,7 @@ struct PendingChange {
     change: Change,
     next: Record,
     /// Time of the latest request. After the first request, only a newer replica set shows the outcome.
-    requested_at: Option<Moment>,
+    requested_at: Option<MonotonicTime>,
 }
 
 /// Replica with the best log.
@@ -130,7 +130,7 @@ struct PendingChange {
 struct LogSource {
     id: ReplicaId,
     last: LogPosition,
-    requested_at: Moment,
+    requested_at: MonotonicTime,
     retries: u8,
     /// Sequence number of the last state snapshot from this source that has replaced this node's log, or zero if none
     /// has.
@@ -184,7 +184,7 @@ impl<E: Payload> Primary<E> {
     /// set in that snapshot, and `fence` belongs to the same epoch. `wanted_nodes` should have replicas. `gone_nodes`
     /// are the nodes that the snapshot no longer contains as active members.
     pub fn new(
-        now: Moment,
+        now: MonotonicTime,
         config: Config,
         fence: Fence,
         own: ReplicaLog<E>,
@@ -229,7 +229,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Processes a replica's reply.
-    pub fn handle_reply(&mut self, now: Moment, reply: Reply<E>) -> Vec<Effect<E>> {
+    pub fn handle_reply(&mut self, now: MonotonicTime, reply: Reply<E>) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if *reply.fence() != self.fence || self.has_ended() {
             return effects;
@@ -287,7 +287,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Processes another primary's request to this node's replica. If that primary is newer, this epoch is over.
-    pub fn handle_request(&mut self, now: Moment, request: Request<E>) -> (DeferredReply<E>, Vec<Effect<E>>) {
+    pub fn handle_request(&mut self, now: MonotonicTime, request: Request<E>) -> (DeferredReply<E>, Vec<Effect<E>>) {
         let mut effects = Vec::new();
         let reply = self.own.handle_request(now, &self.config, request);
         if *self.own.sealed_fence() != self.fence {
@@ -301,7 +301,7 @@ impl<E: Payload> Primary<E> {
     /// this replica.
     pub fn handle_state_snapshot(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         header: StateSnapshotHeader,
     ) -> (bool, Vec<Effect<E>>) {
         let mut effects = Vec::new();
@@ -325,7 +325,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// A write of this node's replica, and all earlier ones, are on disk.
-    pub fn handle_written(&mut self, now: Moment, number: WriteNumber) -> Vec<Effect<E>> {
+    pub fn handle_written(&mut self, now: MonotonicTime, number: WriteNumber) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         self.own.handle_written(number);
         self.advance(now, &mut effects);
@@ -333,7 +333,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Processes a replica set that the voters committed, from a snapshot or from the response to a requested change.
-    pub fn handle_record(&mut self, now: Moment, record: Record) -> Vec<Effect<E>> {
+    pub fn handle_record(&mut self, now: MonotonicTime, record: Record) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if self.has_ended() {
             return effects;
@@ -358,7 +358,7 @@ impl<E: Payload> Primary<E> {
     /// [`Self::new`].
     pub fn handle_assignment(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         wanted_nodes: Vec<NodeName>,
         gone_nodes: Vec<NodeName>,
     ) -> Vec<Effect<E>> {
@@ -377,7 +377,7 @@ impl<E: Payload> Primary<E> {
 
     /// These nodes stop or leave as planned, or have done so. Their replicas are removed from the replica set if too
     /// few others remain for the write quorum.
-    pub fn handle_leaving(&mut self, now: Moment, leaving_nodes: Vec<NodeName>) -> Vec<Effect<E>> {
+    pub fn handle_leaving(&mut self, now: MonotonicTime, leaving_nodes: Vec<NodeName>) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if !self.has_ended() && self.leaving_nodes != leaving_nodes {
             self.leaving_nodes = leaving_nodes;
@@ -388,7 +388,7 @@ impl<E: Payload> Primary<E> {
 
     /// Sets the number of replicas that the operator wants, however many nodes there are. The write quorum falls to
     /// what that number needs. Pass `None` if the voters may not support [`Change::Lower`].
-    pub fn handle_replication(&mut self, now: Moment, replication: Option<u32>) -> Vec<Effect<E>> {
+    pub fn handle_replication(&mut self, now: MonotonicTime, replication: Option<u32>) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if !self.has_ended() && self.replication != replication {
             self.replication = replication;
@@ -398,7 +398,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Retries messages that got no response. Call it every [`Config::retry_every`].
-    pub fn handle_timer(&mut self, now: Moment) -> Vec<Effect<E>> {
+    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
         self.handle_timer_with(now, |_, _| false)
     }
 
@@ -406,7 +406,7 @@ impl<E: Payload> Primary<E> {
     /// entries and fetches are not retried, however slow the link is.
     pub fn handle_timer_with(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         can_arrive: impl Fn(&NodeName, Awaited) -> bool,
     ) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
@@ -483,7 +483,7 @@ impl<E: Payload> Primary<E> {
 
     /// Continues with the entries that a replica is missing. If the log no longer contains them, sends the newest state
     /// snapshot, or requests a new one.
-    fn catch_up(&mut self, now: Moment, at: usize, effects: &mut Vec<Effect<E>>) {
+    fn catch_up(&mut self, now: MonotonicTime, at: usize, effects: &mut Vec<Effect<E>>) {
         let peer = &mut self.peers[at];
         // Before the opening entry, this log may still be replaced by a better one.
         if self.opening_sequence == 0 || matches!(peer.stage, Stage::StateSnapshot(_)) {
@@ -510,7 +510,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Sends the commit index and the membership to all replicas now, unless such messages are switched off.
-    fn notify_all(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    fn notify_all(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         if self.config.heartbeat_every < Duration::MAX {
             self.peers.iter_mut().for_each(|peer| peer.last_sent = None);
             self.notify_idle(now, effects);
@@ -518,7 +518,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Sends the commit index to idle replicas. A replica that lost its store responds with another store id.
-    fn notify_idle(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    fn notify_idle(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         if self.opening_sequence == 0 {
             return;
         }
@@ -550,7 +550,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Sends a seal request to each replica that has not sealed yet, unless a request is in flight.
-    fn send_seal_requests(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    fn send_seal_requests(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         let fence = self.fence;
         let retry_every = self.config.retry_every;
         for peer in self.peers.iter_mut().filter(|peer| !peer.sealed) {
@@ -566,7 +566,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Takes all steps that the present state allows.
-    fn advance(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    fn advance(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         // Each step can enable the ones after it.
         self.adopt_if_sealed(now, effects);
         self.open_if_adopted(now, effects);

@@ -21,7 +21,7 @@ use super::{Config, Entry, LogPosition, ReplicaId};
 use crate::ids::{Epoch, Generation, Life, PartitionId};
 use crate::mark;
 use crate::partitions::fence::Fence;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 use writes::PendingWrites;
 pub use writes::{DiskWrite, WriteNumber};
@@ -91,7 +91,7 @@ pub struct ReplicaLog<E> {
     /// Sequence number up to which the log matches that of the sealed epoch's primary. Zero: unknown.
     matched: u64,
     /// Time of the latest commit index from the primary.
-    last_contact: Option<Moment>,
+    last_contact: Option<MonotonicTime>,
     writes: PendingWrites,
 }
 
@@ -151,7 +151,7 @@ impl<E: Payload> ReplicaLog<E> {
     }
 
     /// Processes a primary's request.
-    pub fn handle_request(&mut self, now: Moment, config: &Config, request: Request<E>) -> DeferredReply<E> {
+    pub fn handle_request(&mut self, now: MonotonicTime, config: &Config, request: Request<E>) -> DeferredReply<E> {
         let fence = *request.fence();
         // Every request seals, because a replica may have missed the `Seal` of this primary (R1).
         if let Err(sealed_fence) = self.seal(fence) {
@@ -321,7 +321,7 @@ impl<E: Payload> ReplicaLog<E> {
         self.matched = self.log.end();
     }
 
-    pub(super) fn advance_commit_index(&mut self, now: Moment, commit_index: u64) {
+    pub(super) fn advance_commit_index(&mut self, now: MonotonicTime, commit_index: u64) {
         // Entries beyond `matched` may come from a previous primary, and this commit index doesn't cover them.
         self.commit_index = self.commit_index.max(commit_index.min(self.matched));
         self.last_contact = Some(now);
@@ -491,7 +491,7 @@ impl<E> ReplicaLog<E> {
     }
 
     /// Time of the latest commit index from the primary. Reads on this replica may be older than that.
-    pub const fn last_contact(&self) -> Option<Moment> {
+    pub const fn last_contact(&self) -> Option<MonotonicTime> {
         self.last_contact
     }
 

@@ -10,9 +10,9 @@ use super::*;
 use crate::check;
 use crate::ids::{Epoch, Generation, Life, NodeName, PartitionId, Revision};
 use crate::partitions::fence::Fence;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
-const NOW: Moment = Moment::ZERO;
+const NOW: MonotonicTime = MonotonicTime::ZERO;
 
 /// A primary whose invariants are checked after each step: at its next use, or at the end of the test.
 pub(super) struct Checked(Primary<Bytes>);
@@ -516,7 +516,7 @@ fn a_primary_is_quiet_only_while_all_replicas_have_everything() {
     primary.handle_reply(NOW, sealed(id("c", 1), &[], 1, LogPosition::new(Epoch(1), 1)));
     assert!(!primary.is_quiet(), "c lacks the commit index");
 
-    let later = Moment::from_millis(60_000);
+    let later = MonotonicTime::from_millis(60_000);
     primary.handle_timer(later);
     assert!(primary.is_quiet());
     assert_eq!(primary.handle_timer(later + Duration::from_millis(400)), []);
@@ -530,7 +530,7 @@ fn a_primary_is_quiet_only_while_all_replicas_have_everything() {
 #[test]
 fn entries_are_repeated_only_if_their_acknowledgement_cannot_arrive() {
     let mut primary = serving(Config::default());
-    let later = Moment::from_millis(60_000);
+    let later = MonotonicTime::from_millis(60_000);
     primary.append(&fence(1), data()).unwrap();
     primary.take_batch(NOW, &name("b"), 8, 1 << 20).unwrap();
     primary.handle_timer_with(later, |_, awaited| awaited == Awaited::Ack { sent_by: NOW });

@@ -27,7 +27,7 @@ use super::SessionLimits;
 use crate::mark;
 use crate::partitions::identity::{NumberedRequest, SessionId};
 use crate::partitions::request::CallError;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum number of requests that wait for a session or for capacity in the window.
 pub const WAITING_MAX: usize = 1 << 14;
@@ -101,7 +101,7 @@ struct SentRequest {
     held_back: usize,
     attempt: Attempt,
     /// Time of the latest attempt.
-    at: Moment,
+    at: MonotonicTime,
     is_in_flight: bool,
     /// True if an earlier attempt may have been carried out.
     maybe_applied: bool,
@@ -111,7 +111,7 @@ struct SentRequest {
 struct OpenSession {
     id: SessionId,
     /// Start of the latest answered attempt. The primary received a message from this client at that time or later.
-    last_contact: Moment,
+    last_contact: MonotonicTime,
     next_number: u64,
     /// The latest lower bound that was sent to the primary.
     acknowledged: u64,
@@ -124,7 +124,7 @@ struct OpenSession {
 pub struct SessionClient {
     limits: SessionLimits,
     nonce: u128,
-    opening: Option<Moment>,
+    opening: Option<MonotonicTime>,
     open: Option<OpenSession>,
     waiting: VecDeque<RequestTicket>,
     /// The sent requests, in ticket order. Within a session, that is also the order of their numbers.
@@ -149,7 +149,7 @@ impl SessionClient {
     }
 
     /// Accepts a request that has to take effect once.
-    pub fn handle_request(&mut self, now: Moment, ticket: RequestTicket) -> Vec<Effect> {
+    pub fn handle_request(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Vec<Effect> {
         if let Some(numbered) = self.try_send(now, ticket) {
             return vec![Effect::Send { ticket, numbered }];
         }
@@ -162,13 +162,13 @@ impl SessionClient {
 
     /// The usual case of [`Self::handle_request`]: the request can be sent now. `None`: nothing changed.
     #[inline]
-    pub fn try_send(&mut self, now: Moment, ticket: RequestTicket) -> Option<NumberedRequest> {
+    pub fn try_send(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Option<NumberedRequest> {
         if self.waiting.is_empty() { self.assign_number(now, ticket) } else { None }
     }
 
     /// Starts the next attempt, and returns its number and the identity to send, which stays the same. Responses to
     /// earlier attempts are ignored from now on. Returns `None` if the request has completed.
-    pub fn retry(&mut self, now: Moment, ticket: RequestTicket) -> Option<(Attempt, NumberedRequest)> {
+    pub fn retry(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Option<(Attempt, NumberedRequest)> {
         let at = self.find(ticket)?;
         let session = self.sent[at].session;
         let lowest = self.sent.iter().find(|sent| sent.session == session)?.number;
@@ -203,7 +203,7 @@ impl SessionClient {
     /// [`Self::handle_expired`] instead.
     pub fn handle_reply(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         ticket: RequestTicket,
         attempt: Attempt,
     ) -> Option<Vec<Effect>> {
@@ -213,7 +213,7 @@ impl SessionClient {
     /// As [`Self::handle_reply`], for a reply of `len` bytes.
     pub fn handle_reply_of_len(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         ticket: RequestTicket,
         attempt: Attempt,
         len: usize,
@@ -235,7 +235,7 @@ impl SessionClient {
     }
 
     /// The deadline of a request has passed. The caller receives an error.
-    pub fn handle_timeout(&mut self, now: Moment, ticket: RequestTicket) -> Vec<Effect> {
+    pub fn handle_timeout(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Vec<Effect> {
         let (maybe_applied, end) = match self.find(ticket).and_then(|at| self.take_sent(at, 0)) {
             Some((sent, end)) => (sent.maybe_applied || sent.is_in_flight, end),
             None if self.waiting.contains(&ticket) => {
@@ -252,7 +252,7 @@ impl SessionClient {
 
     /// The primary no longer has this session. Requests that were sent in it fail with an unknown outcome, and waiting
     /// requests use the next session.
-    pub fn handle_expired(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
+    pub fn handle_expired(&mut self, now: MonotonicTime, session: SessionId) -> Vec<Effect> {
         let was_open = self.open.take_if(|open| open.id == session).is_some();
         let mut effects = self.fail_sent(|sent| sent.session == session);
         if was_open {
@@ -263,7 +263,7 @@ impl SessionClient {
 
     /// A failover has lost the entry that opened this session, and with it the entries of all its requests. Sent
     /// requests fail without having had an effect, so their callers may retry them in the next session.
-    pub fn handle_lost(&mut self, now: Moment, session: SessionId) -> Vec<Effect> {
+    pub fn handle_lost(&mut self, now: MonotonicTime, session: SessionId) -> Vec<Effect> {
         mark!("session: a failover lost the entry that opened it");
         for sent in self.sent.iter_mut().filter(|sent| sent.session == session) {
             sent.maybe_applied = false;
@@ -273,7 +273,7 @@ impl SessionClient {
     }
 
     /// A session was opened.
-    pub fn handle_opened(&mut self, now: Moment, nonce: u128, id: SessionId) -> Vec<Effect> {
+    pub fn handle_opened(&mut self, now: MonotonicTime, nonce: u128, id: SessionId) -> Vec<Effect> {
         match self.opening {
             Some(requested_at) if nonce == self.nonce => {
                 self.opening = None;
@@ -316,7 +316,7 @@ impl SessionClient {
 
     /// Processes the passage of time. Call it about once a second. It acknowledges replies that the primary does not
     /// know to have arrived.
-    pub fn handle_tick(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_tick(&mut self, now: MonotonicTime) -> Vec<Effect> {
         let lowest = self.lowest();
         if self.sent.is_empty() {
             self.sent.shrink_to_fit();
@@ -340,7 +340,7 @@ impl SessionClient {
         effects
     }
 
-    fn send_waiting(&mut self, now: Moment) -> Vec<Effect> {
+    fn send_waiting(&mut self, now: MonotonicTime) -> Vec<Effect> {
         let mut effects = Vec::new();
         effects.extend(self.end_if_stale(now));
         if self.is_held_back() && !self.waiting.is_empty() {
@@ -359,7 +359,7 @@ impl SessionClient {
     }
 
     /// Records a request as sent, if the session is open and its window has capacity.
-    fn assign_number(&mut self, now: Moment, ticket: RequestTicket) -> Option<NumberedRequest> {
+    fn assign_number(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Option<NumberedRequest> {
         debug_assert!(self.sent.back().is_none_or(|last| last.ticket < ticket), "tickets rise");
         let lowest = self.lowest();
         let is_left = self.is_stale(now) || self.is_held_back();
@@ -427,11 +427,11 @@ impl SessionClient {
     }
 
     /// True if the session may soon expire on the primary. No new requests are sent in it.
-    fn is_stale(&self, now: Moment) -> bool {
+    fn is_stale(&self, now: MonotonicTime) -> bool {
         self.open.is_some_and(|open| now.since(open.last_contact) > self.limits.idle / 2)
     }
 
-    fn end_if_stale(&mut self, now: Moment) -> Option<Effect> {
+    fn end_if_stale(&mut self, now: MonotonicTime) -> Option<Effect> {
         let leave = self.is_stale(now) && self.sent.len() == self.former_len && !self.waiting.is_empty();
         if !leave {
             return None;
@@ -440,7 +440,7 @@ impl SessionClient {
         Some(Effect::End { session: left.id })
     }
 
-    fn start_opening(&mut self, now: Moment) -> Option<Effect> {
+    fn start_opening(&mut self, now: MonotonicTime) -> Option<Effect> {
         if self.opening.is_some() {
             return None;
         }

@@ -25,7 +25,7 @@ use crate::partitions::failure::{Cause, Failure};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition};
 use crate::partitions::request::{CallError, Reply};
 use crate::table::Row;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 const KEY: u8 = b'y';
 /// Tag of the id of the message that the key's request has stored. Tag 1 would be mistaken for the byte that marks a
@@ -284,7 +284,7 @@ pub struct KeyClock {
 /// The clock's time when its primary first read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Start {
-    at: Moment,
+    at: MonotonicTime,
     time: u64,
 }
 
@@ -295,7 +295,7 @@ impl KeyClock {
     }
 
     /// The primary's clock shows `now`.
-    pub fn handle_time(&mut self, now: Moment) {
+    pub fn handle_time(&mut self, now: MonotonicTime) {
         let start = *self.start.get_or_insert(Start { at: now, time: self.time });
         self.time = self.time.max(start.time.saturating_add(millis(now.since(start.at))));
     }

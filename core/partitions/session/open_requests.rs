@@ -29,12 +29,12 @@ use crate::partitions::identity::{
 };
 use crate::partitions::request::{CallError, Reply};
 use crate::table::Row;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Last activity of one session's client, and its requests that left no trace in the log.
 #[derive(Clone, Debug)]
 struct ClientActivity {
-    last_contact: Moment,
+    last_contact: MonotonicTime,
     lowest: u64,
     /// Requests whose handlers committed nothing.
     unlogged: BTreeMap<u64, UnloggedReply>,
@@ -42,7 +42,7 @@ struct ClientActivity {
 }
 
 impl ClientActivity {
-    const fn new(now: Moment) -> Self {
+    const fn new(now: MonotonicTime) -> Self {
         Self { last_contact: now, lowest: 0, unlogged: BTreeMap::new(), bytes: 0 }
     }
 
@@ -91,7 +91,7 @@ pub struct OpenRequests {
     clients: BTreeMap<SessionId, ClientActivity>,
     /// Samples of the newest key's position over time, the oldest first. Keys up to a sample are at least as old as the
     /// sample.
-    key_samples: VecDeque<(Moment, LogPosition)>,
+    key_samples: VecDeque<(MonotonicTime, LogPosition)>,
 }
 
 /// Maximum length of the replies without a log entry that are kept for one session, in bytes.
@@ -124,7 +124,7 @@ impl OpenRequests {
     }
 
     /// Checks a request to open a session.
-    pub fn check_open(&mut self, now: Moment, sessions: &Sessions, nonce: u128) -> OpenDecision {
+    pub fn check_open(&mut self, now: MonotonicTime, sessions: &Sessions, nonce: u128) -> OpenDecision {
         match sessions.session_with_nonce(nonce) {
             Some(id) => {
                 self.record_activity(now, id, 0);
@@ -141,7 +141,7 @@ impl OpenRequests {
     /// The request must carry this primary's fence. The caller rejects requests with an older fence before this check.
     pub fn check(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         sessions: &Sessions,
         commit_position: LogPosition,
         identity: &RequestIdentity,
@@ -248,7 +248,7 @@ impl OpenRequests {
 
     fn check_numbered(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         sessions: &Sessions,
         commit_position: LogPosition,
         numbered: &NumberedRequest,
@@ -272,7 +272,7 @@ impl OpenRequests {
     }
 
     /// Records activity of a session's client, and the requests that it still waits for.
-    fn record_activity(&mut self, now: Moment, session: SessionId, lowest: u64) -> &mut ClientActivity {
+    fn record_activity(&mut self, now: MonotonicTime, session: SessionId, lowest: u64) -> &mut ClientActivity {
         let client = self.clients.entry(session).or_insert_with(|| ClientActivity::new(now));
         client.last_contact = client.last_contact.max(now);
         client.forget_below(lowest);
@@ -334,7 +334,7 @@ impl OpenRequests {
     }
 
     /// The client is alive and has received all replies below `lowest`.
-    pub fn handle_acknowledged(&mut self, now: Moment, sessions: &Sessions, session: SessionId, lowest: u64) {
+    pub fn handle_acknowledged(&mut self, now: MonotonicTime, sessions: &Sessions, session: SessionId, lowest: u64) {
         if sessions.is_open(session) {
             self.record_activity(now, session, lowest);
         }
@@ -349,7 +349,7 @@ impl OpenRequests {
 
     /// Returns the expiry to log: sessions and keys that are too old, and acknowledged replies if memory is short. Call
     /// it about once a second.
-    pub fn due_expiry(&mut self, now: Moment, sessions: &Sessions) -> Option<Expiry> {
+    pub fn due_expiry(&mut self, now: MonotonicTime, sessions: &Sessions) -> Option<Expiry> {
         self.clients.retain(|id, _| sessions.is_open(*id));
         // For a session without a message to this primary, the idle time starts now.
         for session in sessions.open_sessions() {
@@ -402,7 +402,7 @@ impl OpenRequests {
     }
 
     /// Position up to which keys are old enough to be removed. [`LogPosition::ZERO`]: none.
-    fn expired_keys_through(&mut self, now: Moment, sessions: &Sessions) -> LogPosition {
+    fn expired_keys_through(&mut self, now: MonotonicTime, sessions: &Sessions) -> LogPosition {
         let newest = sessions.keys_by_age.last_key_value().map(|(newest, _)| *newest);
         let due = self.limits.key_age / KEY_SAMPLES;
         let sampled = self.key_samples.back();

@@ -9,14 +9,14 @@ use super::*;
 use crate::ids::Epoch;
 use crate::partitions::entry::Changes;
 use crate::partitions::request::MessageId;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 fn at(sequence: u64) -> LogPosition {
     LogPosition::new(Epoch(1), sequence)
 }
 
-fn seconds(seconds: u64) -> Moment {
-    Moment::from_millis(seconds * 1000)
+fn seconds(seconds: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(seconds * 1000)
 }
 
 const fn numbered(session: SessionId, number: u64, lowest: u64) -> RequestIdentity {

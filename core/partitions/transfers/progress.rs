@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::Shown;
 use crate::SortedMap;
 use crate::ids::NodeName;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// A rate is the mean over one to two of these periods.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -79,22 +79,22 @@ pub struct Meters(SortedMap<NodeName, Meter>);
 #[derive(Clone, Copy, Debug)]
 struct Meter {
     /// Start of the previous and of the present period, each with the number of bytes in it.
-    periods: [(Moment, u64); 2],
-    last_at: Moment,
+    periods: [(MonotonicTime, u64); 2],
+    last_at: MonotonicTime,
     states: u64,
     states_len: u64,
 }
 
 impl Meters {
     /// A state snapshot of `len` bytes begins.
-    pub fn handle_state(&mut self, now: Moment, to: &NodeName, len: u64) {
+    pub fn handle_state(&mut self, now: MonotonicTime, to: &NodeName, len: u64) {
         let meter = self.meter(now, to);
         meter.states += 1;
         meter.states_len += len;
     }
 
     /// Bytes of a state snapshot or of a backlog were sent.
-    pub fn handle_sent(&mut self, now: Moment, to: &NodeName, len: u64) {
+    pub fn handle_sent(&mut self, now: MonotonicTime, to: &NodeName, len: u64) {
         let periods = &mut self.meter(now, to).periods;
         if now.since(periods[1].0) >= PERIOD {
             *periods = [periods[1], (now, 0)];
@@ -103,7 +103,7 @@ impl Meters {
     }
 
     /// This node's part for each receiver, given the transfers that it sends.
-    pub fn outgoing(&self, now: Moment, transfers: &[Shown]) -> Vec<(NodeName, Outgoing)> {
+    pub fn outgoing(&self, now: MonotonicTime, transfers: &[Shown]) -> Vec<(NodeName, Outgoing)> {
         let mut parts = SortedMap::new();
         for (to, meter) in self.0.iter().filter(|(_, meter)| now.since(meter.last_at) < FORGET_AFTER) {
             let Meter { periods: [(since, earlier), (_, later)], states, states_len, .. } = *meter;
@@ -123,7 +123,7 @@ impl Meters {
         parts.into_iter().collect()
     }
 
-    fn meter(&mut self, now: Moment, to: &NodeName) -> &mut Meter {
+    fn meter(&mut self, now: MonotonicTime, to: &NodeName) -> &mut Meter {
         self.0.retain(|_, meter| now.since(meter.last_at) < FORGET_AFTER);
         let new = Meter { periods: [(now, 0); 2], last_at: now, states: 0, states_len: 0 };
         let meter = self.0.entry(to.clone()).or_insert(new);

@@ -10,8 +10,8 @@ fn handover(partition: u32, from: u32, to: u32) -> Handover {
     Handover { partition: PartitionId::user(partition), from: node(from), to: node(to) }
 }
 
-fn at(millis: u64) -> Moment {
-    Moment::from_millis(millis)
+fn at(millis: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(millis)
 }
 
 fn queue(from_node_max: u32, to_node_max: u32, total_max: u32) -> TransferQueue {
@@ -142,7 +142,7 @@ proptest! {
         burst in 1_u64..1_000_000,
         steps in proptest::collection::vec((0_u64..200_000_000, 1_u64..300_000), 1..200),
     ) {
-        let mut now = Moment::from_nanos(5);
+        let mut now = MonotonicTime::from_nanos(5);
         let mut bucket = TokenBucket::new(now, Some(rate), burst);
         let begin = now;
         let mut sent = 0_u128;

@@ -6,7 +6,7 @@ mod queue;
 
 use std::time::Duration;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::MessageId;
 use tumen_core::overload::{self, Admission, CastPace, Slices, Work};
 use tumen_core::wire::stable_hash;
@@ -18,8 +18,8 @@ const QUICK: MessageId = MessageId(2);
 /// Length of an overload, in milliseconds.
 const RUN_FOR: u64 = 300_000;
 
-const fn at(millis: u64) -> Moment {
-    Moment::from_millis(millis)
+const fn at(millis: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(millis)
 }
 
 const fn call(method: MessageId, arrival: u64, within: u64) -> overload::Call {

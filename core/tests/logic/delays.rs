@@ -1,11 +1,11 @@
 //! The time that a request has waited in buffers, between two nodes that share no clock.
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::transport::delays::Delays;
 
 /// All times are in milliseconds.
 fn read(delays: &mut Delays, now: u64, sent_at: u64) -> u128 {
-    delays.handle_read(Moment::from_millis(now), Moment::from_millis(sent_at)).as_millis()
+    delays.handle_read(MonotonicTime::from_millis(now), MonotonicTime::from_millis(sent_at)).as_millis()
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::cluster::replication::quorum_floor::Floor;
 use tumen_core::ids::{Boot, GroupId, Kind, Life, NodeName, PartitionId};
 use tumen_core::random::mix;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use crate::clusters::{assignment, group, name, snapshot};
 use crate::storms;
@@ -53,7 +53,7 @@ fn without(facts: &Facts, nodes: &[usize]) -> Vec<ConsequenceKind> {
 }
 
 fn margin_at(watch: &mut Watch, seconds: u64, facts: &Facts) -> Margin {
-    let now = Moment::from_millis(1000 * seconds);
+    let now = MonotonicTime::from_millis(1000 * seconds);
     watch.handle_facts(now, facts.clone());
     watch.margin(now).unwrap()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::{Boot, Kind, NodeBoot, NodeName};
 use tumen_core::names::children::commands::MemberFacts;
 use tumen_core::names::children::pace::Pace;
@@ -70,11 +70,11 @@ fn children_make_room_for_those_with_less_choice() {
 #[test]
 fn many_cheap_children_move_in_few_rounds() {
     let members = [member(0, 100, &["a"]), member(1, 100, &["a"])];
-    let mut pace = Pace::new(Moment::ZERO, plan(&members, &children("a", 100_000, 0, 1), Goal::Even));
+    let mut pace = Pace::new(MonotonicTime::ZERO, plan(&members, &children("a", 100_000, 0, 1), Goal::Even));
 
     let mut moved = BTreeSet::new();
     for round in 0..25 {
-        let orders = pace.handle_tick(Moment::from_millis(round * 10), None, &|name| {
+        let orders = pace.handle_tick(MonotonicTime::from_millis(round * 10), None, &|name| {
             let host = u64::from(moved.contains(name));
             let holder = ActorAddress { node: node(host), actor: 1 };
             Some((FencingToken(1 + host), ChildStatus::Running { holder }))
@@ -89,7 +89,7 @@ fn a_child_lasts_from_a_change_of_members_or_after_a_minute() {
     let all = children("job", 2, 0, 1);
     let mut ages = Ages::new(&all[..1]);
     let mut lasting = |seconds: u64, present: &[ChildFacts]| {
-        let now = Moment::from_millis(1000 * seconds);
+        let now = MonotonicTime::from_millis(1000 * seconds);
         ages.handle_check(now, present);
         present.iter().map(|child| ages.lasts(now, child)).collect::<Vec<_>>()
     };

@@ -6,14 +6,14 @@ mod storm;
 use bytes::Bytes;
 use partition::{Flaw, Job, Primary, Replica, RequestAttempt, Work};
 use storm::Storm;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{Keyed, NumberedRequest, RequestIdentity, SessionId};
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::partitions::session::SessionLimits;
 use tumen_core::partitions::session::client::Attempt;
 
-const NOW: Moment = Moment::from_millis(1_000);
+const NOW: MonotonicTime = MonotonicTime::from_millis(1_000);
 
 fn first_primary(flaw: Flaw) -> (Primary, SessionId) {
     let mut primary =

@@ -5,15 +5,15 @@ use tumen_core::cluster::membership::departures::Departures;
 use tumen_core::cluster::membership::member::Status;
 use tumen_core::ids::{Boot, Life, NodeBoot, Term};
 use tumen_core::random::mix;
-use tumen_core::time::Moment;
+use tumen_core::time::MonotonicTime;
 
 use crate::clusters::{name, snapshot};
 use crate::storms;
 
 const LEADER: Life = Life(0);
 
-fn at(seconds: u64) -> Moment {
-    Moment::from_millis(1000 * seconds)
+fn at(seconds: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(1000 * seconds)
 }
 
 fn members(zones: &str) -> Vec<MemberState> {

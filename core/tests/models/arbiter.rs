@@ -13,7 +13,7 @@ use tumen_core::cluster::arbiter::{
 use tumen_core::cluster::consensus::lease;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::ids::{ClusterId, Generation, Term};
-use tumen_core::{Moment, UnixMillis, check};
+use tumen_core::{MonotonicTime, UnixMillis, check};
 
 const WINDOW: Duration = Duration::from_millis(2200);
 /// Length of a tick on each node's clock.
@@ -72,7 +72,7 @@ enum Step {
 struct Swap {
     expected: Option<Record>,
     record: Record,
-    stamp: Moment,
+    stamp: MonotonicTime,
     is_written: Option<bool>,
 }
 
@@ -134,8 +134,8 @@ impl World {
             fence: UnixMillis(0),
             swap: None,
         });
-        nodes[0].watch.handle_read(Moment::ZERO, Some(record.clone()));
-        nodes[0].permit.handle_borrowed(FIRST, Moment::ZERO + record.window);
+        nodes[0].watch.handle_read(MonotonicTime::ZERO, Some(record.clone()));
+        nodes[0].permit.handle_borrowed(FIRST, MonotonicTime::ZERO + record.window);
 
         let served = (FIRST, record.time);
         Self {
@@ -267,7 +267,7 @@ impl World {
 
     fn own(&self, at: usize) -> LocalFacts {
         let node = &self.nodes[at];
-        let now = Moment::from_millis(self.ticks * TICK_MS[at]);
+        let now = MonotonicTime::from_millis(self.ticks * TICK_MS[at]);
         LocalFacts {
             now,
             time: wall_clock(at, self.ticks).max(node.fence),

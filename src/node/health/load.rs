@@ -64,7 +64,7 @@ impl Loads {
 
         json!({
             "boot": format!("{:x}", self.cluster.runtime().id().boot.0),
-            "seconds": runtime.lease_guard().now().since(tumen_core::Moment::ZERO).as_secs_f64(),
+            "seconds": runtime.lease_guard().now().since(tumen_core::MonotonicTime::ZERO).as_secs_f64(),
             "buckets": buckets,
             "bucket_sums_us": runtime.router().durations().sums_us(),
             "errors": errors,

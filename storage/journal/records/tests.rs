@@ -4,7 +4,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use tumen_base::clock::Clock;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::{Generation, NodeName};
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{Config, ReplicaLog};
@@ -116,7 +116,7 @@ proptest! {
                     let mark = replica_log.commit_position().sequence + marks;
                     let request =
                         Request::Append { fence: fence(epoch), store_id: STORE_ID, in_sync_store_id: Some(STORE_ID), prev, entries, commit_index: mark };
-                    replica_log.handle_request(Moment::ZERO, &config, request);
+                    replica_log.handle_request(MonotonicTime::ZERO, &config, request);
                 }
                 Step::NextEpoch => epoch += 1,
                 Step::Save { keep } => {
@@ -183,7 +183,7 @@ fn create_file(dir: &Path) -> SavedReplica<Bytes> {
             entries,
             commit_index,
         };
-        replica_log.handle_request(Moment::ZERO, &config, request);
+        replica_log.handle_request(MonotonicTime::ZERO, &config, request);
         if sequence == 20 {
             contents.set_state(
                 replica_log.commit_position(),

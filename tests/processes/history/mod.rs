@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_lab::history::{History, HistorySummary};
 
 use tumen_harness::Cluster;
@@ -30,8 +30,8 @@ pub type Recorded = History<String, u64>;
 const EFFORT_MAX: u64 = 4_000_000;
 
 /// The common clock of all clients.
-pub fn now() -> Moment {
-    Moment::from_nanos(boot_time())
+pub fn now() -> MonotonicTime {
+    MonotonicTime::from_nanos(boot_time())
 }
 
 /// Reads a number from an environment variable.

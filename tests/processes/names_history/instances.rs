@@ -1,13 +1,13 @@
 //! Checks the replies under one name: a fencing token belongs to one instance, tokens increase, and a replaced instance
 //! is silent.
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 
 /// An answer of the child `echo`.
 #[derive(Clone, Debug)]
 pub(super) struct Answer {
-    pub(super) called_at: Moment,
-    pub(super) replied_at: Moment,
+    pub(super) called_at: MonotonicTime,
+    pub(super) replied_at: MonotonicTime,
     pub(super) fence: u64,
     /// Rises with each answer of an instance.
     pub(super) count: u64,
@@ -52,8 +52,8 @@ fn in_order(answers: &[Answer]) -> Vec<&Answer> {
 
 /// An answer to a call that takes 10 ms.
 fn answer(called_ms: u64, node: &str, fence: u64, count: u64) -> Answer {
-    let called_at = Moment::from_millis(called_ms);
-    let replied_at = Moment::from_millis(called_ms + 10);
+    let called_at = MonotonicTime::from_millis(called_ms);
+    let replied_at = MonotonicTime::from_millis(called_ms + 10);
     Answer { called_at, replied_at, fence, count, claim: 1, node: node.to_owned() }
 }
 

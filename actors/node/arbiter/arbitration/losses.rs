@@ -7,7 +7,7 @@ use tumen_core::cluster::arbiter::has_outsiders;
 use tumen_core::cluster::consensus::requests::ClusterRequest;
 use tumen_core::cluster::health::Standing;
 use tumen_core::ids::{GroupId, PartitionId};
-use tumen_core::{Moment, SortedMap};
+use tumen_core::{MonotonicTime, SortedMap};
 
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
@@ -18,7 +18,7 @@ use crate::upkeep;
 /// The missing replicas have one window to return.
 pub(super) async fn follow(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitration>) {
     let window = arbitration.window;
-    let mut since: SortedMap<PartitionId, Moment> = SortedMap::new();
+    let mut since: SortedMap<PartitionId, MonotonicTime> = SortedMap::new();
     loop {
         upkeep::sleep(arbitration.retry_delay()).await;
         let now = parts.clock.now();

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::health::Told;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
@@ -36,7 +36,7 @@ pub(crate) struct UnservedDirectories {
 struct Outage {
     directory: PartitionId,
     epoch: Epoch,
-    since: Moment,
+    since: MonotonicTime,
     /// True once it has lasted for [`UNSERVED_AFTER`].
     is_reported: bool,
 }
@@ -52,7 +52,7 @@ impl UnservedDirectories {
     }
 
     /// Looks at each directory that the snapshot assigns to this node. Returns whether the reports have changed.
-    pub(super) fn check(&self, snapshot: &Snapshot, me: &NodeBoot, now: Moment) -> bool {
+    pub(super) fn check(&self, snapshot: &Snapshot, me: &NodeBoot, now: MonotonicTime) -> bool {
         let mut outages = self.outages.lock();
         let previous = std::mem::take(&mut *outages);
 

@@ -372,7 +372,7 @@ async fn invalid_messages_and_commands_are_dropped_or_refused() {
     huge.groups[0].1.strategy = "x".repeat(2 << 20);
     let refused = world.handle("n1").commit(Command::FoundCluster(huge), world.deadline()).await;
     assert!(matches!(refused, Err(CommitError::TooLong { .. })), "{refused:?}");
-    let past = world.handle("n1").commit(next_snapshot(&handle), tumen_core::Moment::ZERO).await;
+    let past = world.handle("n1").commit(next_snapshot(&handle), tumen_core::MonotonicTime::ZERO).await;
     assert_eq!(past, Err(CommitError::Timeout { maybe_applied: false }));
     world.publish(&["n1", "n2", "n3"]).await;
 }

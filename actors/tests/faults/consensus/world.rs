@@ -24,7 +24,7 @@ use tumen_core::ids::{
     ClusterId, ClusterName, Epoch, Generation, GroupId, NodeName, Revision, Term, Version,
 };
 use tumen_core::partitioner::Partitioner;
-use tumen_core::time::{Moment, UnixMillis};
+use tumen_core::time::{MonotonicTime, UnixMillis};
 
 /// Long enough for everything that should happen, even on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -210,7 +210,7 @@ impl World {
         names.iter().map(|name| (self.handle(name).store_id(), NodeName::new(name).unwrap())).collect()
     }
 
-    pub fn deadline(&self) -> Moment {
+    pub fn deadline(&self) -> MonotonicTime {
         self.clock.now() + PATIENCE
     }
 

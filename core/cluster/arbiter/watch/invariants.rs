@@ -48,7 +48,7 @@ mod tests {
     use crate::cluster::consensus::lease;
     use crate::cluster::recovery::lost_majority::Lineage;
     use crate::ids::{ClusterId, Generation, Term};
-    use crate::time::{Moment, UnixMillis};
+    use crate::time::{MonotonicTime, UnixMillis};
 
     const WINDOW: Duration = Duration::from_secs(1);
 
@@ -82,12 +82,12 @@ mod tests {
         // The record is renewed, restored from a backup, written over, and deleted.
         let reads = [(Some(10), 10), (Some(20), 20), (Some(10), 20), (Some(11), 11), (None, 11)];
         for (at, (stored, known)) in (0..).zip(reads) {
-            watch.handle_read(Moment::from_millis(at), stored.map(record));
+            watch.handle_read(MonotonicTime::from_millis(at), stored.map(record));
             check!(watch);
             assert_eq!(watch.known(), Some(&record(known)));
         }
 
-        watch.handle_written(Moment::from_millis(9), Moment::from_millis(8), record(30));
+        watch.handle_written(MonotonicTime::from_millis(9), MonotonicTime::from_millis(8), record(30));
         check!(watch);
         assert!(!watch.has_gone_back());
     }
@@ -97,7 +97,7 @@ mod tests {
         let mut watch = new_watch();
         assert_eq!(watch.validate(), Ok(()));
 
-        watch.unchanged_since = Some(Moment::ZERO);
+        watch.unchanged_since = Some(MonotonicTime::ZERO);
         assert!(watch.validate().unwrap_err().to_string().contains("begins with an answer"));
     }
 }

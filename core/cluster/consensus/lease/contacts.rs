@@ -9,47 +9,47 @@ use std::time::Duration;
 
 use super::{Config, FORMER_DEFAULT};
 use crate::ids::Term;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// One voter's last contact with any leader, and those of its electors.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Contacts {
-    last: Moment,
+    last: MonotonicTime,
     /// Until then, leases may run that are longer than the snapshot records.
-    unknown_until: Moment,
+    unknown_until: MonotonicTime,
     /// The newest term in which this voter stood.
     candidacy: Term,
     /// The latest contact among the votes in that term. `None` if a contact is unknown, or the result was already
     /// taken.
-    of_electors: Option<Moment>,
+    of_electors: Option<MonotonicTime>,
 }
 
 impl Contacts {
     /// Creates the record of a voter that starts. An earlier boot may have had contact until now.
-    pub const fn new(now: Moment) -> Self {
-        Self { last: now, unknown_until: Moment::ZERO, candidacy: Term::ZERO, of_electors: None }
+    pub const fn new(now: MonotonicTime) -> Self {
+        Self { last: now, unknown_until: MonotonicTime::ZERO, candidacy: Term::ZERO, of_electors: None }
     }
 
     /// This voter is about to confirm a leader, which may be itself. Call this before the confirmation can count.
-    pub fn handle_contact(&mut self, now: Moment) {
+    pub fn handle_contact(&mut self, now: MonotonicTime) {
         self.last = self.last.max(now);
     }
 
     /// Like `handle_contact`, for a leader that may not have `Feature::LeaseSetting`. Such a leader grants its own
     /// default instead of a shorter automatic lease.
-    pub fn handle_unknown_leader(&mut self, now: Moment) {
+    pub fn handle_unknown_leader(&mut self, now: MonotonicTime) {
         self.handle_contact(now);
         self.unknown_until = self.last + Config::default().with_drift(FORMER_DEFAULT);
     }
 
     /// Time since the last contact, to be read after a vote and sent with it. `None` means that the winner must wait
     /// for a full lease.
-    pub fn silence(&self, now: Moment) -> Option<Duration> {
+    pub fn silence(&self, now: MonotonicTime) -> Option<Duration> {
         (now >= self.unknown_until).then(|| now.since(self.last))
     }
 
     /// This voter has voted for itself, and is about to request votes.
-    pub fn handle_candidacy(&mut self, now: Moment, term: Term) {
+    pub fn handle_candidacy(&mut self, now: MonotonicTime, term: Term) {
         if term > self.candidacy {
             self.candidacy = term;
             self.of_electors = self.silence(now).map(|_| self.last);
@@ -57,7 +57,7 @@ impl Contacts {
     }
 
     /// A vote for this voter has arrived. Call this for each, before it counts.
-    pub fn handle_vote(&mut self, now: Moment, term: Term, silence: Option<Duration>) {
+    pub fn handle_vote(&mut self, now: MonotonicTime, term: Term, silence: Option<Duration>) {
         if term == self.candidacy {
             self.of_electors =
                 self.of_electors.zip(silence).map(|(latest, silence)| latest.max(now - silence));
@@ -66,7 +66,7 @@ impl Contacts {
 
     /// Returns the electors' last contact after a victory. It does so once, because a second grantor of the same term must
     /// also wait for the grants of the first.
-    pub fn take_last_contact(&mut self, term: Term) -> Option<Moment> {
+    pub fn take_last_contact(&mut self, term: Term) -> Option<MonotonicTime> {
         if term == self.candidacy { self.of_electors.take() } else { None }
     }
 }

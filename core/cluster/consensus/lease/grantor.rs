@@ -18,7 +18,7 @@ use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::mark;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Result of a lease request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,18 +77,18 @@ pub struct Grantor {
 struct LeaderState {
     term: Term,
     /// Until then, any node may hold a lease from an earlier leader.
-    inherited_until: Moment,
-    elected_at: Moment,
+    inherited_until: MonotonicTime,
+    elected_at: MonotonicTime,
     /// The electors' last contact with an earlier leader, if all of them have reported it.
-    last_contact: Option<Moment>,
+    last_contact: Option<MonotonicTime>,
     /// Until then, grants of this term may run that are longer than the present length.
-    longer_until: Moment,
+    longer_until: MonotonicTime,
     /// The current snapshot when the first entry of this term was applied.
     first_snapshot: Option<SnapshotId>,
     /// The latest stamp that a majority has acknowledged in this term.
-    quorum_ack: Option<Moment>,
+    quorum_ack: Option<MonotonicTime>,
     /// Time at which each boot's lease has certainly expired.
-    lease_ends: SortedMap<NodeBoot, Moment>,
+    lease_ends: SortedMap<NodeBoot, MonotonicTime>,
     /// Boots that returned their lease. They never serve again.
     returned: BTreeSet<NodeBoot>,
     /// Boots whose process is proven gone. A proof can be wrong, if something other than the node rejected the probe.
@@ -115,7 +115,7 @@ impl Grantor {
     }
 
     /// This node has won the election of `term`. Call this after the election, never before.
-    pub fn handle_elected(&mut self, now: Moment, term: Term) {
+    pub fn handle_elected(&mut self, now: MonotonicTime, term: Term) {
         if self.term().is_some_and(|known| term <= known) {
             return;
         }
@@ -127,7 +127,7 @@ impl Grantor {
             inherited_until: now + self.config.with_drift(self.setting.of_older_nodes()),
             elected_at: now,
             last_contact: None,
-            longer_until: Moment::ZERO,
+            longer_until: MonotonicTime::ZERO,
             first_snapshot: None,
             quorum_ack: None,
             lease_ends: SortedMap::new(),
@@ -141,7 +141,7 @@ impl Grantor {
 
     /// No voter that elected this node had contact with an earlier leader after `contact`. Call this before
     /// [`Self::handle_first_entry_applied`], with the result of [`Contacts`](super::Contacts).
-    pub fn handle_last_contact(&mut self, term: Term, contact: Moment) {
+    pub fn handle_last_contact(&mut self, term: Term, contact: MonotonicTime) {
         if let Some(state) = self.leader_state_in(term) {
             state.last_contact = Some(contact);
         }
@@ -171,7 +171,7 @@ impl Grantor {
     ///
     /// Read the stamp from the boot-time clock *before* the request leaves. A time after the response would include any
     /// freeze in between, during which another leader may have been elected.
-    pub fn handle_quorum_ack(&mut self, term: Term, stamp: Moment) {
+    pub fn handle_quorum_ack(&mut self, term: Term, stamp: MonotonicTime) {
         if let Some(state) = self.leader_state_in(term) {
             state.quorum_ack = state.quorum_ack.max(Some(stamp));
         }
@@ -180,7 +180,7 @@ impl Grantor {
     /// A node requests its lease. `newest` is the newest snapshot that this node has applied, if any.
     pub fn handle_request(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         request: &Request,
         newest: Option<&Snapshot>,
     ) -> RequestOutcome {
@@ -231,7 +231,7 @@ impl Grantor {
     /// A node may still serve what the snapshot takes away. Nothing changed.
     pub fn approve_proposal(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         previous: &Snapshot,
         next: &Snapshot,
     ) -> Result<ProposalId, ProposalError> {
@@ -307,7 +307,7 @@ impl Grantor {
             && let Some(state) = &mut self.leader_state
         {
             mark!("grantor: the lease becomes shorter while this node leads");
-            state.longer_until = state.lease_ends.values().copied().fold(state.longer_until, Moment::max);
+            state.longer_until = state.lease_ends.values().copied().fold(state.longer_until, MonotonicTime::max);
         }
         if let Some(state) = &mut self.leader_state {
             // A predecessor may apply a longer lease before it learns that it was replaced, and grant it from its last quorum.
@@ -324,7 +324,7 @@ impl Grantor {
     }
 
     /// Returns the second step of a change of the lease, if the next snapshot may record it.
-    pub fn next_step(&self, now: Moment) -> Option<Setting> {
+    pub fn next_step(&self, now: MonotonicTime) -> Option<Setting> {
         let state = self.ready_leader_state()?;
         if !self.setting.is_changing() {
             return None;
@@ -343,7 +343,7 @@ impl Grantor {
     /// partition, or its lease has certainly expired. This must be checked before every change of a primary.
     pub fn allows_new_epoch(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         former: &NodeBoot,
         partition: PartitionId,
         epoch: Epoch,
@@ -354,13 +354,13 @@ impl Grantor {
     /// Returns whether this boot certainly holds no lease: the lease has expired or was returned, or the process is
     /// proven gone. Only then may the member be removed, or its names and children be placed elsewhere. Always false
     /// while this node does not lead.
-    pub fn is_lease_over(&self, now: Moment, boot: &NodeBoot) -> bool {
+    pub fn is_lease_over(&self, now: MonotonicTime, boot: &NodeBoot) -> bool {
         self.ready_leader_state().is_some_and(|state| state.is_gone(boot) || now >= state.lease_end(boot))
     }
 
     /// Time at which this boot's lease has certainly expired, by this node's clock, unless it is renewed. `None` while
     /// this node does not lead.
-    pub fn lease_end(&self, boot: &NodeBoot) -> Option<Moment> {
+    pub fn lease_end(&self, boot: &NodeBoot) -> Option<MonotonicTime> {
         self.leader_state.as_ref().map(|state| state.lease_end(boot))
     }
 
@@ -380,7 +380,7 @@ impl Grantor {
 
     fn decide(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         request: &Request,
         newest: Option<&Snapshot>,
         releases_changed: &mut bool,
@@ -430,7 +430,7 @@ impl LeaderState {
         self.returned.contains(boot) || self.crashed.contains(boot)
     }
 
-    fn lease_end(&self, boot: &NodeBoot) -> Moment {
+    fn lease_end(&self, boot: &NodeBoot) -> MonotonicTime {
         self.lease_ends.get(boot).map_or(self.inherited_until, |end| self.inherited_until.max(*end))
     }
 

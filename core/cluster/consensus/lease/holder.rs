@@ -18,7 +18,7 @@ use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use crate::mark;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum number of requests that are remembered. At one request every L/30, a whole lease's worth fits.
 const SENT_REQUESTS_MAX: usize = 64;
@@ -36,7 +36,7 @@ pub enum Effect {
     /// Publish the new end of the lease to the lease guard. Replies may leave strictly before `lease_end`.
     PublishLeaseEnd {
         /// The end of the lease.
-        lease_end: Moment,
+        lease_end: MonotonicTime,
     },
     /// The lease ran out: no reply and no effect may leave the node. Raft, gossip, acknowledgements and seals continue.
     Pause,
@@ -54,15 +54,15 @@ pub struct Holder {
     /// The leader that the node last learned of.
     leader: Option<NodeName>,
     /// Send times of the requests that may still be granted.
-    sent_requests: SortedMap<u64, Moment>,
+    sent_requests: SortedMap<u64, MonotonicTime>,
     last_number: u64,
-    next_request_at: Moment,
+    next_request_at: MonotonicTime,
     /// The newest term of a grant.
     term: Term,
     applied_snapshot: SnapshotId,
     /// Grants that count once the node has applied their snapshot, each with its end.
-    pending_grants: BTreeMap<SnapshotId, Moment>,
-    lease_end: Moment,
+    pending_grants: BTreeMap<SnapshotId, MonotonicTime>,
+    lease_end: MonotonicTime,
     /// The newest released epoch of each partition that has no new epoch in a snapshot yet.
     releases: SortedMap<PartitionId, Epoch>,
     /// True if some of them were recorded after the last request was sent.
@@ -82,11 +82,11 @@ impl Holder {
             leader: None,
             sent_requests: SortedMap::new(),
             last_number: 0,
-            next_request_at: Moment::ZERO,
+            next_request_at: MonotonicTime::ZERO,
             term: Term::ZERO,
             applied_snapshot: SnapshotId::ZERO,
             pending_grants: BTreeMap::new(),
-            lease_end: Moment::ZERO,
+            lease_end: MonotonicTime::ZERO,
             releases: SortedMap::new(),
             has_unsent_releases: false,
             returned: false,
@@ -96,7 +96,7 @@ impl Holder {
     }
 
     /// Call this at the time of [`Self::wake_at`], or at any other.
-    pub fn handle_wake(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_wake(&mut self, now: MonotonicTime) -> Vec<Effect> {
         let mut effects = self.publish_changes(now, self.lease_end);
         if now >= self.next_request_at {
             effects.push(self.send_request(now));
@@ -107,7 +107,7 @@ impl Holder {
     /// Another node leads, or the node has a new session with the same leader. The node sends a request immediately,
     /// unless it has just sent one. After a freeze that this node's clock did not count, the response is the first sign
     /// that its lease has expired.
-    pub fn handle_leader(&mut self, now: Moment, leader: NodeName) -> Vec<Effect> {
+    pub fn handle_leader(&mut self, now: MonotonicTime, leader: NodeName) -> Vec<Effect> {
         let mut effects = self.publish_changes(now, self.lease_end);
         let requested_recently = self
             .sent_requests
@@ -121,7 +121,7 @@ impl Holder {
     }
 
     /// A reply arrived. A reply to another boot, to an unknown number, or from an older term is ignored.
-    pub fn handle_reply(&mut self, now: Moment, reply: Reply) -> Vec<Effect> {
+    pub fn handle_reply(&mut self, now: MonotonicTime, reply: Reply) -> Vec<Effect> {
         let former_end = self.lease_end;
         if reply.to == self.me && !self.returned {
             match reply.decision {
@@ -138,7 +138,7 @@ impl Holder {
     ///
     /// Snapshots between the last one and this one may have been missed. Epochs only rise, so a partition that moved away
     /// and back has another epoch, and its worker of the old epoch must be stopped too.
-    pub fn handle_snapshot_applied(&mut self, now: Moment, snapshot: &Snapshot) -> Vec<Effect> {
+    pub fn handle_snapshot_applied(&mut self, now: MonotonicTime, snapshot: &Snapshot) -> Vec<Effect> {
         let former_end = self.lease_end;
         let applied_snapshot = SnapshotId::from(snapshot);
         if applied_snapshot > self.applied_snapshot {
@@ -153,7 +153,7 @@ impl Holder {
                 .split_off(&SnapshotId { version: applied_snapshot.version.next(), ..applied_snapshot });
             let effective = std::mem::replace(&mut self.pending_grants, not_yet_applied);
             if !self.returned {
-                self.lease_end = effective.into_values().fold(self.lease_end, Moment::max);
+                self.lease_end = effective.into_values().fold(self.lease_end, MonotonicTime::max);
             }
 
             let former = self.setting;
@@ -175,7 +175,7 @@ impl Holder {
     ///
     /// No worker may start to serve the partition again between the stop and this call. So don't pass the release
     /// through a message: that would leave a gap in which a restarted worker finds no release and continues to serve.
-    pub fn record_releases(&mut self, now: Moment, released: impl IntoIterator<Item = Release>) {
+    pub fn record_releases(&mut self, now: MonotonicTime, released: impl IntoIterator<Item = Release>) {
         for Release { partition, epoch } in released {
             let known = self.releases.entry(partition).or_insert(epoch);
             *known = epoch.max(*known);
@@ -187,7 +187,7 @@ impl Holder {
     /// The node leaves its cluster to join another, with everything stopped. It has no lease there, and knows none of
     /// that cluster's snapshots. The request numbers continue, so that a late grant by the previous leader has no
     /// effect.
-    pub fn handle_cluster_left(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_cluster_left(&mut self, now: MonotonicTime) -> Vec<Effect> {
         let former_end = self.lease_end;
         let Self { last_number, paused, setting, .. } = *self;
         *self = Self { last_number, paused, setting, ..Self::new(self.me.clone(), self.config) };
@@ -197,10 +197,10 @@ impl Holder {
     }
 
     /// The process is about to exit. Everything is stopped, and the lease is returned permanently.
-    pub fn handle_stopping(&mut self, now: Moment) -> Vec<Effect> {
+    pub fn handle_stopping(&mut self, now: MonotonicTime) -> Vec<Effect> {
         let former_end = self.lease_end;
         self.returned = true;
-        self.lease_end = Moment::ZERO;
+        self.lease_end = MonotonicTime::ZERO;
         self.pending_grants.clear();
         let mut effects = self.publish_changes(now, former_end);
         effects.push(self.send_request(now));
@@ -208,17 +208,17 @@ impl Holder {
     }
 
     /// Returns whether the node may reply at `now`. Read the value for the reply first, and check this afterwards.
-    pub fn holds(&self, now: Moment) -> bool {
+    pub fn holds(&self, now: MonotonicTime) -> bool {
         now < self.lease_end
     }
 
     /// End of the lease. The node may reply strictly before it. The hot path compares only this number.
-    pub const fn lease_end(&self) -> Moment {
+    pub const fn lease_end(&self) -> MonotonicTime {
         self.lease_end
     }
 
     /// Time at which [`Self::handle_wake`] should be called next.
-    pub fn wake_at(&self) -> Moment {
+    pub fn wake_at(&self) -> MonotonicTime {
         if self.paused { self.next_request_at } else { self.next_request_at.min(self.lease_end) }
     }
 
@@ -242,7 +242,7 @@ impl Holder {
         self.releases.iter().map(|(partition, epoch)| Release { partition: *partition, epoch: *epoch })
     }
 
-    fn apply_grant(&mut self, now: Moment, number: u64, term: Term, length: Duration, newest: SnapshotId) {
+    fn apply_grant(&mut self, now: MonotonicTime, number: u64, term: Term, length: Duration, newest: SnapshotId) {
         if term < self.term {
             mark!("holder: a grant of an older term arrives");
             return;
@@ -266,7 +266,7 @@ impl Holder {
         self.next_request_at = if self.has_unsent_releases { self.next_request_at.min(next) } else { next };
     }
 
-    fn apply_refusal(&mut self, now: Moment, number: u64, why: Refusal) {
+    fn apply_refusal(&mut self, now: MonotonicTime, number: u64, why: Refusal) {
         if number != self.last_number {
             return;
         }
@@ -278,7 +278,7 @@ impl Holder {
                 if self.holds(now) {
                     mark!("holder: the leader has ended a lease that the node still holds");
                 }
-                self.lease_end = Moment::ZERO;
+                self.lease_end = MonotonicTime::ZERO;
                 self.pending_grants.clear();
                 self.sent_requests.clear();
             }
@@ -288,7 +288,7 @@ impl Holder {
         self.next_request_at = self.next_request_at.min(now + self.config.retry_every());
     }
 
-    fn send_request(&mut self, now: Moment) -> Effect {
+    fn send_request(&mut self, now: MonotonicTime) -> Effect {
         let length = self.config.length;
         self.sent_requests.retain(|_, sent| now < *sent + length);
         while self.sent_requests.len() >= SENT_REQUESTS_MAX {
@@ -309,7 +309,7 @@ impl Holder {
     }
 
     /// With more than half a lease left, the usual interval is short enough.
-    fn next_request_time(&self, now: Moment, sent: Moment, lease_end: Moment) -> Moment {
+    fn next_request_time(&self, now: MonotonicTime, sent: MonotonicTime, lease_end: MonotonicTime) -> MonotonicTime {
         if lease_end.since(now) > self.config.length / 2 {
             sent + self.config.renew_every()
         } else {
@@ -317,7 +317,7 @@ impl Holder {
         }
     }
 
-    fn publish_changes(&mut self, now: Moment, former_end: Moment) -> Vec<Effect> {
+    fn publish_changes(&mut self, now: MonotonicTime, former_end: MonotonicTime) -> Vec<Effect> {
         let mut effects = Vec::new();
         if self.lease_end != former_end {
             effects.push(Effect::PublishLeaseEnd { lease_end: self.lease_end });

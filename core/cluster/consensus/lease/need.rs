@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use super::FORMER_DEFAULT;
 use crate::ids::Term;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// A lease must outlast two round trips and the intervals between them. The rest is a reserve.
 const ROUND_TRIPS_PER_LEASE: u32 = 4;
@@ -54,33 +54,33 @@ pub struct Need {
     /// Set while the node has no lease.
     lapse: Option<Lapse>,
     /// When each recent lapse was over.
-    lapses: Vec<Moment>,
+    lapses: Vec<MonotonicTime>,
     /// The duration that repeated lapses require. It applies until `overloaded_until`.
     for_overload: Duration,
-    overloaded_until: Moment,
+    overloaded_until: MonotonicTime,
 }
 
 #[derive(Debug)]
 struct TimedRequest {
     number: u64,
-    sent: Moment,
+    sent: MonotonicTime,
 }
 
 #[derive(Debug)]
 struct Lapse {
-    since: Moment,
+    since: MonotonicTime,
     term: Term,
     was_stalled: bool,
 }
 
 impl Need {
     /// A request was sent.
-    pub fn handle_request(&mut self, now: Moment, number: u64) {
+    pub fn handle_request(&mut self, now: MonotonicTime, number: u64) {
         self.timed.get_or_insert(TimedRequest { number, sent: now });
     }
 
     /// A request was answered. `granted_in` is the term of a grant.
-    pub fn handle_reply(&mut self, now: Moment, number: u64, granted_in: Option<Term>) {
+    pub fn handle_reply(&mut self, now: MonotonicTime, number: u64, granted_in: Option<Term>) {
         self.term = granted_in.unwrap_or(self.term);
 
         // The reply to a later request shows that the timed one was lost.
@@ -92,12 +92,12 @@ impl Need {
     }
 
     /// The lease expired at `since`. `was_stalled` is true if this node itself did not run in time to renew it.
-    pub const fn handle_pause(&mut self, since: Moment, was_stalled: bool) {
+    pub const fn handle_pause(&mut self, since: MonotonicTime, was_stalled: bool) {
         self.lapse = Some(Lapse { since, term: self.term, was_stalled });
     }
 
     /// The node has a lease again. The cluster's leases have this `length`.
-    pub fn handle_resume(&mut self, now: Moment, length: Duration) {
+    pub fn handle_resume(&mut self, now: MonotonicTime, length: Duration) {
         let Some(lapse) = self.lapse.take() else { return };
         let was_election = lapse.term != self.term && !lapse.was_stalled;
         let is_link_slow = self.for_round_trips(SLOW_IN_A_ROW) > length;
@@ -117,7 +117,7 @@ impl Need {
     }
 
     /// The shortest lease that fits the observations.
-    pub fn length(&self, now: Moment) -> Duration {
+    pub fn length(&self, now: MonotonicTime) -> Duration {
         let length =
             self.for_round_trips(if self.lapse.is_some() { SLOW_IN_A_ROW_PAUSED } else { SLOW_IN_A_ROW });
         if now < self.overloaded_until { length.max(self.for_overload) } else { length }

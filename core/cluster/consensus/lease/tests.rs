@@ -11,12 +11,12 @@ use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
 use crate::ids::{Boot, ClusterId, ClusterName, GroupId};
 use crate::partitioner::Partitioner;
-use crate::time::{Moment, UnixMillis};
+use crate::time::{MonotonicTime, UnixMillis};
 
 const PARTITION: PartitionId = PartitionId::user(0);
 
-fn at(millis: u64) -> Moment {
-    Moment::from_millis(10_000 + millis)
+fn at(millis: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(10_000 + millis)
 }
 
 fn ms(millis: u64) -> Duration {
@@ -122,7 +122,7 @@ fn leased_holder() -> Holder {
 /// `a` has led term 1 for long, snapshot 1 is current, and a majority has just confirmed the leader.
 fn leading_grantor() -> Grantor {
     let mut grantor = Grantor::new(Config::default());
-    grantor.handle_elected(Moment::from_millis(1), Term(1));
+    grantor.handle_elected(MonotonicTime::from_millis(1), Term(1));
     grantor.handle_first_entry_applied(Term(1), snapshot_id(1));
     grantor.handle_quorum_ack(Term(1), at(0));
     grantor
@@ -138,7 +138,7 @@ fn request(from: NodeBoot, applied_snapshot: u64) -> Request {
     }
 }
 
-fn decide(grantor: &mut Grantor, now: Moment, request: &Request, newest: &Snapshot) -> Decision {
+fn decide(grantor: &mut Grantor, now: MonotonicTime, request: &Request, newest: &Snapshot) -> Decision {
     grantor.handle_request(now, request, Some(newest)).reply.decision
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{AUTOMATIC_MAX, AUTOMATIC_MIN, Config, FORMER_DEFAULT};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Lengths are multiples of this many milliseconds, so that they rarely change.
 const STEP_MS: u64 = 300;
@@ -17,7 +17,7 @@ const PER_MEMBER: Duration = Duration::from_millis(20);
 #[derive(Debug, Default)]
 pub struct Tuner {
     /// Start of the present period.
-    since: Moment,
+    since: MonotonicTime,
     /// The greatest need in the current period.
     peak: Duration,
     /// The length to which the last period lets the lease fall.
@@ -26,7 +26,7 @@ pub struct Tuner {
 
 impl Tuner {
     /// Begins to observe.
-    pub fn new(now: Moment) -> Self {
+    pub fn new(now: MonotonicTime) -> Self {
         Self { since: now, ..Self::default() }
     }
 
@@ -47,7 +47,7 @@ impl Tuner {
     }
 
     /// Returns the length that should follow `present`.
-    pub fn choose(&mut self, now: Moment, present: Duration, shortest: Duration) -> Duration {
+    pub fn choose(&mut self, now: MonotonicTime, present: Duration, shortest: Duration) -> Duration {
         if now.since(self.since) >= PERIOD {
             *self =
                 Self { enough: Some(rounded(with_reserve(self.peak).max(present / 2))), ..Self::new(now) };

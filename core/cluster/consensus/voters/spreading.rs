@@ -16,7 +16,7 @@ use crate::SortedMap;
 use crate::cluster::health::zones;
 use crate::cluster::membership::member::{Status, Zone};
 use crate::ids::{Life, NodeBoot, NodeName, Term};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time for which a node must have been healthy before a vote moves to it. All voters must have been healthy for this
 /// long too.
@@ -29,13 +29,13 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 pub struct Spreading {
     term: Term,
     /// The healthy members, each with the time since which this leader has seen it healthy.
-    steady_since: SortedMap<NodeBoot, Moment>,
-    paused_until: Moment,
+    steady_since: SortedMap<NodeBoot, MonotonicTime>,
+    paused_until: MonotonicTime,
 }
 
 impl Spreading {
     /// These boots are members that are up, connected and healthy. The time of all other members starts over.
-    pub fn handle_steady(&mut self, now: Moment, term: Term, steady: Vec<NodeBoot>) {
+    pub fn handle_steady(&mut self, now: MonotonicTime, term: Term, steady: Vec<NodeBoot>) {
         // This node has not watched the members while another node led.
         if std::mem::replace(&mut self.term, term) != term {
             self.steady_since.clear();
@@ -49,14 +49,14 @@ impl Spreading {
     }
 
     /// The voters were not changed as [`Self::next_voters`] has proposed.
-    pub fn handle_failure(&mut self, now: Moment) {
+    pub fn handle_failure(&mut self, now: MonotonicTime) {
         self.paused_until = now + RETRY_AFTER;
     }
 
     /// Returns the voters after one move. `None`: no moves among stable nodes widen the margin, or a voter is not stable.
     pub fn next_voters(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         members: &[MemberState],
         present: &Voters,
         leader: Life,
@@ -86,7 +86,7 @@ impl Spreading {
         Some(next)
     }
 
-    fn is_stable(&self, now: Moment, node: &NodeName) -> bool {
+    fn is_stable(&self, now: MonotonicTime, node: &NodeName) -> bool {
         let since = self.steady_since.iter().find(|(boot, _)| boot.node == *node);
         since.is_some_and(|(_, since)| now.since(*since) >= STABLE_FOR)
     }

@@ -11,7 +11,7 @@ use super::report::{Margin, Shortfall, Tolerance};
 use crate::cluster::health::zones;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::placement::snapshot::Snapshot;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time for which the margin from before a loss is expected back. After it, the smaller cluster counts as intended.
 const LOSS_REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -21,7 +21,7 @@ const LOSS_REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3600);
 pub struct Watch {
     last: Option<Assessment>,
     before_loss: Option<BeforeLoss>,
-    short_since: Option<Moment>,
+    short_since: Option<MonotonicTime>,
 }
 
 /// What follows from one set of facts. It is kept, because its cost grows with the number of partitions.
@@ -43,12 +43,12 @@ struct Actual {
 #[derive(Clone, Copy, Debug)]
 struct BeforeLoss {
     best: Tolerance,
-    lost_at: Moment,
+    lost_at: MonotonicTime,
 }
 
 impl Watch {
     /// Takes the present facts. Call it every few seconds, also on a node that doesn't vote, because it may vote next.
-    pub fn handle_facts(&mut self, now: Moment, facts: Facts) {
+    pub fn handle_facts(&mut self, now: MonotonicTime, facts: Facts) {
         if self.last.as_ref().is_none_or(|last| last.facts != facts) {
             self.note_loss(now, &facts);
             self.last = Some(Assessment::of(facts));
@@ -69,7 +69,7 @@ impl Watch {
     }
 
     /// Returns the margin by the last facts. `None`: this node doesn't vote.
-    pub fn margin(&self, now: Moment) -> Option<Margin> {
+    pub fn margin(&self, now: MonotonicTime) -> Option<Margin> {
         let last = self.last.as_ref()?;
         let actual = last.actual.as_ref()?;
         let snapshot = &last.facts.snapshot;
@@ -111,7 +111,7 @@ impl Watch {
         self.before_loss.map_or(last.best, |before| before.best.max(last.best))
     }
 
-    fn note_loss(&mut self, now: Moment, facts: &Facts) {
+    fn note_loss(&mut self, now: MonotonicTime, facts: &Facts) {
         let Some(last) = &self.last else { return };
         let lineage = |snapshot: &Snapshot| (snapshot.cluster, snapshot.generation);
         if lineage(&last.facts.snapshot) != lineage(&facts.snapshot) {

@@ -34,11 +34,11 @@ use super::identity::Identity;
 use super::packet::{self, Gossip, Hello, PacketError, RawIdentity, Update};
 use super::{Cause, Effect, Membership, Source, State, Timer};
 use crate::ids::{Boot, NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 impl Membership {
     /// Limits the number of packets per second that are accepted from one node.
-    pub(super) fn check_rate(&mut self, now: Moment, from: &NodeName) -> Result<(), PacketError> {
+    pub(super) fn check_rate(&mut self, now: MonotonicTime, from: &NodeName) -> Result<(), PacketError> {
         let max = self.config.packets_per_second_max;
         let session = self.sessions.get_mut(from).ok_or_else(|| PacketError::NoSession(from.clone()))?;
         let busy_until = session.busy_until.max(now) + Duration::from_secs(1) / max;
@@ -58,7 +58,7 @@ impl Membership {
 
     pub(super) fn receive_hello(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeName,
         hello: &Hello<'_>,
     ) -> Result<(), PacketError> {
@@ -110,7 +110,7 @@ impl Membership {
 
     pub(super) fn receive_gossip(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeName,
         gossip: &Gossip<'_>,
     ) -> Result<(), PacketError> {
@@ -140,7 +140,7 @@ impl Membership {
 
     pub(super) fn receive_members(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeName,
         members: &[Update<'_>],
     ) -> Result<(), PacketError> {
@@ -174,7 +174,7 @@ impl Membership {
 
     pub(super) fn receive_leave(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         from: &NodeName,
         raw: RawIdentity<'_>,
     ) -> Result<(), PacketError> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Cause, Digest, Effect, KnownNode, Membership, Moment, NodeName, ObservedNode, Source, State, Timer, View,
+    Cause, Digest, Effect, KnownNode, Membership, MonotonicTime, NodeName, ObservedNode, Source, State, Timer, View,
     packet,
 };
 use crate::cluster::membership::gossip::identity::Identity;
@@ -13,7 +13,7 @@ use foca::Member;
 impl Membership {
     /// Takes over the nodes that the previous `Membership` of this boot knew. Their revivals are unknown, so each
     /// starts with the lowest revival until the node sends its own.
-    pub(super) fn take_over(&mut self, now: Moment, former: &View) {
+    pub(super) fn take_over(&mut self, now: MonotonicTime, former: &View) {
         // An operator's marks stay valid. The previous `Membership` knew the removed nodes, so this one must know them
         // too.
         let is_marked_down = |node: &&ObservedNode| node.source == Source::Operator;
@@ -36,7 +36,7 @@ impl Membership {
 
     /// If timers fire much too late, this node was frozen or starved. It could receive no response during that time, so
     /// all its timers are postponed by the lost time.
-    pub(super) fn postpone_timers(&mut self, now: Moment) {
+    pub(super) fn postpone_timers(&mut self, now: MonotonicTime) {
         let Some(((due, _), _)) = self.timers.first_key_value() else { return };
         let delay = now.since(*due);
         if delay > self.config.frozen_after() {
@@ -47,7 +47,7 @@ impl Membership {
     }
 
     /// A session was closed a while ago. If the node was not reported alive since, it is down.
-    pub(super) fn handle_session_timeout(&mut self, now: Moment, identity: Identity, incarnation: u16) {
+    pub(super) fn handle_session_timeout(&mut self, now: MonotonicTime, identity: Identity, incarnation: u16) {
         let Some(known) = self.known_nodes.get(identity.name()) else { return };
         let unchanged = known.identity == identity && known.incarnation == incarnation;
         if unchanged && known.state == State::Suspected && !self.sessions.contains_key(identity.name()) {
@@ -59,7 +59,7 @@ impl Membership {
     }
 
     /// Sends the state of `name` to all others within a moment.
-    pub(super) fn schedule_update(&mut self, now: Moment, name: NodeName) {
+    pub(super) fn schedule_update(&mut self, now: MonotonicTime, name: NodeName) {
         if self.unsent_updates.is_empty() {
             self.schedule(now + self.config.news_window, Timer::SendUpdates);
         }
@@ -90,7 +90,7 @@ impl Membership {
 
     /// Sends the whole list, this node first. A list is large, so it is sent at most once per probe interval, however
     /// often a hostile node requests it.
-    pub(super) fn send_list(&mut self, now: Moment, to: &NodeName, wants_reply: bool) {
+    pub(super) fn send_list(&mut self, now: MonotonicTime, to: &NodeName, wants_reply: bool) {
         let interval = self.config.probe_interval;
         let Some(session) = self.sessions.get_mut(to) else { return };
         if session.list_sent_at.is_some_and(|at| now.since(at) < interval) {
@@ -115,7 +115,7 @@ impl Membership {
         self.effects.push(Effect::Send { to, packet });
     }
 
-    pub(super) fn forget_expired(&mut self, now: Moment) {
+    pub(super) fn forget_expired(&mut self, now: MonotonicTime) {
         let is_expired =
             |known: &KnownNode| !known.state.is_alive() && now.since(known.since) >= self.config.forget_after;
         let names: Vec<_> = self
@@ -136,7 +136,7 @@ impl Membership {
         }
     }
 
-    pub(super) fn schedule_sync(&mut self, now: Moment) {
+    pub(super) fn schedule_sync(&mut self, now: MonotonicTime) {
         let interval = self.config.sync_interval;
         let half = u64::try_from(interval.as_nanos() / 2).unwrap_or(u64::MAX);
         // The random part spreads the comparisons. Otherwise, nodes that were started together would always compare at the
@@ -145,13 +145,13 @@ impl Membership {
         self.schedule(now + interval - interval / 4 + jitter, Timer::Sync);
     }
 
-    pub(super) fn schedule(&mut self, at: Moment, timer: Timer) {
+    pub(super) fn schedule(&mut self, at: MonotonicTime, timer: Timer) {
         self.timers_created += 1;
         self.timers.insert((at, self.timers_created), timer);
     }
 
     /// Applies the present state of foca's members, and its requests.
-    pub(super) fn apply_swim_changes(&mut self, now: Moment, cause: Cause<'_>) {
+    pub(super) fn apply_swim_changes(&mut self, now: MonotonicTime, cause: Cause<'_>) {
         if std::mem::take(&mut self.swim.actions.identity_renewed) {
             // The new identity must be announced, because nodes drop packets that are addressed to another identity than
             // theirs.
@@ -193,7 +193,7 @@ impl Membership {
         }
     }
 
-    fn apply_swim_member(&mut self, now: Moment, member: &Member<Identity>, source: Source) {
+    fn apply_swim_member(&mut self, now: MonotonicTime, member: &Member<Identity>, source: Source) {
         let identity = member.id().clone();
         let incarnation = member.incarnation();
         let name = identity.name().clone();
@@ -280,7 +280,7 @@ impl Membership {
     }
 
     /// Returns the collected effects: foca's requests, then this node's own, then the next wake-up.
-    pub(super) fn take_effects(&mut self, now: Moment) -> Vec<Effect> {
+    pub(super) fn take_effects(&mut self, now: MonotonicTime) -> Vec<Effect> {
         for (after, timer) in std::mem::take(&mut self.swim.actions.timers) {
             self.schedule(now + after, Timer::Swim(timer));
         }

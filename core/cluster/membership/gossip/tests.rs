@@ -91,7 +91,7 @@ fn a_frozen_node_is_down_within_the_time_stated_and_back_when_it_thaws() {
         assert!(took.is_some_and(|took| took < ms(500)), "{count} nodes, seed {seed}: back after {took:?}");
         world.run_for(ms(3000));
         assert!(world.converged());
-        let accused = |(.., who): &(Moment, usize, NodeBoot)| who.node != name(frozen);
+        let accused = |(.., who): &(MonotonicTime, usize, NodeBoot)| who.node != name(frozen);
         assert!(!world.alarms.iter().any(accused), "who slept accuses nobody: {:?}", world.alarms);
     }
 }
@@ -339,8 +339,8 @@ fn packets_of_impostors_strangers_and_flooders_are_rejected() {
     assert!(Membership::new(Config::default(), fat, None, 1, at(0)).is_err(), "too much to say");
 }
 
-fn at(millis: u64) -> Moment {
-    Moment::from_millis(3_600_000 + millis)
+fn at(millis: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(3_600_000 + millis)
 }
 
 fn packets(effects: &[Effect]) -> Vec<Bytes> {
@@ -361,7 +361,7 @@ fn run_timers(membership: &mut Membership, from: u64, until: u64) {
 }
 
 /// Opens a session between two memberships, and exchanges packets until none is left.
-fn connect(now: Moment, a: &mut Membership, b: &mut Membership) {
+fn connect(now: MonotonicTime, a: &mut Membership, b: &mut Membership) {
     let infos = [a, b].map(|membership| (membership.swim.identity().info().as_ref().clone(), membership));
     let [(a_info, a), (b_info, b)] = infos;
     let mut to_b = packets(&a.handle_session_up(now, &b_info));

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::membership::member::NodeInfo;
 use crate::ids::{NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Liveness of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ pub struct ObservedNode {
     /// Its liveness.
     pub state: State,
     /// Time at which that was learned, on the observing node's clock.
-    pub since: Moment,
+    pub since: MonotonicTime,
     /// Source of the state.
     pub source: Source,
 }
@@ -98,7 +98,7 @@ pub struct View {
 
 impl View {
     /// The view of a node that knows no other node.
-    pub fn alone(info: Arc<NodeInfo>, now: Moment) -> Self {
+    pub fn alone(info: Arc<NodeInfo>, now: MonotonicTime) -> Self {
         let this = info.id.clone();
         let me = ObservedNode { info, state: State::Alive, since: now, source: Source::Itself };
         Self { this, number: 0, nodes: vec![me], superseded_by: None }

@@ -13,7 +13,7 @@ use super::{Config, Effect, Membership, State, View};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_DEFAULT};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::random::SeededRng;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::wire::PROTOCOL;
 
 /// Time from the failure of a link until both nodes' sessions close.
@@ -37,7 +37,7 @@ pub(super) fn info(at: usize, boot: u64) -> NodeInfo {
 }
 
 pub(super) struct World {
-    pub(super) now: Moment,
+    pub(super) now: MonotonicTime,
     pub(super) config: Config,
     /// Number of lost packets per thousand.
     pub(super) loss: u64,
@@ -47,18 +47,18 @@ pub(super) struct World {
     sessions: BTreeSet<(usize, usize)>,
     cuts: BTreeSet<(usize, usize)>,
     /// Arrival time of the last packet in each direction, because streams keep their order.
-    arrivals: BTreeMap<(usize, usize), Moment>,
-    queue: BTreeMap<(Moment, u64), Event>,
+    arrivals: BTreeMap<(usize, usize), MonotonicTime>,
+    queue: BTreeMap<(MonotonicTime, u64), Event>,
     queued: u64,
     /// Each time that a node was first marked as down: by which node, and which boot.
-    pub(super) alarms: Vec<(Moment, usize, NodeBoot)>,
+    pub(super) alarms: Vec<(MonotonicTime, usize, NodeBoot)>,
 }
 
 struct Node {
     membership: Membership,
     boot: u64,
     dialled: BTreeSet<usize>,
-    frozen_until: Moment,
+    frozen_until: MonotonicTime,
     view: Arc<View>,
 }
 
@@ -74,7 +74,7 @@ enum Event {
 impl World {
     pub(super) fn new(seed: u64) -> Self {
         Self {
-            now: Moment::from_millis(3_600_000),
+            now: MonotonicTime::from_millis(3_600_000),
             config: Config::default(),
             loss: 0,
             packets: 0,
@@ -96,7 +96,7 @@ impl World {
             Membership::new(self.config.clone(), info(at, boot), None, seed, self.now).unwrap();
         let view = membership.view().clone();
         assert_eq!(view.live_nodes(), [name(at)], "alone, and never empty");
-        let node = Node { membership, boot, dialled: BTreeSet::new(), frozen_until: Moment::ZERO, view };
+        let node = Node { membership, boot, dialled: BTreeSet::new(), frozen_until: MonotonicTime::ZERO, view };
         self.nodes.insert(at, node);
         self.run_effects(at, effects);
         seeds.iter().for_each(|seed| self.dial(at, *seed));
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// `SIGSTOP`, and `SIGCONT` later.
-    pub(super) fn freeze(&mut self, at: usize, until: Moment) {
+    pub(super) fn freeze(&mut self, at: usize, until: MonotonicTime) {
         self.nodes.get_mut(&at).unwrap().frozen_until = until;
     }
 
@@ -244,7 +244,7 @@ impl World {
         &mut self,
         at: usize,
         boot: u64,
-        handler: impl FnOnce(&mut Membership, Moment) -> Vec<Effect>,
+        handler: impl FnOnce(&mut Membership, MonotonicTime) -> Vec<Effect>,
     ) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&at).filter(|node| node.boot == boot) else { return };
@@ -295,9 +295,9 @@ impl World {
         self.push(at, Event::Packet { from, to, to_boot, packet });
     }
 
-    fn arrival(&mut self, from: usize, to: usize) -> Moment {
+    fn arrival(&mut self, from: usize, to: usize) -> MonotonicTime {
         let delay = Duration::from_micros(200 + self.rng.below(2000));
-        let last = self.arrivals.entry((from, to)).or_insert(Moment::ZERO);
+        let last = self.arrivals.entry((from, to)).or_insert(MonotonicTime::ZERO);
         *last = (*last).max(self.now + delay);
         *last
     }
@@ -327,7 +327,7 @@ impl World {
         self.push(self.now + REDIAL_AFTER, Event::Dial { from, boot, to });
     }
 
-    fn frozen(&self, at: usize) -> Option<Moment> {
+    fn frozen(&self, at: usize) -> Option<MonotonicTime> {
         self.nodes.get(&at).map(|node| node.frozen_until).filter(|until| *until > self.now)
     }
 
@@ -335,7 +335,7 @@ impl World {
         self.nodes.get(&at).map_or(0, |node| node.boot)
     }
 
-    fn push(&mut self, at: Moment, event: Event) {
+    fn push(&mut self, at: MonotonicTime, event: Event) {
         self.queued += 1;
         self.queue.insert((at, self.queued), event);
     }

@@ -24,7 +24,7 @@ use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::recovery::accepted_losses::AcceptedLosses;
 use crate::ids::{NodeBoot, Term, Version};
 use crate::mark;
-use crate::time::{Moment, UnixMillis};
+use crate::time::{MonotonicTime, UnixMillis};
 
 /// Delay before the next proposal while the kinds in the data are unknown. A node that knows them may connect during
 /// the delay.
@@ -84,7 +84,7 @@ impl Coordinator {
     }
 
     /// Plans the moves with late releases again, if an attempt is due.
-    fn retry_late_releases(&mut self, now: Moment) {
+    fn retry_late_releases(&mut self, now: MonotonicTime) {
         if self.control.snapshot.as_ref().is_some_and(|it| self.late_releases.end_pause_if_arrived(now, it)) {
             // All releases have arrived, so the next join or departure need not wait.
             self.planning_paused_until = now;
@@ -138,7 +138,7 @@ impl Coordinator {
         Ok(snapshot.sealed())
     }
 
-    fn pause_planning(&mut self, now: Moment, error: &AskError) -> Vec<Effect> {
+    fn pause_planning(&mut self, now: MonotonicTime, error: &AskError) -> Vec<Effect> {
         self.proposals.record_error(error.to_string());
         self.strategy_failure = Some(error.clone());
         self.planning_paused_until = now + PLANNING_PAUSE;
@@ -206,7 +206,7 @@ impl Coordinator {
 
     /// A member is gone if it is proven dead, or if its lease and its grace period have certainly expired and it
     /// requests no new lease.
-    fn presence_of(&self, now: Moment, snapshot: &Snapshot, member: &Member) -> Presence {
+    fn presence_of(&self, now: MonotonicTime, snapshot: &Snapshot, member: &Member) -> Presence {
         if *member.id() == self.me.id {
             return Presence::Present;
         }
@@ -240,7 +240,7 @@ impl Coordinator {
         }
     }
 
-    fn has_grace(&self, now: Moment, snapshot: &Snapshot, member: &Member, silence: Silence) -> bool {
+    fn has_grace(&self, now: MonotonicTime, snapshot: &Snapshot, member: &Member, silence: Silence) -> bool {
         // A boot never returns once the node has a newer boot.
         let Some(seen) = self.known_nodes.get_boot(member.id()) else { return false };
         let stays = member.status == Status::Up && self.departures.get(member.id()).is_none();
@@ -499,7 +499,7 @@ impl Coordinator {
         vec![Effect::Propose(Command::Publish { based_on: self.control.version(), outline })]
     }
 
-    fn next_wake(&self, now: Moment) -> Option<Moment> {
+    fn next_wake(&self, now: MonotonicTime) -> Option<MonotonicTime> {
         let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
         let lease_ends = members.iter().filter(|m| m.status.may_serve());
         let lease_ends = lease_ends.filter_map(|member| self.grantor.lease_end(member.id()));

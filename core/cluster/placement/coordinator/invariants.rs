@@ -89,7 +89,7 @@ mod tests {
     use crate::cluster::membership::member::NodeInfo;
     use crate::cluster::placement::coordinator::Config;
     use crate::ids::{Boot, NodeBoot, NodeName, Term};
-    use crate::time::Moment;
+    use crate::time::MonotonicTime;
 
     #[test]
     fn a_grantor_that_leads_on_a_follower_is_found() {
@@ -105,7 +105,7 @@ mod tests {
         let mut coordinator = Coordinator::new(me, Config::default(), Vec::new());
         assert_eq!(coordinator.validate(), Ok(()));
 
-        coordinator.grantor.handle_elected(Moment::ZERO, Term(1));
+        coordinator.grantor.handle_elected(MonotonicTime::ZERO, Term(1));
         assert!(
             coordinator.validate().unwrap_err().to_string().contains("leads exactly while the node does")
         );

@@ -5,19 +5,19 @@ use std::time::Duration;
 use super::ask_error::AskError;
 use super::members::grace::Silence;
 use crate::ids::{NodeName, Term};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// A term in which this node leads.
 #[derive(Clone, Copy, Debug)]
 struct LeaderTerm {
     term: Term,
-    since: Moment,
+    since: MonotonicTime,
     /// True once the first entry of this term has been applied. The replicated state then includes all committed entries.
     is_ready: bool,
     /// The latest time at which a majority is known to have confirmed this leader.
-    last_quorum_ack: Option<Moment>,
+    last_quorum_ack: Option<MonotonicTime>,
     /// Time since which a majority confirms this leader again, if the leader was isolated before.
-    reconnected_at: Option<Moment>,
+    reconnected_at: Option<MonotonicTime>,
 }
 
 /// Raft's leadership, as this node knows it.
@@ -40,7 +40,7 @@ impl Leadership {
     }
 
     /// This node leads. Returns whether the term is new.
-    pub(super) fn lead(&mut self, now: Moment, term: Term) -> bool {
+    pub(super) fn lead(&mut self, now: MonotonicTime, term: Term) -> bool {
         let is_new = self.leading.is_none_or(|leading| leading.term != term);
         if is_new {
             self.leading = Some(LeaderTerm {
@@ -60,7 +60,7 @@ impl Leadership {
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
-    pub(super) fn handle_quorum_ack(&mut self, now: Moment, term: Term, stamp: Moment, lease: Duration) {
+    pub(super) fn handle_quorum_ack(&mut self, now: MonotonicTime, term: Term, stamp: MonotonicTime, lease: Duration) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else { return };
         if now.since(leading.last_quorum_ack.unwrap_or(leading.since)) > cut_off_after(lease) {
             leading.reconnected_at = Some(now);
@@ -84,16 +84,16 @@ impl Leadership {
         self.leading.filter(|leading| leading.is_ready).map(|leading| leading.term)
     }
 
-    pub(super) fn has_quorum(&self, now: Moment, lease: Duration) -> bool {
+    pub(super) fn has_quorum(&self, now: MonotonicTime, lease: Duration) -> bool {
         self.leading.and_then(|leading| leading.last_quorum_ack).is_some_and(|ack| now < ack + lease)
     }
 
     /// Returns the silence of a member that has sent this leader no request for a whole lease, although it could have.
     pub(super) fn proven_silence(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         node: &NodeName,
-        last_request: Option<Moment>,
+        last_request: Option<MonotonicTime>,
         lease: Duration,
     ) -> Option<Silence> {
         let leading = self.leading?;

@@ -22,7 +22,7 @@ use crate::cluster::placement::weights::{self, Weights};
 use crate::compat::format_switch::reads_format;
 use crate::ids::{NodeBoot, NodeName};
 use crate::sorting::SharedSort;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Returns the members with updated statuses, if any member's presence has changed. Such a change must be committed
 /// immediately.
@@ -61,7 +61,7 @@ pub(super) fn with_changed_presence(
 
 /// Returns the nodes that should become members, or return to their previous status.
 pub(super) fn joining_nodes(
-    now: Moment,
+    now: MonotonicTime,
     snapshot: &Snapshot,
     me: &NodeBoot,
     nodes: &KnownNodes,
@@ -98,7 +98,7 @@ pub(super) fn joining_nodes(
 
 /// Returns the members with the `admitted` nodes, and without those that have expired or left.
 pub(super) fn next_members(
-    now: Moment,
+    now: MonotonicTime,
     snapshot: &Snapshot,
     admitted: Vec<NodeInfo>,
     nodes: &KnownNodes,

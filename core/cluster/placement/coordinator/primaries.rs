@@ -34,7 +34,7 @@ use crate::cluster::placement::pins::Pins;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{GroupId, NodeName, Version};
 use crate::sorting::CollectOrdered;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// The reasons why a replica should not be primary.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ pub(super) struct Primaries {
     failbacks: Failbacks,
     displaced: Displaced,
     /// Time at which members that were silent receive their share again.
-    returns_at: Option<Moment>,
+    returns_at: Option<MonotonicTime>,
     lagging: Lagging,
     /// Replicas that their node's program cannot read.
     unreadable: UnreadableReplicas,
@@ -54,7 +54,7 @@ pub(super) struct Primaries {
     failed_starts: Reports,
     pins: Pins,
     /// Until then, members with different programs count as a deploy in progress.
-    deploy_ends_at: Option<Moment>,
+    deploy_ends_at: Option<MonotonicTime>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ impl Primaries {
     /// Replaces the list of nodes whose disk is stalled. Returns whether it changed.
     pub(super) fn handle_stalled_disks(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         nodes: BTreeSet<NodeName>,
         config: &Config,
         follow_up: &mut RebalanceFollowUp,
@@ -123,7 +123,7 @@ impl Primaries {
     /// Replaces the list of full nodes. Returns whether it changed.
     pub(super) fn handle_full_nodes(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         nodes: BTreeSet<NodeName>,
         config: &Config,
         follow_up: &mut RebalanceFollowUp,
@@ -155,13 +155,13 @@ impl Primaries {
     }
 
     /// An operator's rebalance includes the nodes that have failed repeatedly.
-    pub(super) fn handle_rebalance_request(&mut self, now: Moment) {
+    pub(super) fn handle_rebalance_request(&mut self, now: MonotonicTime) {
         self.failbacks.end_pauses(now);
     }
 
     /// Plans again once a failback pause has expired, a silent member is back, or differences between the members'
     /// programs no longer count as a deploy in progress.
-    pub(super) fn advance(&mut self, now: Moment, config: &Config, follow_up: &mut RebalanceFollowUp) {
+    pub(super) fn advance(&mut self, now: MonotonicTime, config: &Config, follow_up: &mut RebalanceFollowUp) {
         self.follow_failbacks(now, config, follow_up);
         self.displaced.advance(now);
         if self.returns_at.take_if(|at| *at <= now).is_some() && config.rebalance == RebalancePolicy::Auto {
@@ -173,7 +173,7 @@ impl Primaries {
     }
 
     /// Balances the primaries again once a failback pause has expired.
-    fn follow_failbacks(&mut self, now: Moment, config: &Config, follow_up: &mut RebalanceFollowUp) {
+    fn follow_failbacks(&mut self, now: MonotonicTime, config: &Config, follow_up: &mut RebalanceFollowUp) {
         if self.failbacks.advance(now) && config.rebalance == RebalancePolicy::Auto {
             follow_up.repeat(now, true);
         }
@@ -333,7 +333,7 @@ impl Primaries {
     }
 
     /// Times at which a pause or a deploy is over, or a member receives its share again.
-    pub(super) fn due_at(&self) -> impl Iterator<Item = Moment> {
+    pub(super) fn due_at(&self) -> impl Iterator<Item = MonotonicTime> {
         self.failbacks.due_at().chain(self.deploy_ends_at).chain(self.returns_at)
     }
 }

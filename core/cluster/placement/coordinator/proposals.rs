@@ -10,7 +10,7 @@ use crate::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{PartitionId, Version};
 use crate::mark;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum number of in-sync updates in one command.
 const IN_SYNC_UPDATES_MAX: usize = 4096;
@@ -36,7 +36,7 @@ pub(super) struct Proposals {
     in_sync_updates_proposed: bool,
     /// Nothing is proposed until then, after a proposal failed. Without this pause, a Raft node that rejects proposals
     /// immediately would receive them in an endless loop.
-    paused_until: Moment,
+    paused_until: MonotonicTime,
     /// Reason why the last snapshot that failed wasn't made or committed.
     last_error: Option<String>,
 }
@@ -47,7 +47,7 @@ impl Proposals {
             proposed_snapshot: None,
             in_sync_updates: SortedMap::new(),
             in_sync_updates_proposed: false,
-            paused_until: Moment::ZERO,
+            paused_until: MonotonicTime::ZERO,
             last_error: None,
         }
     }
@@ -69,7 +69,7 @@ impl Proposals {
     /// Begins the proposal of `next`. The grantor has the final decision: a snapshot that it rejects is tried again later.
     pub(super) fn begin(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         grantor: &mut Grantor,
         previous: &Snapshot,
         next: Snapshot,
@@ -96,7 +96,7 @@ impl Proposals {
     /// Raft responded to a proposal. `None` means that the outcome is unknown.
     pub(super) fn handle_snapshot_outcome(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         outcome: Option<&Outcome>,
         grantor: &mut Grantor,
     ) {
@@ -151,11 +151,11 @@ impl Proposals {
     }
 
     /// Pauses briefly after a failed proposal.
-    pub(super) fn retry_later(&mut self, now: Moment) {
+    pub(super) fn retry_later(&mut self, now: MonotonicTime) {
         self.pause_until(now + PROPOSE_RETRY_DELAY);
     }
 
-    pub(super) const fn pause_until(&mut self, at: Moment) {
+    pub(super) const fn pause_until(&mut self, at: MonotonicTime) {
         self.paused_until = at;
     }
 
@@ -185,7 +185,7 @@ impl Proposals {
         self.in_sync_updates_proposed || !self.in_sync_updates.is_empty()
     }
 
-    pub(super) const fn paused_until(&self) -> Moment {
+    pub(super) const fn paused_until(&self) -> MonotonicTime {
         self.paused_until
     }
 

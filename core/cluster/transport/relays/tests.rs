@@ -34,7 +34,7 @@ fn greeting(node: &NodeName) -> Greeting {
 
 #[derive(Default)]
 struct World {
-    now: Moment,
+    now: MonotonicTime,
     nodes: BTreeMap<NodeName, Relays>,
     log: Vec<String>,
 }

@@ -14,13 +14,13 @@ use crate::names::children::running_children::ChildCommand;
 use crate::names::name::Name;
 use crate::names::registry::claim::Owner;
 use crate::names::registry::directory::Directory;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Progress of the audit of a node.
 #[derive(Clone, Debug)]
 pub(super) struct Audit {
     /// Time from which the next names are to be audited.
-    due: Moment,
+    due: MonotonicTime,
     /// Last name for which the node has responded.
     audited_through: Option<Name>,
     unanswered: Option<Request>,
@@ -37,16 +37,16 @@ struct Request {
     has_names: bool,
     last_name: Option<Name>,
     sent_count: u32,
-    repeat_at: Moment,
+    repeat_at: MonotonicTime,
 }
 
 impl Audit {
-    const fn new(due: Moment) -> Self {
+    const fn new(due: MonotonicTime) -> Self {
         Self { due, audited_through: None, unanswered: None, needs_request: false, held: BTreeSet::new() }
     }
 
     /// Time of the next request.
-    pub(super) fn next_at(&self) -> Moment {
+    pub(super) fn next_at(&self) -> MonotonicTime {
         self.unanswered.as_ref().map_or(self.due, |request| request.repeat_at)
     }
 
@@ -80,7 +80,7 @@ impl Audit {
 
 impl StartCommands {
     /// Returns whether a child's command may be sent again now. Otherwise its task is due when the node has responded.
-    pub(super) fn admit_repetition(&mut self, now: Moment, node: &NodeBoot, name: &Name) -> bool {
+    pub(super) fn admit_repetition(&mut self, now: MonotonicTime, node: &NodeBoot, name: &Name) -> bool {
         let audit = self.schedule_audit(now, node);
         if audit.unanswered.is_some() {
             audit.held.insert(name.clone());
@@ -93,7 +93,7 @@ impl StartCommands {
     /// Appends an audit to the commands for each node, if one is due or any command is a retry.
     pub(super) fn audit(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         batches: &mut SortedMap<NodeBoot, Vec<ChildCommand>>,
     ) {
@@ -118,7 +118,7 @@ impl StartCommands {
     }
 
     /// A node has responded. The audit continues with the next names, or pauses after the last one.
-    pub(super) fn handle_audited(&mut self, now: Moment, directory: &Directory, node: &NodeBoot) {
+    pub(super) fn handle_audited(&mut self, now: MonotonicTime, directory: &Directory, node: &NodeBoot) {
         let Some(audit) = self.audits.get_mut(node) else { return };
         let Some(request) = audit.unanswered.take() else { return };
         if request.has_names {
@@ -138,14 +138,14 @@ impl StartCommands {
     }
 
     /// Begins the audits of all nodes anew.
-    pub(super) fn audit_all(&mut self, now: Moment, directory: &Directory) {
+    pub(super) fn audit_all(&mut self, now: MonotonicTime, directory: &Directory) {
         for node in directory.nodes() {
             let audit = self.schedule_audit(now, node);
             *audit = Audit { held: std::mem::take(&mut audit.held), ..Audit::new(now) };
         }
     }
 
-    pub(super) fn schedule_audit(&mut self, now: Moment, node: &NodeBoot) -> &mut Audit {
+    pub(super) fn schedule_audit(&mut self, now: MonotonicTime, node: &NodeBoot) -> &mut Audit {
         let due = now + self.config.audit_every;
         self.audits.entry(node.clone()).or_insert_with(|| Audit::new(due))
     }

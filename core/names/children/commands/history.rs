@@ -7,7 +7,7 @@ use crate::ids::NodeBoot;
 use crate::names::children::specification::RestartLimit;
 use crate::names::registry::claim::FencingToken;
 use crate::supervision::Supervision;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum number of nodes that a child avoids.
 const AVOIDED_MAX: usize = 64;
@@ -27,7 +27,7 @@ pub(super) struct Failure {
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     /// Times of the failures within the window of the child's limit.
-    times: VecDeque<Moment>,
+    times: VecDeque<MonotonicTime>,
     /// Number of failures since an instance ran long enough.
     consecutive: u32,
     /// Nodes on which these happened, the latest first.
@@ -36,17 +36,17 @@ pub(super) struct History {
     failure: Option<Failure>,
     /// Node that the child moves away from, until an instance runs.
     pub(super) moved_from: Option<NodeBoot>,
-    started_at: Option<Moment>,
+    started_at: Option<MonotonicTime>,
     /// Set while the first start is tried on one node after another: the time of its first failure.
-    pub(super) first_start_failed_at: Option<Moment>,
+    pub(super) first_start_failed_at: Option<MonotonicTime>,
     /// End of the pause before the next start.
-    pub(super) paused_until: Option<Moment>,
+    pub(super) paused_until: Option<MonotonicTime>,
     /// Nodes that reported that they cannot run the child.
     pub(super) unfit_nodes: BTreeSet<NodeBoot>,
 }
 
 impl History {
-    pub(super) fn handle_started(&mut self, now: Moment, node: Option<&NodeBoot>) {
+    pub(super) fn handle_started(&mut self, now: MonotonicTime, node: Option<&NodeBoot>) {
         self.failed_on.retain(|failed| Some(failed) != node);
         self.started_at = Some(now);
         self.failure = None;
@@ -60,7 +60,7 @@ impl History {
     }
 
     /// Records a failure. A repeated report about the same instance counts once.
-    pub(super) fn handle_failed(&mut self, now: Moment, failure: Failure, limit: Option<RestartLimit>) {
+    pub(super) fn handle_failed(&mut self, now: MonotonicTime, failure: Failure, limit: Option<RestartLimit>) {
         if self.failure.as_ref().is_some_and(|known| known.number == failure.number) {
             return;
         }

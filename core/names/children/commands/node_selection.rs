@@ -17,7 +17,7 @@ use crate::names::children::specification::Specification;
 use crate::names::name::Name;
 use crate::names::registry::claim::{Child, Reason};
 use crate::names::registry::directory::{Change, Directory};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Result of the selection.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,16 +79,16 @@ impl StartCommands {
     /// The change to log for a child that waits for a node, or the time of the next attempt.
     pub(super) fn place_child(
         &self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         name: &Name,
         task: Task,
         effects: &mut Vec<Effect>,
-    ) -> Result<Change, Moment> {
+    ) -> Result<Change, MonotonicTime> {
         let Some((number, child)) =
             directory.get(name).and_then(|claim| Some((claim.number, claim.child()?)))
         else {
-            return Err(Moment::MAX);
+            return Err(MonotonicTime::MAX);
         };
 
         let assigned = |node| Change::Assigned { name: name.clone(), number, node };
@@ -104,12 +104,12 @@ impl StartCommands {
             Selection::PlacementFailed(fault) if is_first => Ok(refused(fault.to_string())),
             Selection::PlacementFailed(fault) => {
                 let selection = self.pick_node(directory, name, child, &PlacementStrategy::Uniform);
-                let Selection::Node(node) = selection else { return Err(Moment::MAX) };
+                let Selection::Node(node) = selection else { return Err(MonotonicTime::MAX) };
                 effects.push(Effect::DefaultPlacementUsed { name: name.clone(), why: fault });
                 Ok(assigned(node))
             }
             // A node with the labels may join at any time, so even a first start waits.
-            Selection::NoNode(_) if missing_labels(&self.members, &child.spec).is_some() => Err(Moment::MAX),
+            Selection::NoNode(_) if missing_labels(&self.members, &child.spec).is_some() => Err(MonotonicTime::MAX),
             Selection::NoNode(why) if is_first && now >= task.since + self.config.choose_within => {
                 Ok(refused(format!("no node was selected: {why}")))
             }
@@ -119,7 +119,7 @@ impl StartCommands {
                 Err(now + self.config.choose_within)
             }
             // The next attempt follows when a member joins that can run the child.
-            Selection::NoNode(_) => Err(Moment::MAX),
+            Selection::NoNode(_) => Err(MonotonicTime::MAX),
         }
     }
 

@@ -11,7 +11,7 @@ use crate::names::name::Name;
 use crate::names::registry::claim::{ActorAddress, Blameless, Child, ChildStatus, FencingToken, Reason};
 use crate::names::registry::directory::{Change, Directory};
 use crate::supervision::{Exit, Restart, Supervision};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum length in bytes of the text of a failure. Each restart logs it.
 pub(crate) const FAILURE_LEN_MAX: usize = 1024;
@@ -20,7 +20,7 @@ impl StartCommands {
     /// Processes a report from a node.
     pub fn handle_report(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         from: &NodeBoot,
         report: NodeReport,
@@ -120,7 +120,7 @@ impl StartCommands {
     /// Decides what follows an instance that no longer runs.
     fn handle_end(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         from: &NodeBoot,
         name: Name,

@@ -20,7 +20,7 @@ use crate::names::name::Name;
 use crate::names::registry::claim::{Child, ChildStatus, Reason};
 use crate::names::registry::directory::{Change, Directory};
 use crate::supervision::{Supervision, Trouble};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::wire::{StableHasher, stable_hash};
 
 /// Time in which further nodes try a first start that failed. Its caller waits during that time.
@@ -46,7 +46,7 @@ pub struct ChildTrouble {
 
 impl StartCommands {
     /// An operator requests the immediate start of a child that is in its backoff or has failed permanently.
-    pub fn handle_restart(&mut self, now: Moment, directory: &Directory, name: &Name) -> Vec<Effect> {
+    pub fn handle_restart(&mut self, now: MonotonicTime, directory: &Directory, name: &Name) -> Vec<Effect> {
         let Some(claim) = directory.get(name) else {
             let record = self.given_up.get(name).filter(|record| record.is_complete);
             let change = record.and_then(|it| directory.validate_start(name, &it.spec, &it.value).ok()?);
@@ -112,7 +112,7 @@ impl StartCommands {
     /// Decides about a first start that failed. Another node may have what this one is missing.
     pub(super) fn change_after_first_start(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         name: &Name,
         failure: Failure,
@@ -136,7 +136,7 @@ impl StartCommands {
     /// limit.
     pub(super) fn change_after_failure(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         child: &Child,
         name: &Name,
         failure: Failure,

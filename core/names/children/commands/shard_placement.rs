@@ -18,7 +18,7 @@ use crate::names::children::shards::{self, Record};
 use crate::names::registry::directory::{Change, Directory};
 use crate::names::{ChildStatus, Claim, Name, Reason, Specification};
 use crate::sorting::SharedSort;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::wire::stable_hash;
 
 /// Longest time for which a shard waits for others that are still stopping, so that all are placed in a known order.
@@ -29,7 +29,7 @@ const CHECK_AFTER: Duration = Duration::from_millis(100);
 /// What a primary remembers about one set. Its loss costs at most some moves.
 #[derive(Debug, Default)]
 pub(super) struct SetState {
-    check_at: Option<Moment>,
+    check_at: Option<MonotonicTime>,
     /// The node of each shard's present, last or next instance.
     nodes: SortedMap<Name, NodeBoot>,
     /// Shards that a request moves away from that node.
@@ -37,14 +37,14 @@ pub(super) struct SetState {
 }
 
 impl SetState {
-    fn check_by(&mut self, at: Moment) {
+    fn check_by(&mut self, at: MonotonicTime) {
         self.check_at = Some(self.check_at.map_or(at, |known| known.min(at)));
     }
 }
 
 impl StartCommands {
     /// Checks all sets, because the members may have changed.
-    pub(super) fn review_sets(&mut self, now: Moment, directory: &Directory) {
+    pub(super) fn review_sets(&mut self, now: MonotonicTime, directory: &Directory) {
         let records = directory.meta_under(shards::KEY_PREFIX);
         for record in records.filter_map(|(key, meta)| Record::decode(key, &meta.value)) {
             self.sets.entry(record.name).or_default().check_by(now);
@@ -52,7 +52,7 @@ impl StartCommands {
     }
 
     /// Notes a committed change, while `pending_changes` still has it.
-    pub(super) fn note_for_sets(&mut self, now: Moment, directory: &Directory, change: &Change) {
+    pub(super) fn note_for_sets(&mut self, now: MonotonicTime, directory: &Directory, change: &Change) {
         let name = match change {
             Change::MetaPut { key, value } => {
                 if let Some(record) = Record::decode(key, value) {
@@ -88,14 +88,14 @@ impl StartCommands {
     }
 
     /// A change could not be logged.
-    pub(super) fn check_sets_again(&mut self, at: Moment) {
+    pub(super) fn check_sets_again(&mut self, at: MonotonicTime) {
         self.sets.values_mut().for_each(|set| set.check_by(at));
     }
 
     /// Returns whether a waiting child is a shard that the check of its set places.
     pub(super) fn leave_to_set(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         name: &Name,
         spec: &Specification,
@@ -116,12 +116,12 @@ impl StartCommands {
         false
     }
 
-    pub(super) fn next_check_of_sets(&self) -> Option<Moment> {
+    pub(super) fn next_check_of_sets(&self) -> Option<MonotonicTime> {
         self.sets.values().filter_map(|set| set.check_at).min()
     }
 
     /// Starts the shards of the sets whose check is due.
-    pub(super) fn check_sets(&mut self, now: Moment, directory: &Directory) -> Vec<Effect> {
+    pub(super) fn check_sets(&mut self, now: MonotonicTime, directory: &Directory) -> Vec<Effect> {
         let due = self.sets.iter().filter(|(_, set)| set.check_at.is_some_and(|at| at <= now));
         let due: Vec<Name> = due.map(|(name, _)| name.clone()).collect();
 
@@ -140,7 +140,7 @@ impl StartCommands {
 
     fn check_set(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         directory: &Directory,
         record: &Record,
         set: &mut SetState,
@@ -160,7 +160,7 @@ impl StartCommands {
             if hosts.is_empty() || self.has_failed(name) {
                 self.put_task(name, Task { due: now + self.config.commit_retry_after, ..task });
             } else {
-                waiting_since = Some(task.since.min(waiting_since.unwrap_or(Moment::MAX)));
+                waiting_since = Some(task.since.min(waiting_since.unwrap_or(MonotonicTime::MAX)));
             }
         }
         if hosts.is_empty() {
@@ -219,7 +219,7 @@ impl StartCommands {
 
     fn task_left_to_set(&self, name: &Name) -> Option<Task> {
         let task = *self.tasks.get(name)?;
-        (task.due == Moment::MAX && !task.has_pending_change && !task.is_unplaced).then_some(task)
+        (task.due == MonotonicTime::MAX && !task.has_pending_change && !task.is_unplaced).then_some(task)
     }
 
     /// True if a shard has a node that it is not about to leave, or is about to get one.

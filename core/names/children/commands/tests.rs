@@ -16,8 +16,8 @@ use crate::supervision::{Exit, Restart};
 
 const DIRECTORY: PartitionId = PartitionId { group: GroupId::Names, index: 0 };
 
-fn at(millis: u64) -> Moment {
-    Moment::from_millis(10_000 + millis)
+fn at(millis: u64) -> MonotonicTime {
+    MonotonicTime::from_millis(10_000 + millis)
 }
 
 fn node(number: u64) -> NodeBoot {
@@ -60,7 +60,7 @@ impl TestPrimary {
         Self { commands: orders, directory, snapshot_version: 0, faults: Vec::new(), events: Vec::new() }
     }
 
-    fn perform(&mut self, now: Moment, effects: Vec<Effect>) {
+    fn perform(&mut self, now: MonotonicTime, effects: Vec<Effect>) {
         let mut effects = VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
             match effect {
@@ -76,7 +76,7 @@ impl TestPrimary {
 
     /// Sets the members. The first `available` of them are available. Of these, the nodes with numbers up to
     /// `accepting` accept children.
-    fn members(&mut self, now: Moment, available: u64, members: u64, accepting: u64) {
+    fn members(&mut self, now: MonotonicTime, available: u64, members: u64, accepting: u64) {
         let facts = (1..=members).map(|number| MemberFacts {
             node: node(number),
             weight: 100,
@@ -97,7 +97,7 @@ impl TestPrimary {
         self.perform(now, effects);
     }
 
-    fn start(&mut self, now: Moment, placing: &str) {
+    fn start(&mut self, now: MonotonicTime, placing: &str) {
         let spec = Specification::new(Kind::new("child").unwrap(), Bytes::new(), Restart::Permanent)
             .placed(Default::default(), placing.parse().unwrap())
             .unwrap();
@@ -105,7 +105,7 @@ impl TestPrimary {
         self.perform(now, vec![Effect::Commit(change)]);
     }
 
-    fn report_started(&mut self, now: Moment) -> NodeBoot {
+    fn report_started(&mut self, now: MonotonicTime) -> NodeBoot {
         let claim = self.claim().expect("it is there").clone();
         let runs_on = claim.node().expect("a node is told to start it").clone();
         let answer = NodeReport::Started { name: name(), number: claim.number, actor: 7 };
@@ -115,7 +115,7 @@ impl TestPrimary {
         runs_on
     }
 
-    fn report_ended(&mut self, now: Moment, exit: Exit) {
+    fn report_ended(&mut self, now: MonotonicTime, exit: Exit) {
         let claim = self.claim().unwrap();
         let runs_on = claim.node().unwrap().clone();
         let number = claim.number;
@@ -124,7 +124,7 @@ impl TestPrimary {
         self.perform(now, effects);
     }
 
-    fn tick(&mut self, now: Moment) {
+    fn tick(&mut self, now: MonotonicTime) {
         let effects = self.commands.handle_tick(now, &self.directory);
         self.perform(now, effects);
     }

@@ -10,7 +10,7 @@ use super::{ChildFacts, Move};
 use crate::SortedMap;
 use crate::ids::NodeBoot;
 use crate::sorting::SharedSort;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::wire::stable_hash;
 
 /// Age from which a child lasts.
@@ -20,35 +20,35 @@ const LASTS_FROM: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct Ages {
     /// The hash of each name, sorted, with the time from which its child lasts. A name survives a move.
-    lasts_from: Vec<(u64, Moment)>,
+    lasts_from: Vec<(u64, MonotonicTime)>,
 }
 
 impl Ages {
     /// Begins with the children that exist at a change of members.
     pub fn new(children: &[ChildFacts]) -> Self {
         let mut ages = Self { lasts_from: Vec::new() };
-        ages.replace(children, Moment::ZERO);
+        ages.replace(children, MonotonicTime::ZERO);
         ages
     }
 
     /// Notes the children that are new, and forgets those that have exited.
-    pub fn handle_check(&mut self, now: Moment, children: &[ChildFacts]) {
+    pub fn handle_check(&mut self, now: MonotonicTime, children: &[ChildFacts]) {
         self.replace(children, now + LASTS_FROM);
     }
 
     /// Returns whether a child of the last check lasts.
-    pub fn lasts(&self, now: Moment, child: &ChildFacts) -> bool {
+    pub fn lasts(&self, now: MonotonicTime, child: &ChildFacts) -> bool {
         self.find(hash_of(child)).is_some_and(|from| from <= now)
     }
 
-    fn replace(&mut self, children: &[ChildFacts], new_from: Moment) {
+    fn replace(&mut self, children: &[ChildFacts], new_from: MonotonicTime) {
         let hashes = children.iter().map(hash_of);
         let mut present: Vec<_> = hashes.map(|hash| (hash, self.find(hash).unwrap_or(new_from))).collect();
         present.shared_sort_by_key(|(hash, _)| *hash);
         self.lasts_from = present;
     }
 
-    fn find(&self, hash: u64) -> Option<Moment> {
+    fn find(&self, hash: u64) -> Option<MonotonicTime> {
         let at = self.lasts_from.binary_search_by_key(&hash, |(hash, _)| *hash).ok()?;
         Some(self.lasts_from[at].1)
     }

@@ -11,12 +11,12 @@ use crate::ids::{Life, NodeName};
 use crate::mark;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::{LogPosition, ReplicaId};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 impl<E: Payload> Primary<E> {
     /// These nodes may have a replica, even if it is neither wanted nor a member. A primary that is still sealing seals them
     /// too, so that an accepted loss can continue from them.
-    pub fn handle_holders(&mut self, now: Moment, holders: Vec<NodeName>) -> Vec<Effect<E>> {
+    pub fn handle_holders(&mut self, now: MonotonicTime, holders: Vec<NodeName>) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         if self.phase == Phase::Sealing {
             self.holders = holders;

@@ -13,7 +13,7 @@ use crate::ids::NodeName;
 use crate::partitions::replication::LogPosition;
 use crate::partitions::replication::log::{Log, Payload};
 use crate::partitions::replication::peer::{MissingEntries, Peer, Stage};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// A replica that is missing at most this many committed bytes has no backlog.
 const BACKLOG_LEN_MIN: usize = 4 << 10;
@@ -24,7 +24,7 @@ pub enum Awaited {
     /// The acknowledgement of entries.
     Ack {
         /// The first of those entries was sent at this time or earlier.
-        sent_by: Moment,
+        sent_by: MonotonicTime,
     },
     /// The entries or the state snapshot that a new primary fetches.
     Log,
@@ -36,7 +36,7 @@ pub struct BacklogProgress {
     /// Node of the replica.
     pub node: NodeName,
     /// Time at which the backlog was found.
-    pub since: Moment,
+    pub since: MonotonicTime,
     /// Number of bytes that were sent.
     pub sent_len: u64,
     /// Number of bytes that were not sent yet.
@@ -93,7 +93,7 @@ impl<E: Payload> Primary<E> {
 impl Peer {
     /// The replica continues after its last acknowledged entry. If it is missing many committed entries, they become
     /// its backlog.
-    pub(super) fn find_backlog<E: Payload>(&mut self, now: Moment, log: &Log<E>, commit_index: u64) {
+    pub(super) fn find_backlog<E: Payload>(&mut self, now: MonotonicTime, log: &Log<E>, commit_index: u64) {
         self.missing = log.exceeds(self.acked, commit_index, BACKLOG_LEN_MIN).then(|| {
             let new = MissingEntries { end: commit_index, since: now, sent_len: 0 };
             MissingEntries { end: commit_index, ..self.missing.unwrap_or(new) }

@@ -14,10 +14,10 @@ use crate::ids::NodeName;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::peer::{Peer, Stage};
 use crate::partitions::replication::{Change, ReplicaId};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 impl<E: Payload> Primary<E> {
-    pub(super) fn change_members(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn change_members(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         // Before the opening entry is in the log, this node may be missing acknowledged entries.
         if self.opening_sequence == 0 || self.has_ended() || self.phase == Phase::Releasing {
             return;

@@ -11,7 +11,7 @@ use crate::partitions::replication::peer::{BatchLimits, Peer, Stage};
 use crate::partitions::replication::replica_log::ReplicaLog;
 use crate::partitions::replication::wire::Request;
 use crate::partitions::replication::{AckPolicy, LogPosition, Record, ReplicaId};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Reason why an append was rejected. Nothing changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +53,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// A series of appends is complete. If no other replica is needed, the commit index follows immediately.
-    pub fn handle_appended(&mut self, now: Moment) -> Vec<Effect<E>> {
+    pub fn handle_appended(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         self.advance(now, &mut effects);
         effects
@@ -73,7 +73,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Resumes commits after a [pause](Self::hold).
-    pub fn handle_hold_ended(&mut self, now: Moment) -> Vec<Effect<E>> {
+    pub fn handle_hold_ended(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
         self.held_at = None;
         self.handle_appended(now)
     }
@@ -82,7 +82,7 @@ impl<E: Payload> Primary<E> {
     /// sent.
     pub fn take_batch(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         node: &NodeName,
         entries_max: usize,
         bytes_max: usize,
@@ -112,7 +112,7 @@ impl<E: Payload> Primary<E> {
 
     /// A message with only the commit index for the replica on `node`, if the replica does not have that index yet and
     /// no entries wait for it. If further appends follow soon, the index may as well travel with them.
-    pub fn take_commit_update(&mut self, now: Moment, node: &NodeName) -> Option<Request<E>> {
+    pub fn take_commit_update(&mut self, now: MonotonicTime, node: &NodeName) -> Option<Request<E>> {
         if !self.is_replicating() {
             return None;
         }
@@ -144,7 +144,7 @@ impl<E: Payload> Primary<E> {
     /// The position is not committed yet, or not newer than the last state snapshot.
     pub fn handle_state_snapshot_saved(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         position: LogPosition,
     ) -> Result<Vec<Effect<E>>, StateSnapshotRejected> {
         let mut keep = self.config.keep_entries;
@@ -163,7 +163,7 @@ impl<E: Payload> Primary<E> {
 
     /// Drops the entries that were kept when the log was last trimmed, except the last `kept_len` bytes and those that
     /// a replica is about to receive.
-    pub fn drop_saved_entries(&mut self, now: Moment, kept_len: usize) -> Vec<Effect<E>> {
+    pub fn drop_saved_entries(&mut self, now: MonotonicTime, kept_len: usize) -> Vec<Effect<E>> {
         let start = self.own.log.start().sequence;
         let following =
             self.progress().filter(|(node, acked)| *acked >= start && !self.gone_nodes.contains(node));
@@ -184,7 +184,7 @@ impl<E: Payload> Primary<E> {
 
     /// A state snapshot could not be sent to `node`, or got no response. The primary determines again what the replica
     /// needs.
-    pub fn handle_state_snapshot_failed(&mut self, now: Moment, node: &NodeName) -> Vec<Effect<E>> {
+    pub fn handle_state_snapshot_failed(&mut self, now: MonotonicTime, node: &NodeName) -> Vec<Effect<E>> {
         let mut effects = Vec::new();
         let has_ended = self.has_ended();
         let is_target =
@@ -201,7 +201,7 @@ impl<E: Payload> Primary<E> {
 
     /// The coordinator requests the release of the epoch. The primary accepts no more appends, and emits
     /// [`Effect::Released`] once all earlier ones are committed. An epoch that was never open is released immediately.
-    pub fn handle_release_requested(&mut self, now: Moment) -> Vec<Effect<E>> {
+    pub fn handle_release_requested(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
         if self.phase < Phase::Serving {
             return self.release_now();
         }
@@ -230,7 +230,7 @@ impl<E: Payload> Primary<E> {
     /// Raises the commit index to the last entry that W members have. While a change of the replica set is undecided,
     /// this applies to both sets. The index rises only once it includes the opening entry of this epoch, because only
     /// that entry commits the entries of older epochs.
-    pub(super) fn advance_commit_index(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn advance_commit_index(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         if !self.is_replicating() {
             return;
         }

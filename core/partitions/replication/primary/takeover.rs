@@ -7,7 +7,7 @@ use crate::partitions::replication::log::{Body, Entry, Payload};
 use crate::partitions::replication::peer::Peer;
 use crate::partitions::replication::wire::Request;
 use crate::partitions::replication::{LogPosition, ReplicaId, SealProgress};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Number of unanswered requests to the source of the best log before another source is selected.
 const FETCH_RETRIES_MAX: u8 = 10;
@@ -38,7 +38,7 @@ impl<E: Payload> Primary<E> {
     /// The best log is the one with the newest *last entry*, even if it is shorter. The entries of a newer epoch's
     /// primary follow all entries that were acknowledged before, while a longer log may only have more entries of an
     /// older epoch.
-    pub(super) fn adopt_if_sealed(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn adopt_if_sealed(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         if self.phase != Phase::Sealing {
             return;
         }
@@ -96,7 +96,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// This node has the best log. An opening entry of the present epoch makes it the log of this epoch.
-    pub(super) fn open_if_adopted(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn open_if_adopted(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         // This node's own seal counts like any other, so it must survive a restart before the epoch opens (R3).
         if self.phase != Phase::Adopting || self.source.is_some() || !self.own.is_written(self.own_seal_write)
         {
@@ -116,7 +116,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Requests the next entries from the source.
-    pub(super) fn fetch(&mut self, now: Moment, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn fetch(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
         let Some(source) = &mut self.source else { return };
         if self.own.contains(source.last) {
             self.source = None;
@@ -136,7 +136,7 @@ impl<E: Payload> Primary<E> {
     /// Adds a part of the best log.
     pub(super) fn adopt_tail(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         replica: &ReplicaId,
         prev: LogPosition,
         entries: Vec<Entry<E>>,
@@ -177,7 +177,7 @@ impl<E: Payload> Primary<E> {
     /// Retries the request if the source has not responded, and selects another source after a while.
     pub(super) fn retry_source(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         can_arrive: impl Fn(&NodeName) -> bool,
         effects: &mut Vec<Effect<E>>,
     ) {

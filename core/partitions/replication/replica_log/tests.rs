@@ -27,7 +27,7 @@ fn append(replica_log: &mut ReplicaLog<Bytes>, len: usize) -> Option<WriteNumber
         entries,
         commit_index: prev.sequence + 1,
     };
-    let answer = replica_log.handle_request(Moment::ZERO, &Config::default(), request);
+    let answer = replica_log.handle_request(MonotonicTime::ZERO, &Config::default(), request);
     check!(replica_log);
     assert!(matches!(answer.reply, Reply::Acked { .. }), "{answer:?}");
     answer.after
@@ -70,7 +70,7 @@ fn a_promise_waits_for_the_disk_unless_a_crash_ends_the_store_id() {
     let seal = |replica_log: &mut ReplicaLog<Bytes>, epoch| {
         let fence = Fence { generation: Generation::ZERO, epoch: Epoch(epoch), partition: PARTITION };
         let request = Request::Seal { fence, in_sync_store_id: Some(STORE_ID) };
-        let answer = replica_log.handle_request(Moment::ZERO, &Config::default(), request);
+        let answer = replica_log.handle_request(MonotonicTime::ZERO, &Config::default(), request);
         check!(replica_log);
         assert!(matches!(answer.reply, Reply::Sealed { .. }), "{answer:?}");
         answer.after

@@ -22,7 +22,7 @@ use tumen_core::ids::*;
 use tumen_core::partitioner::Partitioner;
 use tumen_core::partitions::reconcile::{self, Reconciler};
 use tumen_core::partitions::replication::{LossNotAccepted, SealProgress};
-use tumen_core::{Moment, UnixMillis, check};
+use tumen_core::{MonotonicTime, UnixMillis, check};
 
 mod replicas;
 mod requests;
@@ -46,7 +46,7 @@ enum Event {
     Control(ControlState),
     InSyncUpdatesRequested(Vec<InSyncUpdate>),
     CheckReplicas,
-    Ack(Term, Moment),
+    Ack(Term, MonotonicTime),
     PeerUp(NodeInfo),
     PeerDown(NodeBoot),
 }
@@ -56,17 +56,17 @@ pub(crate) struct Node {
     pub(crate) coordinator: Coordinator,
     pub(crate) holder: Holder,
     pub(crate) reconcile: Reconciler,
-    pub(crate) frozen_until: Option<Moment>,
+    pub(crate) frozen_until: Option<MonotonicTime>,
     pub(crate) dead: bool,
     missed: Vec<Event>,
     transfers: replicas::Transfers,
 }
 
 pub(crate) struct World {
-    pub(crate) now: Moment,
+    pub(crate) now: MonotonicTime,
     rng: SmallRng,
     seq: u64,
-    queue: BTreeMap<(Moment, u64), (NodeBoot, Event)>,
+    queue: BTreeMap<(MonotonicTime, u64), (NodeBoot, Event)>,
     pub(crate) nodes: BTreeMap<NodeBoot, Node>,
     pub(crate) control: ControlState,
     pub(crate) leader: Option<NodeBoot>,
@@ -125,7 +125,7 @@ impl World {
             groups: vec![(GroupId::Users, spec)],
         };
         Self {
-            now: Moment::from_millis(1_000_000),
+            now: MonotonicTime::from_millis(1_000_000),
             rng: SmallRng::seed_from_u64(seed),
             seq: 0,
             queue: BTreeMap::new(),

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::{Boot, Epoch, GroupId, Kind, NodeBoot, NodeName, PartitionId, Version};
 use tumen_core::names::children::commands::Config;
 use tumen_core::names::children::running_children::RunningChildren;
@@ -64,7 +64,7 @@ impl Seen {
 pub(crate) struct World {
     rng: SmallRng,
     flaw: Flaw,
-    now: Moment,
+    now: MonotonicTime,
     epoch: Epoch,
     log: Vec<Change>,
     commit_index: usize,
@@ -101,7 +101,7 @@ impl World {
         let mut world = Self {
             rng: SmallRng::seed_from_u64(seed),
             flaw,
-            now: Moment::from_millis(1_000),
+            now: MonotonicTime::from_millis(1_000),
             epoch: Epoch::ZERO,
             log: Vec::new(),
             commit_index: 0,

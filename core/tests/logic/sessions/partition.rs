@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::Epoch;
 use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -237,7 +237,7 @@ impl Primary {
     }
 
     /// Opens a session. Its id must not leave the primary before it is committed.
-    pub(crate) fn open(&mut self, now: Moment, nonce: u128) -> Option<SessionId> {
+    pub(crate) fn open(&mut self, now: MonotonicTime, nonce: u128) -> Option<SessionId> {
         match self.open_requests.check_open(now, &self.working.sessions, nonce) {
             OpenDecision::Open => Some(SessionId(self.append(&Entry::OpenSession { nonce }, true))),
             OpenDecision::Exists(session) => Some(session),
@@ -251,11 +251,11 @@ impl Primary {
         }
     }
 
-    pub(crate) fn acknowledge(&mut self, now: Moment, session: SessionId, lowest: u64) {
+    pub(crate) fn acknowledge(&mut self, now: MonotonicTime, session: SessionId, lowest: u64) {
         self.open_requests.handle_acknowledged(now, &self.working.sessions, session, lowest);
     }
 
-    pub(crate) fn tick(&mut self, now: Moment) {
+    pub(crate) fn tick(&mut self, now: MonotonicTime) {
         if let Some(expiry) = self.open_requests.due_expiry(now, &self.working.sessions) {
             self.append(&Entry::Expire(expiry), true);
         }
@@ -272,7 +272,7 @@ impl Primary {
     }
 
     /// Takes one step: a handler returns, or the next request starts.
-    pub(crate) fn work(&mut self, now: Moment) {
+    pub(crate) fn work(&mut self, now: MonotonicTime) {
         let at_once = if self.flaw == Flaw::Interleaved { 2 } else { 1 };
         let may_begin = self.handlers.len() < at_once && !self.queue.is_empty();
         if !may_begin {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{Keyed, RequestIdentity, SessionId};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -68,14 +68,14 @@ enum Message {
 struct KeyedJob {
     job: Job,
     identity: RequestIdentity,
-    since: Moment,
+    since: MonotonicTime,
     done: bool,
 }
 
 pub(crate) struct Storm {
     rng: SmallRng,
     limits: SessionLimits,
-    now: Moment,
+    now: MonotonicTime,
     primary: Option<Primary>,
     clients: Vec<SessionClient>,
     /// Epoch that each client knows.
@@ -83,7 +83,7 @@ pub(crate) struct Storm {
     jobs: BTreeMap<u64, Job>,
     open_tickets: Vec<BTreeSet<u64>>,
     keyed: Vec<KeyedJob>,
-    network: Vec<(Moment, Message)>,
+    network: Vec<(MonotonicTime, Message)>,
     uncommitted_opens: Vec<(usize, u128, SessionId)>,
     /// Replies that the caller of each job received.
     received: BTreeMap<u64, Vec<Reply>>,
@@ -108,7 +108,7 @@ impl Storm {
         let client = |seed| SessionClient::new(limits.clone(), seed);
         Self {
             rng: SmallRng::seed_from_u64(seed),
-            now: Moment::from_millis(1_000_000),
+            now: MonotonicTime::from_millis(1_000_000),
             primary: Some(primary),
             clients: [1 << 64, 2 << 64, seed_for_casts(3 << 64)].map(client).into(),
             epochs: vec![Epoch(1); 3],
@@ -248,7 +248,7 @@ impl Storm {
     fn retry_keyed(&mut self) {
         // A client must not use a key for longer than keys are remembered.
         let fresh = self.limits.key_age / 2;
-        let open = |keyed: &KeyedJob, now: Moment| !keyed.done && now.since(keyed.since) < fresh;
+        let open = |keyed: &KeyedJob, now: MonotonicTime| !keyed.done && now.since(keyed.since) < fresh;
         let open: Vec<_> = (0..self.keyed.len()).filter(|at| open(&self.keyed[*at], self.now)).collect();
         if !open.is_empty() {
             let at = open[self.rng.random_range(0..open.len())];

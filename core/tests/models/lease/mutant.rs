@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tumen_core::cluster::consensus::lease::{Decision, Reply, Request, SnapshotId};
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::{Moment, NodeBoot};
+use tumen_core::{MonotonicTime, NodeBoot};
 
 use super::world::{LENGTH, Node};
 
@@ -68,11 +68,11 @@ impl Mutant {
         reply
     }
 
-    pub fn bend_stamp(self, stamp: Moment, now: Moment) -> Moment {
+    pub fn bend_stamp(self, stamp: MonotonicTime, now: MonotonicTime) -> MonotonicTime {
         if self == Self::StampsAfterTheFreeze { now } else { stamp }
     }
 
-    pub fn bend_election(self, now: Moment) -> Moment {
+    pub fn bend_election(self, now: MonotonicTime) -> MonotonicTime {
         let early = match self {
             Self::DoesNotWaitAsNewLeader => LENGTH + 1,
             Self::IgnoresDriftAsNewLeader => 1,

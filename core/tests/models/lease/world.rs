@@ -15,7 +15,7 @@ use stateright::{Model, Property};
 use tumen_core::cluster::consensus::lease::{
     Config, Grantor, Holder, ProposalId, Release, Reply, Request, SnapshotId,
 };
-use tumen_core::{Boot, Generation, Moment, NodeBoot, Term, Version, check};
+use tumen_core::{Boot, Generation, MonotonicTime, NodeBoot, Term, Version, check};
 
 use super::mutant::Mutant;
 use super::small_snapshot::{SmallSnapshot, name};
@@ -107,7 +107,7 @@ pub struct Node {
     /// Version of the snapshot that its state machine has applied.
     pub applied: u64,
     /// Timestamp that a majority has confirmed and the leader has not processed yet.
-    pub ack: Option<(Term, Moment)>,
+    pub ack: Option<(Term, MonotonicTime)>,
     /// Its proposal with an unknown outcome.
     pub proposed: Option<(u64, ProposalId)>,
     /// A read in progress: the partition, its epoch, whether that was the newest one, and whether the lease was already
@@ -295,12 +295,12 @@ impl World {
             stale_read: false,
         };
         let first = &mut state.nodes[0].grantor;
-        first.handle_elected(Moment::from_nanos(1), Term(1));
+        first.handle_elected(MonotonicTime::from_nanos(1), Term(1));
         first.handle_first_entry_applied(
             Term(1),
             SnapshotId { generation: Generation::ZERO, version: Version(1) },
         );
-        first.handle_quorum_ack(Term(1), Moment::from_nanos(10));
+        first.handle_quorum_ack(Term(1), MonotonicTime::from_nanos(10));
         for node in 0..self.nodes {
             self.step(&mut state, &Action::ApplyToPartitions(node, 1));
         }
@@ -311,7 +311,7 @@ impl World {
         self.step(&mut state, &Action::Deliver(reply, 1));
         // The first grant may arrive again, even at a later boot.
         state.left = self.budget;
-        assert!(state.nodes[1].holder.holds(Moment::from_nanos(10)));
+        assert!(state.nodes[1].holder.holds(MonotonicTime::from_nanos(10)));
         state
     }
 
@@ -350,8 +350,8 @@ impl State {
 }
 
 impl Node {
-    pub fn now(&self) -> Moment {
-        Moment::from_nanos(self.clock)
+    pub fn now(&self) -> MonotonicTime {
+        MonotonicTime::from_nanos(self.clock)
     }
 
     pub fn applied_id(&self) -> SnapshotId {

@@ -11,7 +11,7 @@ use tumen_core::entities::messages::{MARKS, Marks, Moves, Number, Outbox, Tray};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::collections::decode_items;
 use tumen_core::table::{CollectionId, Payload, Row};
-use tumen_core::{Epoch, Moment};
+use tumen_core::{Epoch, MonotonicTime};
 
 pub const NOT_DOUBLED: &str = "the receiver has only changes of the sender, each once and in order";
 pub const NOT_LOST: &str = "each change of the sender is at the receiver, or can still get there";
@@ -163,7 +163,7 @@ impl State {
 
     fn end_call(&mut self, receipt: Option<Receipt>, deletes: bool) {
         self.call = None;
-        let removed = self.outbox.handle_receipt(Moment::MAX, LANE, receipt);
+        let removed = self.outbox.handle_receipt(MonotonicTime::MAX, LANE, receipt);
         if deletes && !removed.is_empty() {
             self.logs[SENDER].append(None, &Moves { removed: removed.into(), ..Moves::default() });
         }
@@ -309,7 +309,7 @@ impl Model for World {
             }
             Action::Failover(side, found) => self.fail_over(&mut state, side, found),
             Action::Offer => {
-                let (_, letters) = state.outbox.take_batches(Moment::MAX).pop()?;
+                let (_, letters) = state.outbox.take_batches(MonotonicTime::MAX).pop()?;
                 state.calls += 1;
                 state.call = Some(state.calls);
                 state.batches.insert(state.calls, Batch { source: 0, stamp: 0, letters });

@@ -23,7 +23,7 @@ use tumen_core::partitions::replication::{
     AckPolicy, Change, Config, DeferredReply, DiskWrite, Entry, Payload, Primary, Record, ReplicaId,
     ReplicaLog, SavedReplica,
 };
-use tumen_core::{Moment, Revision};
+use tumen_core::{MonotonicTime, Revision};
 
 use super::mutant::Mutant;
 
@@ -185,7 +185,7 @@ pub struct State {
     pub nodes: Vec<Node>,
     pub net: BTreeSet<Message>,
     pub register: Register,
-    pub now: Moment,
+    pub now: MonotonicTime,
     /// Entries that were acknowledged or could be read at some moment.
     pub promised: Contents,
     /// Node and process run that served under each epoch.
@@ -379,7 +379,7 @@ impl World {
                 leaving: BTreeSet::new(),
                 losses: AcceptedLosses::default(),
             },
-            now: Moment::ZERO,
+            now: MonotonicTime::ZERO,
             promised: Contents::new(),
             served: BTreeMap::new(),
             next_value: 1,

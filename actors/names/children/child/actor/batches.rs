@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::task::coop;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::call_chain::CallChain;
 use tumen_core::overload::{CastPace, SLOW_FROM};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
@@ -31,7 +31,7 @@ pub(super) struct Lease {
     /// True if the lease was valid, and the child has neither waited nor run the application's code since.
     is_confirmed: bool,
     /// Time of the last reading.
-    read_at: Moment,
+    read_at: MonotonicTime,
 }
 
 impl Lease {

@@ -55,15 +55,15 @@ impl Grantor {
 mod tests {
     use super::*;
     use crate::cluster::consensus::lease::Config;
-    use crate::time::Moment;
+    use crate::time::MonotonicTime;
 
     #[test]
     fn a_wait_that_is_shorter_than_inherited_leases_is_found() {
         let mut grantor = Grantor::new(Config::default());
-        grantor.handle_elected(Moment::from_millis(1000), Term(1));
+        grantor.handle_elected(MonotonicTime::from_millis(1000), Term(1));
         assert_eq!(grantor.validate(), Ok(()));
 
-        grantor.leader_state.as_mut().unwrap().inherited_until = Moment::from_millis(2500);
+        grantor.leader_state.as_mut().unwrap().inherited_until = MonotonicTime::from_millis(2500);
         assert!(grantor.validate().unwrap_err().to_string().contains("a predecessor may have granted"));
     }
 }

@@ -3,7 +3,7 @@
 use super::{Holder, SENT_REQUESTS_MAX};
 use crate::cluster::consensus::lease::{Refusal, SnapshotId};
 use crate::self_checks::{Validity, require};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 impl Holder {
     /// Checks the invariants.
@@ -11,7 +11,7 @@ impl Holder {
         require!(self.config.length == self.setting.length, "the holder counts with the length in force");
         require!(self.setting.length <= self.setting.bound, "the length of the lease is within its bound");
 
-        if self.lease_end == Moment::ZERO {
+        if self.lease_end == MonotonicTime::ZERO {
             require!(self.paused, "a node without a lease is paused");
         } else {
             require!(
@@ -20,7 +20,7 @@ impl Holder {
             );
         }
 
-        let has_grant = self.lease_end > Moment::ZERO || !self.pending_grants.is_empty();
+        let has_grant = self.lease_end > MonotonicTime::ZERO || !self.pending_grants.is_empty();
         if has_grant {
             let is_expired = matches!(self.refusal, Some(Refusal::Expired { .. }));
             require!(!self.returned, "a boot that has returned its lease keeps no grant");
@@ -55,7 +55,7 @@ mod tests {
         let mut holder = Holder::new(NodeBoot::new(NodeName::new("a").unwrap(), Boot(1)), Config::default());
         assert_eq!(holder.validate(), Ok(()));
 
-        holder.lease_end = Moment::from_millis(1);
+        holder.lease_end = MonotonicTime::from_millis(1);
         assert!(holder.validate().unwrap_err().to_string().contains("only under an applied snapshot"));
     }
 }

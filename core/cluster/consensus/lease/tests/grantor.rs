@@ -8,7 +8,7 @@ fn a_follower_refuses_and_names_the_leader() {
     grantor.handle_not_leading(Some(name("a")));
     let refusal = decide(&mut grantor, at(0), &request(boot("b", 1), 1), &snapshot(1, [1, 1], "b", 1));
     assert_eq!(refusal, Decision::Refused(Refusal::NotLeader { leader: Some(name("a")) }));
-    assert!(!grantor.is_lease_over(Moment::MAX, &boot("b", 1)));
+    assert!(!grantor.is_lease_over(MonotonicTime::MAX, &boot("b", 1)));
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn acknowledgements_of_other_terms_and_older_ones_change_nothing() {
     let mut grantor = leading_grantor();
     let current = snapshot(1, [1, 1], "b", 1);
     grantor.handle_quorum_ack(Term(2), at(1000));
-    grantor.handle_quorum_ack(Term(1), Moment::from_millis(5));
+    grantor.handle_quorum_ack(Term(1), MonotonicTime::from_millis(5));
     let granted = Decision::Granted { term: Term(1), length: ms(1400), newest: snapshot_id(1) };
     assert_eq!(decide(&mut grantor, at(100), &request(boot("b", 1), 1), &current), granted);
 }
@@ -136,7 +136,7 @@ fn a_release_frees_one_epoch_of_one_boot() {
     assert!(grantor.allows_new_epoch(at(5), &boot("b", 1), PARTITION, Epoch(3)));
     assert!(!grantor.allows_new_epoch(at(5), &boot("b", 1), PARTITION, Epoch(2)));
     assert!(
-        !grantor.allows_new_epoch(Moment::from_millis(2), &boot("a", 1), PARTITION, Epoch(3)),
+        !grantor.allows_new_epoch(MonotonicTime::from_millis(2), &boot("a", 1), PARTITION, Epoch(3)),
         "it was not its word"
     );
     assert!(!grantor.is_lease_over(at(5), &boot("b", 1)), "its lease goes on");

@@ -49,7 +49,7 @@ fn a_holder_whose_clock_stood_still_believes_the_leader_that_its_lease_is_over()
     // Minutes have passed, but this clock counted none of them.
     let ended = Refusal::Expired { after: Some(snapshot_id(2)) };
     let effects = holder.handle_reply(at(1001), refusal_reply(&late, ended));
-    assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: Moment::ZERO }, Effect::Pause]);
+    assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Effect::Pause]);
     assert_eq!(
         holder.handle_reply(at(1002), grant_reply(&early, 1, ms(1500), 1)),
         [],
@@ -108,7 +108,7 @@ fn a_returned_lease_is_never_granted_again() {
     let mut holder = leased_holder();
     let pending = sent_request(&holder.handle_wake(at(500)));
     let effects = holder.handle_stopping(at(510));
-    assert_eq!(effects[..2], [Effect::PublishLeaseEnd { lease_end: Moment::ZERO }, Effect::Pause]);
+    assert_eq!(effects[..2], [Effect::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Effect::Pause]);
     assert!(sent_request(&effects).returned);
     assert_eq!(holder.handle_reply(at(520), grant_reply(&pending, 1, ms(1500), 1)), []);
     assert!(!holder.holds(at(520)));
@@ -211,7 +211,7 @@ fn a_late_grant_of_a_cluster_that_was_left_grants_nothing() {
     let mut holder = leased_holder();
     let late = sent_request(&holder.handle_wake(at(500)));
     let effects = holder.handle_cluster_left(at(510));
-    assert_eq!(effects[..2], [Effect::PublishLeaseEnd { lease_end: Moment::ZERO }, Effect::Pause]);
+    assert_eq!(effects[..2], [Effect::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Effect::Pause]);
     let first = sent_request(&effects);
     assert_eq!((first.number, first.applied_snapshot), (late.number + 1, SnapshotId::ZERO));
     assert_eq!(holder.handle_snapshot_applied(at(515), &snapshot(1, [1, 1], "a", 1)), []);

@@ -16,7 +16,7 @@ use crate::cluster::membership::member::{Member, NodeInfo};
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Generation, NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// The longest lease that an operator can request.
 const REQUESTED_MAX: Duration = Duration::from_secs(60);
@@ -35,7 +35,7 @@ pub(crate) struct LeaseChange {
     present: Option<Setting>,
     /// The first snapshot in which this node saw the current setting.
     since: SnapshotId,
-    admits_older_at: Moment,
+    admits_older_at: MonotonicTime,
     /// The initial setting of a new side of a split cluster, if this node bootstraps that side.
     former: Option<Setting>,
 }
@@ -65,7 +65,7 @@ impl LeaseChange {
         self.former = Some(setting);
     }
 
-    pub(crate) fn handle_elected(&mut self, now: Moment) {
+    pub(crate) fn handle_elected(&mut self, now: MonotonicTime) {
         self.tuner = Tuner::new(now);
     }
 
@@ -74,7 +74,7 @@ impl LeaseChange {
     }
 
     /// This snapshot was applied, and `setting` is in force under it.
-    pub(crate) fn handle_snapshot(&mut self, now: Moment, snapshot: &Snapshot, setting: Setting) {
+    pub(crate) fn handle_snapshot(&mut self, now: MonotonicTime, snapshot: &Snapshot, setting: Setting) {
         let before = self.present.replace(setting);
         if before != Some(setting) {
             self.since = snapshot.into();
@@ -137,7 +137,7 @@ impl LeaseChange {
     }
 
     /// Returns whether a node may become a member now.
-    pub(crate) fn admits(&self, now: Moment, node: &NodeInfo) -> bool {
+    pub(crate) fn admits(&self, now: MonotonicTime, node: &NodeInfo) -> bool {
         now >= self.admits_older_at || node.has(Feature::LeaseSetting)
     }
 
@@ -166,7 +166,7 @@ impl LeaseChange {
     /// Returns the setting of the snapshot that follows `previous` with these members.
     pub(crate) fn next(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         grantor: &Grantor,
         previous: &Snapshot,
         members: &[Member],
@@ -192,7 +192,7 @@ impl LeaseChange {
     }
 
     /// Returns the first step of a change, if one is wanted.
-    fn first_step(&mut self, now: Moment, present: Setting, members: &[Member]) -> Option<Setting> {
+    fn first_step(&mut self, now: MonotonicTime, present: Setting, members: &[Member]) -> Option<Setting> {
         let shortest = Tuner::shortest(&self.config, members.len());
         let restarted = || common_own_lease(members).filter(|own| Some(*own) != present.started_with);
         let chosen = match self.requested {

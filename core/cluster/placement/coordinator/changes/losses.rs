@@ -30,7 +30,7 @@ use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::recovery::accepted_losses::AcceptedLosses;
 use crate::cluster::replication::replica_set::{LossNotAccepted, ReplicaId, SealProgress};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Term, Version};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Maximum number of losses that are being accepted together.
 const LOSSES_MAX: usize = 1024;
@@ -67,7 +67,7 @@ struct ProposedLoss {
 struct PendingLoss {
     primary: NodeBoot,
     epoch: Epoch,
-    deadline: Moment,
+    deadline: MonotonicTime,
     /// The in-sync replicas.
     in_sync: Vec<ReplicaId>,
     /// The replicas that are left, once the primary has reported them.
@@ -85,7 +85,7 @@ impl PendingLosses {
         self.pending.get(&partition).is_some_and(|loss| loss.epoch == epoch)
     }
 
-    pub(crate) fn deadlines(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn deadlines(&self) -> impl Iterator<Item = MonotonicTime> {
         self.pending.values().map(|loss| loss.deadline)
     }
 
@@ -100,7 +100,7 @@ impl PendingLosses {
 
     pub(crate) fn begin(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         snapshot: &Snapshot,
         partition: PartitionId,
     ) -> Result<Vec<Effect>, AskError> {
@@ -202,7 +202,7 @@ impl PendingLosses {
     }
 
     /// Returns the next loss to propose, with the replicas that are left.
-    fn next_released(&self, now: Moment, grantor: &Grantor) -> Option<(PartitionId, &SealProgress)> {
+    fn next_released(&self, now: MonotonicTime, grantor: &Grantor) -> Option<(PartitionId, &SealProgress)> {
         // A snapshot may be applied before the response to its proposal arrives. Losses are proposed one by one, so
         // that each response can be matched to its proposal.
         if self.proposed.is_some() {
@@ -245,7 +245,7 @@ impl PendingLosses {
         }
     }
 
-    fn drop_old(&mut self, now: Moment, snapshot: &Snapshot) {
+    fn drop_old(&mut self, now: MonotonicTime, snapshot: &Snapshot) {
         let proposed = self.proposed.map(|it| it.partition);
         let old = |(partition, loss): (&PartitionId, &PendingLoss)| {
             let same = snapshot.epoch_of(*partition) == Some(loss.epoch);

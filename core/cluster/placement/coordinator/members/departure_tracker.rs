@@ -13,7 +13,7 @@ use crate::cluster::membership::departures::{self, Departures};
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::placement::snapshot::{Assignment, Snapshot};
 use crate::ids::{Boot, ConfigVersion, NodeBoot, NodeName, Term};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 use crate::wire::stable_hash;
 
 /// Minimum time for which a departure is kept after its node has gone, because this entry is what takes the node's vote
@@ -31,7 +31,7 @@ pub(crate) struct DepartureTracker {
     /// Keys of writes whose outcome is not known yet.
     proposed: BTreeSet<Key>,
     /// Time at which a departure that is no longer needed may be removed.
-    remove_at: SortedMap<NodeName, Moment>,
+    remove_at: SortedMap<NodeName, MonotonicTime>,
     /// The leaving members whose children have moved. `None`: no member waits for its children.
     without_children: Option<BTreeSet<NodeBoot>>,
 }
@@ -111,7 +111,7 @@ impl DepartureTracker {
     /// Returns the writes that the voters should commit now. The entries under the keys `obsolete` are removed too.
     pub(crate) fn propose(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         term: Term,
         configuration: &Configuration,
         obsolete: Vec<Key>,
@@ -151,7 +151,7 @@ impl DepartureTracker {
     /// again.
     pub(crate) fn schedule_removals(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         config: &Config,
         snapshot: &Snapshot,
         nodes: &KnownNodes,
@@ -176,7 +176,7 @@ impl DepartureTracker {
     }
 
     /// Times at which completed departures may be removed.
-    pub(crate) fn due_at(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn due_at(&self) -> impl Iterator<Item = MonotonicTime> {
         self.remove_at.values().copied()
     }
 
@@ -222,7 +222,7 @@ impl DepartureTracker {
     }
 
     /// Time at which a member that is gone is removed.
-    pub(crate) fn expiry(&self, member: &Member, nodes: &KnownNodes, config: &Config) -> Option<Moment> {
+    pub(crate) fn expiry(&self, member: &Member, nodes: &KnownNodes, config: &Config) -> Option<MonotonicTime> {
         let seen = nodes.get(member.name())?;
         let since = seen.gone_since?;
         match member.status {

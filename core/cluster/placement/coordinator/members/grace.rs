@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::cluster::transport::progress::stall_limit;
 use crate::cluster::transport::{SILENT_AFTER, silence_limit};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Added to the grace period, because a stall begins a little after the last request, and the node may have to
 /// reconnect afterwards.
@@ -16,22 +16,22 @@ const RECONNECT_WITHIN: Duration = Duration::from_millis(1500);
 /// The period in which a member has sent the leader no request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Silence {
-    pub(crate) since: Moment,
+    pub(crate) since: MonotonicTime,
     /// When the leader itself last recovered from a stall or a network partition.
-    pub(crate) leader_returned_at: Option<Moment>,
+    pub(crate) leader_returned_at: Option<MonotonicTime>,
 }
 
 impl Silence {
     /// Excludes the time in which a live member has waited for a dead control lane to be replaced. Otherwise that wait
     /// would use up the member's grace period.
-    pub(crate) fn after_stall(self, stalled_at: Option<Moment>, lease: Duration) -> Self {
+    pub(crate) fn after_stall(self, stalled_at: Option<MonotonicTime>, lease: Duration) -> Self {
         let Some(stalled_at) = stalled_at else { return self };
         let replaced_at = self.since + stall_limit(silence_limit(SILENT_AFTER, lease));
         Self { since: stalled_at.clamp(self.since, replaced_at), ..self }
     }
 
     /// Returns the time at which the member is lost. `closed_at` is set if its connections have closed.
-    pub(crate) fn grace_end(self, closed_at: Option<Moment>, grace: Duration, lease: Duration) -> Moment {
+    pub(crate) fn grace_end(self, closed_at: Option<MonotonicTime>, grace: Duration, lease: Duration) -> MonotonicTime {
         if grace.is_zero() {
             return self.since;
         }

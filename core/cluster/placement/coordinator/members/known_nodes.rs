@@ -18,7 +18,7 @@ use crate::cluster::consensus::lease::{Request, SnapshotId};
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Boot, NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Planned departure of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,17 +43,17 @@ pub(crate) struct KnownNode {
     /// True if a session with that boot is open.
     pub(crate) connected: bool,
     /// Time at which its last session was closed, or zero if it had none. `None`: the session is open, or fell silent.
-    pub(crate) closed_at: Option<Moment>,
+    pub(crate) closed_at: Option<MonotonicTime>,
     /// Time of that boot's last lease request in this term. `None` if there was none.
-    pub(crate) last_lease_request: Option<Moment>,
+    pub(crate) last_lease_request: Option<MonotonicTime>,
     /// Last time at which that boot responded on its data lane while its control lane was stalled.
-    pub(crate) stalled_at: Option<Moment>,
+    pub(crate) stalled_at: Option<MonotonicTime>,
     /// The newest snapshot that that boot has applied.
     pub(crate) applied_snapshot: SnapshotId,
     /// This boot and all earlier boots are certainly dead.
     pub(crate) last_dead_boot: Option<Boot>,
     /// Time since which its status is not `Up`, if it is not.
-    pub(crate) gone_since: Option<Moment>,
+    pub(crate) gone_since: Option<MonotonicTime>,
 }
 
 impl KnownNode {
@@ -61,7 +61,7 @@ impl KnownNode {
         Self {
             info,
             connected: false,
-            closed_at: Some(Moment::ZERO),
+            closed_at: Some(MonotonicTime::ZERO),
             last_lease_request: None,
             stalled_at: None,
             applied_snapshot: SnapshotId::ZERO,
@@ -111,20 +111,20 @@ impl KnownNodes {
         seen.closed_at = None;
     }
 
-    pub(crate) fn handle_disconnected(&mut self, id: &NodeBoot, closed_at: Option<Moment>) {
+    pub(crate) fn handle_disconnected(&mut self, id: &NodeBoot, closed_at: Option<MonotonicTime>) {
         if let Some(seen) = self.current(id) {
             seen.connected = false;
             seen.closed_at = closed_at;
         }
     }
 
-    pub(crate) fn handle_stalled(&mut self, now: Moment, id: &NodeBoot) {
+    pub(crate) fn handle_stalled(&mut self, now: MonotonicTime, id: &NodeBoot) {
         if let Some(seen) = self.current(id) {
             seen.stalled_at = Some(now);
         }
     }
 
-    pub(crate) fn handle_lease_request(&mut self, now: Moment, request: &Request) {
+    pub(crate) fn handle_lease_request(&mut self, now: MonotonicTime, request: &Request) {
         if let Some(seen) = self.current(&request.from) {
             seen.last_lease_request = Some(now);
             seen.applied_snapshot = request.applied_snapshot;
@@ -177,7 +177,7 @@ impl KnownNodes {
     }
 
     /// Records since when each member that is not `Up` has been so.
-    pub(crate) fn record_statuses(&mut self, now: Moment, members: &[Member]) {
+    pub(crate) fn record_statuses(&mut self, now: MonotonicTime, members: &[Member]) {
         for member in members {
             let Some(seen) = self.learn_member(member) else { continue };
             match member.status {
@@ -219,10 +219,10 @@ impl KnownNodes {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
     waiting: Vec<NodeBoot>,
-    opened_at: Option<Moment>,
-    changed_at: Option<Moment>,
+    opened_at: Option<MonotonicTime>,
+    changed_at: Option<MonotonicTime>,
     /// Time at which the last window closed with a change.
-    last_closed_at: Option<Moment>,
+    last_closed_at: Option<MonotonicTime>,
 }
 
 /// Durations of a [`Window`].
@@ -253,10 +253,10 @@ impl Window {
     /// Updates the waiting nodes. Returns the time at which the window closes, if any node waits.
     pub(crate) fn observe(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         waiting: Vec<NodeBoot>,
         config: &WindowConfig,
-    ) -> Option<Moment> {
+    ) -> Option<MonotonicTime> {
         if waiting.is_empty() {
             self.waiting.clear();
             self.opened_at = None;
@@ -276,7 +276,7 @@ impl Window {
     }
 
     /// Time at which the window closes, if no other node joins.
-    pub(crate) fn closes_at(&self, config: &WindowConfig) -> Option<Moment> {
+    pub(crate) fn closes_at(&self, config: &WindowConfig) -> Option<MonotonicTime> {
         let opened = self.opened_at?;
         let again = self.last_closed_at.is_some_and(|closed| opened.since(closed) < config.recent);
         let quiet = if again { config.quiet_again } else { config.quiet };
@@ -284,7 +284,7 @@ impl Window {
     }
 
     /// The change was carried out.
-    pub(crate) fn close(&mut self, now: Moment) {
+    pub(crate) fn close(&mut self, now: MonotonicTime) {
         if self.opened_at.take().is_some() {
             self.last_closed_at = Some(now);
         }

@@ -16,7 +16,7 @@ use crate::SortedMap;
 use crate::backoff::Backoff;
 use crate::cluster::membership::member::{Member, Status};
 use crate::ids::{NodeBoot, NodeName};
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Delay before the next probe of a member whose session has closed, if the first probe was not rejected. A dying
 /// process closes its listener shortly after its sessions, so the first probe often comes too early. The delay doubles
@@ -32,7 +32,7 @@ pub(crate) struct Probes {
 /// Time of the last probe of a silent member, and the delay before the next probe.
 #[derive(Clone, Copy, Debug)]
 struct LastProbe {
-    at: Moment,
+    at: MonotonicTime,
     wait: Duration,
 }
 
@@ -40,7 +40,7 @@ impl Probes {
     /// Probes the silent members whose probe is due.
     pub(crate) fn dial_silent(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         members: &[Member],
         me: &NodeName,
         nodes: &KnownNodes,
@@ -58,13 +58,13 @@ impl Probes {
         me: &NodeName,
         nodes: &KnownNodes,
         config: &Config,
-    ) -> impl Iterator<Item = Moment> {
+    ) -> impl Iterator<Item = MonotonicTime> {
         let silent = members.iter().filter(move |member| needs_probe(member, me, nodes, config));
         silent.filter_map(move |member| self.due_at(member.id()))
     }
 
     /// Probes a silent member, if its probe is due.
-    fn dial(&mut self, now: Moment, member: &Member, lease: Duration) -> Option<Effect> {
+    fn dial(&mut self, now: MonotonicTime, member: &Member, lease: Duration) -> Option<Effect> {
         if self.due_at(member.id()).is_some_and(|due| now < due) {
             return None;
         }
@@ -75,7 +75,7 @@ impl Probes {
     }
 
     /// Time of the next probe of a node that was probed before.
-    fn due_at(&self, node: &NodeBoot) -> Option<Moment> {
+    fn due_at(&self, node: &NodeBoot) -> Option<MonotonicTime> {
         self.last.get(node).map(|last| last.at + last.wait)
     }
 

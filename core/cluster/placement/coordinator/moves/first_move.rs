@@ -20,7 +20,7 @@ use crate::cluster::placement::draft::{Draft, Handover};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::Version;
 use crate::mark;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time after which another partition is tried, because the first one may be lost. It exceeds the pause after a late
 /// release.
@@ -36,7 +36,7 @@ pub(crate) enum FirstMove {
         moves: Vec<Handover>,
         /// The snapshot before these moves.
         after: Version,
-        since: Moment,
+        since: MonotonicTime,
         holds_others: bool,
     },
     /// The first partition's workers have started, so the other moves may follow.
@@ -47,7 +47,7 @@ impl FirstMove {
     /// Removes from a draft the optional moves that may not begin yet.
     pub(crate) fn hold_back(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         draft: &mut Draft,
         mut optional: Vec<Handover>,
         snapshot: &Snapshot,
@@ -104,7 +104,7 @@ impl FirstMove {
     /// All workers of a partition are running. They were started under the snapshot with this version.
     pub(crate) fn handle_started(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         version: Version,
         follow_up: &mut RebalanceFollowUp,
     ) {
@@ -114,13 +114,13 @@ impl FirstMove {
     }
 
     /// Lets another partition go first if the first move has had no result in time.
-    pub(crate) fn advance(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
+    pub(crate) fn advance(&mut self, now: MonotonicTime, follow_up: &mut RebalanceFollowUp) {
         if self.due_at().is_some_and(|at| at <= now) {
             self.end(now, Self::None, follow_up);
         }
     }
 
-    fn end(&mut self, now: Moment, next: Self, follow_up: &mut RebalanceFollowUp) {
+    fn end(&mut self, now: MonotonicTime, next: Self, follow_up: &mut RebalanceFollowUp) {
         if self.holds_others() {
             *self = next;
             follow_up.repeat(now, false);
@@ -142,7 +142,7 @@ impl FirstMove {
         self.holds_others() && !matches!(self, Self::Goes { moves, .. } if moves.iter().all(is_busy))
     }
 
-    pub(crate) fn due_at(&self) -> Option<Moment> {
+    pub(crate) fn due_at(&self) -> Option<MonotonicTime> {
         match self {
             Self::Goes { since, .. } => Some(*since + STARTS_WITHIN),
             Self::None | Self::HasStarted => None,

@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use crate::cluster::placement::snapshot::Snapshot;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Time that the first in-sync replicas wait for the others, so that one snapshot moves many primaries.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ pub(crate) struct RebalanceFollowUp {
     is_needed: bool,
     /// True if the follow-up balances.
     balances: bool,
-    in_sync_since: Option<Moment>,
+    in_sync_since: Option<MonotonicTime>,
 }
 
 impl RebalanceFollowUp {
@@ -34,25 +34,25 @@ impl RebalanceFollowUp {
     }
 
     /// A move that had to wait may be possible now.
-    pub(crate) fn repeat(&mut self, now: Moment, balancing: bool) {
+    pub(crate) fn repeat(&mut self, now: MonotonicTime, balancing: bool) {
         self.is_needed = true;
         self.balances |= balancing;
         self.handle_replicas_in_sync(now);
     }
 
     /// A node that was full or had a stalled disk has recovered, and should receive its share of the primaries again.
-    pub(crate) fn handle_recovery(&mut self, now: Moment) {
+    pub(crate) fn handle_recovery(&mut self, now: MonotonicTime) {
         self.schedule(true);
         self.handle_replicas_in_sync(now);
     }
 
     /// New replicas are in sync, or a new leader checks for itself.
-    pub(crate) fn handle_replicas_in_sync(&mut self, now: Moment) {
+    pub(crate) fn handle_replicas_in_sync(&mut self, now: MonotonicTime) {
         self.in_sync_since = self.in_sync_since.or(Some(now));
     }
 
     /// A new leader continues the previous leader's follow-up.
-    pub(crate) fn handle_elected(&mut self, now: Moment, balances: bool) {
+    pub(crate) fn handle_elected(&mut self, now: MonotonicTime, balances: bool) {
         *self = Self { is_needed: true, balances, in_sync_since: Some(now) };
     }
 
@@ -69,7 +69,7 @@ impl RebalanceFollowUp {
     }
 
     /// Returns whether the follow-up is due.
-    pub(crate) fn is_due(&self, now: Moment, snapshot: &Snapshot) -> bool {
+    pub(crate) fn is_due(&self, now: MonotonicTime, snapshot: &Snapshot) -> bool {
         self.is_needed
             && self.in_sync_since.is_some_and(|since| now >= since + BATCH_DELAY || is_complete(snapshot))
     }
@@ -80,7 +80,7 @@ impl RebalanceFollowUp {
     }
 
     /// Time at which the follow-up is due, if no event comes first.
-    pub(crate) fn due_at(&self) -> Option<Moment> {
+    pub(crate) fn due_at(&self) -> Option<MonotonicTime> {
         if !self.is_needed {
             return None;
         }

@@ -15,7 +15,7 @@ use crate::backoff::Backoff;
 use crate::cluster::placement::draft::{Draft, Handover};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::PartitionId;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Pause between two attempts. Each attempt delays joins, so attempts become rarer.
 const RETRY_PAUSE: Backoff = Backoff::new(PLANNING_PAUSE, Duration::from_secs(60));
@@ -25,7 +25,7 @@ const RETRY_PAUSE: Backoff = Backoff::new(PLANNING_PAUSE, Duration::from_secs(60
 pub(crate) struct LateReleases {
     moves: SortedMap<PartitionId, Handover>,
     pause: Duration,
-    retry_at: Option<Moment>,
+    retry_at: Option<MonotonicTime>,
     /// True if the moves were planned for balance.
     balances: bool,
     /// True if the primaries may postpone the moves.
@@ -34,7 +34,7 @@ pub(crate) struct LateReleases {
 
 impl LateReleases {
     /// Records that the wait for a draft's releases is over, and that the releases in `late` are missing.
-    pub(crate) fn record(&mut self, now: Moment, late: &[Handover], balances: bool, are_optional: bool) {
+    pub(crate) fn record(&mut self, now: MonotonicTime, late: &[Handover], balances: bool, are_optional: bool) {
         if late.is_empty() {
             return;
         }
@@ -67,12 +67,12 @@ impl LateReleases {
     }
 
     /// Time of the next attempt.
-    pub(crate) const fn due_at(&self) -> Option<Moment> {
+    pub(crate) const fn due_at(&self) -> Option<MonotonicTime> {
         self.retry_at
     }
 
     /// Makes the next attempt due if all late partitions have a new epoch. Returns whether it did.
-    pub(crate) fn end_pause_if_arrived(&mut self, now: Moment, snapshot: &Snapshot) -> bool {
+    pub(crate) fn end_pause_if_arrived(&mut self, now: MonotonicTime, snapshot: &Snapshot) -> bool {
         let have_arrived = self.retry_at.is_some()
             && self.moves.values().all(|late| snapshot.epoch_of(late.partition) != Some(late.epoch));
         if have_arrived {
@@ -81,7 +81,7 @@ impl LateReleases {
         have_arrived
     }
 
-    pub(crate) fn repeat_if_due(&mut self, now: Moment, follow_up: &mut RebalanceFollowUp) {
+    pub(crate) fn repeat_if_due(&mut self, now: MonotonicTime, follow_up: &mut RebalanceFollowUp) {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             follow_up.repeat(now, self.balances);
         }

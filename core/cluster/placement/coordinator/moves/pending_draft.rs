@@ -16,7 +16,7 @@ use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{NodeBoot, PartitionId};
 use crate::mark;
 use crate::sorting::CollectOrdered;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// If no further release arrives for this long, the remaining partitions count as busy.
 const RELEASES_GAP: Duration = Duration::from_millis(50);
@@ -42,14 +42,14 @@ pub(crate) struct PendingDraft {
     /// The partitions that move only for balance, and whose primaries support optional releases.
     optional: BTreeSet<PartitionId>,
     /// Time at which the partitions that are released by then move without the others.
-    interim_at: Option<Moment>,
-    requested_at: Moment,
-    deadline: Moment,
+    interim_at: Option<MonotonicTime>,
+    requested_at: MonotonicTime,
+    deadline: MonotonicTime,
 }
 
 impl PendingDraft {
     pub(crate) fn new(
-        now: Moment,
+        now: MonotonicTime,
         draft: Draft,
         snapshot: &Snapshot,
         grantor: &Grantor,
@@ -81,7 +81,7 @@ impl PendingDraft {
     }
 
     /// Stops waiting for the releases that have arrived.
-    pub(crate) fn collect_releases(&mut self, now: Moment, grantor: &Grantor) {
+    pub(crate) fn collect_releases(&mut self, now: MonotonicTime, grantor: &Grantor) {
         let awaited = self.unreleased.len();
         self.unreleased = still_serving(now, grantor, std::mem::take(&mut self.unreleased));
         if self.waits(now) && self.unreleased.len() < awaited {
@@ -90,7 +90,7 @@ impl PendingDraft {
     }
 
     /// Returns whether the wait for releases continues.
-    pub(crate) fn waits(&self, now: Moment) -> bool {
+    pub(crate) fn waits(&self, now: MonotonicTime) -> bool {
         !self.unreleased.is_empty() && now < self.deadline
     }
 
@@ -110,7 +110,7 @@ impl PendingDraft {
     /// wait for the rest: no node serves a released partition, and a handler in a busy partition may be calling it.
     pub(crate) fn interim_draft(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         snapshot: &Snapshot,
         grantor: &Grantor,
         losses: &PendingLosses,
@@ -166,7 +166,7 @@ impl PendingDraft {
     /// Begins another wait for the partitions that can't stay in place. Returns whether there are any.
     pub(crate) fn wait_again(
         &mut self,
-        now: Moment,
+        now: MonotonicTime,
         snapshot: &Snapshot,
         grantor: &Grantor,
         within: Duration,
@@ -188,11 +188,11 @@ impl PendingDraft {
     }
 
     /// Times at which the draft advances without a further release.
-    pub(crate) fn due_at(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn due_at(&self) -> impl Iterator<Item = MonotonicTime> {
         self.interim_at.into_iter().chain([self.deadline])
     }
 
-    pub(crate) fn finish(self, now: Moment) -> Draft {
+    pub(crate) fn finish(self, now: MonotonicTime) -> Draft {
         let waited = now.since(self.requested_at);
         debug_assert!(waited <= Duration::from_secs(3600), "a plan waits for releases, not for ever");
         self.draft
@@ -200,7 +200,7 @@ impl PendingDraft {
 }
 
 /// Keeps only the handovers whose previous primary may still be serving.
-pub(crate) fn still_serving(now: Moment, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
+pub(crate) fn still_serving(now: MonotonicTime, grantor: &Grantor, handovers: Vec<Handover>) -> Vec<Handover> {
     let free = |h: &Handover| grantor.allows_new_epoch(now, &h.from, h.partition, h.epoch);
     handovers.into_iter().filter(|handover| !free(handover)).collect()
 }

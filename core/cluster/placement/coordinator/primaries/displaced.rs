@@ -15,7 +15,7 @@ use crate::cluster::membership::member::Member;
 use crate::cluster::placement::draft::{Row, put_first};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// How long the displaced partitions are remembered, while the failed node or its replacement may still arrive.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
@@ -26,13 +26,13 @@ const SEARCH_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct Displaced {
     partitions: BTreeSet<usize>,
-    forget_at: Moment,
+    forget_at: MonotonicTime,
     /// True once a node has joined or returned. The next failover then replaces the set.
     has_heir: bool,
 }
 
 impl Displaced {
-    pub(crate) fn handle_snapshot(&mut self, now: Moment, previous: &Snapshot, next: &Snapshot) {
+    pub(crate) fn handle_snapshot(&mut self, now: MonotonicTime, previous: &Snapshot, next: &Snapshot) {
         let failed: Vec<&NodeName> =
             next.members.iter().filter(|it| next.has_failed(it)).map(Member::name).collect();
         for (at, (was, is)) in previous.users().assignments.iter().zip(&next.users().assignments).enumerate()
@@ -51,7 +51,7 @@ impl Displaced {
         self.has_heir |= next.servers().any(|it| !next.has_failed(it) && was_absent(it));
     }
 
-    pub(crate) fn advance(&mut self, now: Moment) {
+    pub(crate) fn advance(&mut self, now: MonotonicTime) {
         if now >= self.forget_at {
             self.partitions.clear();
         }

@@ -19,7 +19,7 @@ use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::silent_members::Presence;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
-use crate::time::Moment;
+use crate::time::MonotonicTime;
 
 /// Number of times that the pause doubles.
 const DOUBLINGS_MAX: u32 = 5;
@@ -41,7 +41,7 @@ struct Failures {
     /// The pause after the most recent failure.
     pause: Duration,
     phase: Phase,
-    phase_ends_at: Moment,
+    phase_ends_at: MonotonicTime,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ enum Phase {
 }
 
 impl Failures {
-    fn enter(&mut self, now: Moment, phase: Phase) {
+    fn enter(&mut self, now: MonotonicTime, phase: Phase) {
         let length = match phase {
             Phase::Absent => ABSENT_MAX,
             Phase::Paused => self.pause,
@@ -107,7 +107,7 @@ impl Failbacks {
     }
 
     /// Advances the nodes whose current phase has expired. Returns true if a pause has expired.
-    pub(crate) fn advance(&mut self, now: Moment) -> bool {
+    pub(crate) fn advance(&mut self, now: MonotonicTime) -> bool {
         let mut has_pause_ended = false;
         self.nodes.retain(|_, failures| {
             if failures.phase == Phase::Paused && failures.phase_ends_at <= now {
@@ -120,14 +120,14 @@ impl Failbacks {
     }
 
     /// Cancels all pauses, on an operator's request.
-    pub(crate) fn end_pauses(&mut self, now: Moment) {
+    pub(crate) fn end_pauses(&mut self, now: MonotonicTime) {
         for failures in self.nodes.values_mut().filter(|failures| failures.phase == Phase::Paused) {
             failures.enter(now, Phase::Stable);
         }
     }
 
     /// Times at which the pauses end.
-    pub(crate) fn due_at(&self) -> impl Iterator<Item = Moment> {
+    pub(crate) fn due_at(&self) -> impl Iterator<Item = MonotonicTime> {
         self.paused().map(|(_, failures)| failures.phase_ends_at)
     }
 
@@ -144,7 +144,7 @@ impl Failbacks {
         self.nodes.iter().filter(|(_, failures)| failures.phase == Phase::Paused)
     }
 
-    pub(crate) fn describe_pauses(&self, now: Moment, snapshot: &Snapshot) -> Vec<PausedFailback> {
+    pub(crate) fn describe_pauses(&self, now: MonotonicTime, snapshot: &Snapshot) -> Vec<PausedFailback> {
         let waits = self.waiting_filter(&snapshot.members);
         let is_waiting = |node: &NodeName| {
             snapshot.member(node.as_str()).is_some_and(|it| it.status.may_lead() && waits(it))

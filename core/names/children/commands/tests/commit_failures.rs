@@ -25,8 +25,8 @@ fn facts(nodes: &[u64], leaving: Option<u64>) -> Vec<MemberFacts> {
     facts.collect()
 }
 
-fn at(millis: u64) -> Moment {
-    Moment::ZERO + Duration::from_millis(millis)
+fn at(millis: u64) -> MonotonicTime {
+    MonotonicTime::ZERO + Duration::from_millis(millis)
 }
 
 fn commits(effects: &[Effect]) -> Vec<Change> {
@@ -37,7 +37,7 @@ fn commits(effects: &[Effect]) -> Vec<Change> {
     effects.iter().filter_map(commit).collect()
 }
 
-fn wake(effects: &[Effect]) -> Option<Moment> {
+fn wake(effects: &[Effect]) -> Option<MonotonicTime> {
     effects.iter().find_map(|effect| match effect {
         Effect::WakeAt(at) => Some(*at),
         Effect::Commit(_) | Effect::Send { .. } | Effect::DefaultPlacementUsed { .. } => None,

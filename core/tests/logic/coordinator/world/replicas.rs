@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::consensus::control::{Command, InSyncUpdate, Outcome};
 use tumen_core::cluster::placement::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{Epoch, Life, NodeBoot, NodeName, PartitionId};
@@ -18,7 +18,7 @@ pub(super) const CHECK_EVERY: Duration = Duration::from_millis(40);
 
 /// Start time of each transfer, by partition and target.
 #[derive(Default)]
-pub(super) struct Transfers(BTreeMap<(PartitionId, ReplicaId), Moment>);
+pub(super) struct Transfers(BTreeMap<(PartitionId, ReplicaId), MonotonicTime>);
 
 /// Replica of a boot. Without a disk, its data exist as long as the boot.
 fn replica_of(boot: &NodeBoot) -> ReplicaId {

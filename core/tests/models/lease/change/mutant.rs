@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::Moment;
+use tumen_core::MonotonicTime;
 use tumen_core::cluster::consensus::lease::{Origin, Setting};
 
 use super::world::{Voter, boot};
@@ -80,7 +80,7 @@ impl Mutant {
             Self::IgnoresInheritedGrants => !leader.misused.has_granted,
             _ => false,
         };
-        leader.grantor.next_step(if skips_wait { Moment::MAX } else { leader.now })
+        leader.grantor.next_step(if skips_wait { MonotonicTime::MAX } else { leader.now })
     }
 
     /// Returns the bound that the grantor sees instead of the committed one.
@@ -93,7 +93,7 @@ impl Mutant {
     }
 
     /// Returns the contact from which a new grantor counts.
-    pub fn last_contact(self, leader: &mut Voter) -> Option<Moment> {
+    pub fn last_contact(self, leader: &mut Voter) -> Option<MonotonicTime> {
         let term = leader.vote.term;
         if self == Self::ReusesContact {
             return leader.contacts.clone().take_last_contact(term);
@@ -121,7 +121,7 @@ impl Mutant {
 /// Facts about a voter that only mutants use.
 #[derive(Clone, Debug, Default)]
 pub struct Misused {
-    pub stood_at: Moment,
+    pub stood_at: MonotonicTime,
     pub has_granted: bool,
     pub has_unrecorded_contact: bool,
     /// The bound for which this leader waits, whatever is committed later.

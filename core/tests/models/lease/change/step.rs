@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tumen_core::cluster::consensus::lease::{Config, Contacts, Effect, FORMER_DEFAULT, Grantor, Setting};
-use tumen_core::{Moment, check};
+use tumen_core::{MonotonicTime, check};
 
 use super::action::{Action, SERVER_CLOCKS};
 use super::mutant::Mutant;
@@ -175,7 +175,7 @@ impl World {
         voter.role = Role::Candidate;
         voter.misused.stood_at = voter.now;
         if self.mutant == Mutant::IgnoresOwnContact {
-            voter.contacts = Contacts::new(Moment::ZERO);
+            voter.contacts = Contacts::new(MonotonicTime::ZERO);
         }
         voter.contacts.handle_candidacy(voter.now, voter.vote.term);
         Some(())
@@ -255,7 +255,7 @@ impl World {
         let Voter { now, vote, applied, .. } = self.voters[at];
         let mut voter = Voter { is_older, vote, ..Voter::new(now) };
         match self.mutant {
-            Mutant::ForgetsContactAtRestart => voter.contacts = Contacts::new(Moment::ZERO),
+            Mutant::ForgetsContactAtRestart => voter.contacts = Contacts::new(MonotonicTime::ZERO),
             Mutant::TrustsLeaderBeforeRestart => {}
             _ => voter.contacts.handle_unknown_leader(now),
         }

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tumen_core::cluster::consensus::lease::{Config, Contacts, Grantor, Holder, Reply, Request, Setting};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::{Boot, Moment, NodeBoot, Term};
+use tumen_core::{Boot, MonotonicTime, NodeBoot, Term};
 
 use super::action::{Action, elect, heartbeat, wait};
 use super::mutant::{Misused, Mutant};
@@ -48,7 +48,7 @@ pub struct Ballot {
 
 #[derive(Clone, Debug)]
 pub struct Voter {
-    pub now: Moment,
+    pub now: MonotonicTime,
     /// True if it runs a version before 0.1.6.
     pub is_older: bool,
     pub vote: Ballot,
@@ -77,12 +77,12 @@ pub enum Role {
 #[derive(Clone, Copy, Debug)]
 pub struct Heartbeat {
     pub ballot: Ballot,
-    pub stamp: Moment,
+    pub stamp: MonotonicTime,
 }
 
 #[derive(Clone, Debug)]
 pub struct Server {
-    pub now: Moment,
+    pub now: MonotonicTime,
     pub holder: Holder,
     pub workers: Workers,
     /// Index of the snapshot that it has applied.
@@ -116,7 +116,7 @@ impl World {
     /// Voter 0 has led for a long time, and no voter has confirmed it lately. Server 0 is primary, and has no lease.
     pub fn new(mutant: Mutant, setting: Setting) -> Self {
         let first = Contents { version: 1, epoch: 2, setting, has_older_member: false }.entry();
-        let origin = |hours: u64| Moment::ZERO + Duration::from_secs(hours * 3600);
+        let origin = |hours: u64| MonotonicTime::ZERO + Duration::from_secs(hours * 3600);
         let server = |at: u8| {
             let now = origin(4 + u64::from(at));
             let mut holder = Holder::new(boot(at), Config::default());
@@ -164,7 +164,7 @@ impl World {
 }
 
 impl Voter {
-    pub fn new(now: Moment) -> Self {
+    pub fn new(now: MonotonicTime) -> Self {
         Self {
             now,
             is_older: false,
