@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tumen_core::ids::{Boot, Life};
+use tumen_core::ids::{Boot, StoreId};
 use tumen_core::{MonotonicTime, UnixMillis};
 
 use crate::platform;
@@ -215,8 +215,8 @@ pub fn new_boot(clock: &Clock) -> Boot {
 
 /// Creates a store id: wall-clock seconds in the upper 32 bits, random bits below. Only this number distinguishes the stores
 /// of different nodes, so it has more random bits than a boot id. The order of store ids has no meaning.
-pub fn new_store_id(clock: &Clock) -> Life {
-    Life(((clock.unix().0 / 1000) << 32) | (random_u64() & 0xffff_ffff))
+pub fn new_store_id(clock: &Clock) -> StoreId {
+    StoreId(((clock.unix().0 / 1000) << 32) | (random_u64() & 0xffff_ffff))
 }
 
 /// Number of random bits in a boot id. The other 42 bits hold milliseconds, which last until the year 2109.

@@ -179,7 +179,7 @@ number! {
 number! {
     /// Store id: identifies the stored bytes of a Raft node or of a replica. It is new whenever those bytes may have
     /// been lost.
-    Life
+    StoreId
 }
 
 /// The random id that a cluster gets when it is bootstrapped. The id distinguishes two clusters with the same

@@ -77,7 +77,7 @@ pub mod trace_context;
 pub mod wire;
 
 pub use ids::{
-    Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, Life, NodeBoot, NodeName,
+    Boot, ClusterId, ClusterName, ConfigVersion, Epoch, Generation, GroupId, Kind, StoreId, NodeBoot, NodeName,
     PartitionId, PlacementName, Revision, Term, Version,
 };
 pub use sorted_map::SortedMap;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::memory_budget::{MemoryBudget, Pressure};
 pub use self::write_times::WriteTimes;
-use crate::ids::{Boot, Life};
+use crate::ids::{Boot, StoreId};
 
 /// Progress of one writer to the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub struct Writes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct StoreMark {
     /// Store id.
-    pub store_id: Life,
+    pub store_id: StoreId,
     /// Boot id of the run that wrote last.
     pub boot: Boot,
     /// Number of writes to the store.

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tumen_base::clock::{self, Clock};
 use tumen_base::codec;
-use tumen_core::ids::{Boot, Life, NodeName};
+use tumen_core::ids::{Boot, StoreId, NodeName};
 use tumen_core::storage::{StoreMark, Writes};
 use tumen_core::table::ranges::successor;
 
@@ -92,7 +92,7 @@ impl PendingWrite {
 struct NodeRecord {
     format: u32,
     node: NodeName,
-    store_id: Life,
+    store_id: StoreId,
     boot: Boot,
     /// True if the boot that wrote this record shut down gracefully.
     clean: bool,
@@ -357,7 +357,7 @@ impl Store {
     }
 
     /// Returns the store id, by which Raft identifies this node's voter.
-    pub fn store_id(&self) -> Life {
+    pub fn store_id(&self) -> StoreId {
         self.inner.node.store_id
     }
 

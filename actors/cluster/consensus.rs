@@ -63,7 +63,7 @@ use std::time::Duration;
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::cluster::consensus::control::Founding;
 use tumen_core::cluster::consensus::election::{Effect, Election};
-use tumen_core::ids::Life;
+use tumen_core::ids::StoreId;
 use tumen_core::time::MonotonicTime;
 
 pub use handle::{COMMAND_LEN_MAX, Handle};
@@ -341,7 +341,7 @@ impl ConsensusState {
             let shared = Arc::clone(&self.handle.shared);
             let myself = self.myself.clone();
             task::spawn(async move {
-                let voter = Life(voter);
+                let voter = StoreId(voter);
                 let deadline = shared
                     .connections
                     .exchange

@@ -4,7 +4,7 @@
 use crate::cluster::deploys::kinds::{Adopted, Numbering};
 use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::recovery::store_rollback::KnownStores;
-use crate::ids::{Boot, ClusterId, Kind, Life};
+use crate::ids::{Boot, ClusterId, Kind, StoreId};
 use crate::storage::StoreMark;
 
 /// The entry by which a node rejects peers that can't read format 3.
@@ -62,7 +62,7 @@ impl Greeting {
         self.modes.iter().filter_map(|(kind, _)| {
             let mut numbers = kind.as_str().strip_prefix(MARK_PREFIX)?.strip_prefix(':')?.split(':');
             let mut next = || u64::from_str_radix(numbers.next()?, 16).ok();
-            Some(StoreMark { store_id: Life(next()?), boot: Boot(next()?), writes: next()? })
+            Some(StoreMark { store_id: StoreId(next()?), boot: Boot(next()?), writes: next()? })
         })
     }
 

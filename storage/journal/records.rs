@@ -18,7 +18,7 @@ use std::ops::{Range, RangeInclusive};
 use bytes::{Buf, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use tumen_base::codec;
-use tumen_core::ids::{ClusterId, Epoch, GroupId, Life, PartitionId};
+use tumen_core::ids::{ClusterId, Epoch, GroupId, StoreId, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{
@@ -59,7 +59,7 @@ pub const SNAPSHOT_KEY: &[u8] = b"plan";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ReplicaRecord {
     id: ReplicaId,
-    former: Vec<Life>,
+    former: Vec<StoreId>,
     /// True if everything it ever acknowledged was on disk before.
     after_disk: bool,
     sealed: Fence,

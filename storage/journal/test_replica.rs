@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tumen_core::MonotonicTime;
-use tumen_core::ids::{Epoch, Generation, Life, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, StoreId, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
@@ -27,7 +27,7 @@ pub(crate) struct TestReplica {
 
 impl TestReplica {
     pub(crate) fn with_one_entry(partition: PartitionId) -> Arc<Self> {
-        let store_id = Life(1);
+        let store_id = StoreId(1);
         let epoch = Epoch(1);
         let mut log =
             ReplicaLog::new(partition, ReplicaId { node: name(), life: store_id }, AckPolicy::BeforeDisk);

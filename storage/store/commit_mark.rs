@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use tumen_base::{codec, platform, private_files};
-use tumen_core::ids::{Boot, Life};
+use tumen_core::ids::{Boot, StoreId};
 
 use super::{Batch, NodeRecord, Space, record};
 
@@ -27,7 +27,7 @@ pub(super) const KEY: &[u8] = b"commit";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct CommitMark {
     /// With `boot`, it keeps the mark from applying to a file that was replaced, or that an older release has opened since.
-    pub(super) store_id: Life,
+    pub(super) store_id: StoreId,
     pub(super) boot: Boot,
     /// Number of this boot's commits that had an fsync.
     pub(super) number: u64,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use redb::{ReadableDatabase, ReadableTable, TableError};
 use tumen_base::codec;
-use tumen_core::ids::{Boot, Life, NodeName};
+use tumen_core::ids::{Boot, StoreId, NodeName};
 
 use super::preview::Preview;
 use super::{
@@ -63,7 +63,7 @@ impl StoreCopy {
         let node = nodes.max_by_key(|node| (node.boot, node.clean)).unwrap_or_else(|| NodeRecord {
             format: FORMAT,
             node: NodeName::new("unknown").expect("the name is valid"),
-            store_id: Life(0),
+            store_id: StoreId(0),
             boot: Boot(0),
             clean: false,
         });

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use tumen_base::clock::{self, Clock};
-use tumen_core::ids::{Life, NodeName};
+use tumen_core::ids::{StoreId, NodeName};
 use tumen_core::table::ranges::successor;
 
 use super::disk::{CommitMode, Disk};
@@ -24,7 +24,7 @@ impl Store {
         data_dir: Option<&Path>,
         node: &NodeName,
         clock: &Clock,
-        records: impl FnOnce(Life) -> Batch,
+        records: impl FnOnce(StoreId) -> Batch,
     ) -> Result<Self, StoreError> {
         let store_id = clock::new_store_id(clock);
         let new_boot = clock::new_boot(clock);

@@ -54,23 +54,23 @@ async fn the_mark_that_a_boot_has_found_outlasts_leases_and_a_crash_loop_until_i
 async fn a_store_id_survives_crashes_and_restarts_and_a_boot_id_never_does() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path()).unwrap();
-    let life = store.store_id();
+    let store_id = store.store_id();
     let first = store.boot();
     assert_eq!(store.previous(), PreviousExit::None);
     store.write(put(1, b"promised")).await.unwrap();
     drop(store);
     let store = reopen(dir.path()).await;
-    assert_eq!((store.store_id(), store.previous()), (life, PreviousExit::Crashed));
+    assert_eq!((store.store_id(), store.previous()), (store_id, PreviousExit::Crashed));
     assert!(store.boot() > first);
     assert_eq!(all(&store), [(vec![1], Bytes::from_static(b"promised"))]);
     store.close().await.unwrap();
     assert!(matches!(store.write(put(2, b"late")).await, Err(StoreError::Closed)));
     assert!(matches!(store.read(Space::RaftLog, &[1]), Err(StoreError::Closed)));
     let store = open(dir.path()).unwrap();
-    assert_eq!((store.store_id(), store.previous()), (life, PreviousExit::Clean));
+    assert_eq!((store.store_id(), store.previous()), (store_id, PreviousExit::Clean));
     drop(store);
     std::fs::remove_file(dir.path().join(FILE_NAME)).unwrap();
-    assert_ne!(reopen(dir.path()).await.store_id(), life, "bytes that are gone are a new life");
+    assert_ne!(reopen(dir.path()).await.store_id(), store_id, "bytes that are gone are a new life");
     assert_ne!(
         Store::memory(&name(), &Clock::system()).store_id(),
         Store::memory(&name(), &Clock::system()).store_id()
@@ -168,9 +168,9 @@ async fn a_file_without_a_first_commit_is_created_again() {
         std::fs::write(dir.path().join("tumen.redb.old.new"), "somebody's own").unwrap();
         let store = open(dir.path()).unwrap();
         assert_eq!(store.previous(), PreviousExit::None);
-        let life = store.store_id();
+        let store_id = store.store_id();
         store.close().await.unwrap();
-        assert_eq!(open(dir.path()).unwrap().store_id(), life);
+        assert_eq!(open(dir.path()).unwrap().store_id(), store_id);
         let mut names: Vec<_> =
             std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         names.sort();

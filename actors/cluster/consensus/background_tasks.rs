@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use openraft::ServerState;
 use tokio::task::{JoinHandle, JoinSet};
-use tumen_core::ids::{Life, Term};
+use tumen_core::ids::{StoreId, Term};
 
 use super::bare_heartbeats;
 use super::round_trips::GROWTH_MAX;
@@ -146,7 +146,7 @@ fn is_majority_connected(shared: &ConsensusParts, raft: &Raft) -> bool {
     let mut connected = BTreeSet::from([shared.store.store_id()]);
     for (store_id, voter) in seen.membership_config.membership().nodes() {
         if voter.node.as_ref().is_some_and(|node| port.is_connected(node)) {
-            connected.insert(Life(*store_id));
+            connected.insert(StoreId(*store_id));
         }
     }
     electorate(&seen).is_majority(&connected)

@@ -11,14 +11,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
-use tumen_core::ids::Life;
+use tumen_core::ids::StoreId;
 
 use super::rpc::{Reply, Request};
 use super::shared::{ConsensusParts, electorate};
 use super::types::{Raft, Vote};
 
 /// Returns whether a request is a bare heartbeat of the leader that this voter follows. Record the contact first (L15).
-pub(super) fn accepts(shared: &ConsensusParts, store_id: Option<Life>, request: &Request) -> bool {
+pub(super) fn accepts(shared: &ConsensusParts, store_id: Option<StoreId>, request: &Request) -> bool {
     let Request::Append(rpc) = request else { return false };
     let is_bare = rpc.prev_log_id.is_none() && rpc.entries.is_empty() && rpc.leader_commit.is_none();
     is_bare && store_id == Some(shared.store.store_id()) && shared.stored_vote.confirms(rpc.vote)
@@ -35,7 +35,7 @@ pub(super) async fn confirm(shared: &ConsensusParts, raft: &Raft, vote: Vote, wi
     let voters = electorate(&seen);
     let mut replies = FuturesUnordered::new();
     for (store_id, voter_node) in seen.membership_config.membership().nodes() {
-        let voter = Life(*store_id);
+        let voter = StoreId(*store_id);
         let Some(node) = &voter_node.node else { continue };
         if voter == me || !voters.contains(voter) {
             continue;

@@ -12,7 +12,7 @@ use tumen_core::cluster::consensus::control::{Command, Founding, Outcome};
 use tumen_core::cluster::consensus::slow_disks::Allowance;
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{ClusterId, Life, NodeName, Term};
+use tumen_core::ids::{ClusterId, StoreId, NodeName, Term};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::MonotonicTime;
 
@@ -59,7 +59,7 @@ impl Handle {
     }
 
     /// Returns the store id under which this node votes, if it votes.
-    pub fn store_id(&self) -> Life {
+    pub fn store_id(&self) -> StoreId {
         self.shared.store.store_id()
     }
 
@@ -112,7 +112,7 @@ impl Handle {
     }
 
     /// Requests a node's store id from that node.
-    pub async fn store_id_of(&self, node: &NodeName, deadline: MonotonicTime) -> Result<Life, VoterNotReady> {
+    pub async fn store_id_of(&self, node: &NodeName, deadline: MonotonicTime) -> Result<StoreId, VoterNotReady> {
         if node == self.shared.store.node() {
             return Ok(self.store_id());
         }
@@ -311,10 +311,10 @@ impl Handle {
     async fn request_store_id(
         &self,
         node: &NodeName,
-        store_id: Option<Life>,
+        store_id: Option<StoreId>,
         prepare: bool,
         deadline: MonotonicTime,
-    ) -> Result<Life, VoterNotReady> {
+    ) -> Result<StoreId, VoterNotReady> {
         match self.send_request(node, store_id, Request::StoreId { prepare }, deadline).await? {
             Reply::StoreId(store_id) => Ok(store_id),
             _ => Err(VoterNotReady::Silent),
@@ -324,7 +324,7 @@ impl Handle {
     async fn send_request(
         &self,
         node: &NodeName,
-        store_id: Option<Life>,
+        store_id: Option<StoreId>,
         request: Request,
         deadline: MonotonicTime,
     ) -> Result<Reply, RequestError> {
@@ -336,7 +336,7 @@ impl Handle {
     }
 
     /// Waits until a voter or learner has every entry that this leader has now.
-    pub(super) async fn caught_up(&self, store_id: Life) -> Result<(), CommitError> {
+    pub(super) async fn caught_up(&self, store_id: StoreId) -> Result<(), CommitError> {
         let stopped = CommitError::Stopped { maybe_applied: false };
         let raft = self.shared.raft.load_full().ok_or(stopped.clone())?;
         let mut metrics = raft.metrics();

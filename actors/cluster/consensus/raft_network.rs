@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tumen_core::cluster::consensus::lease::Contacts;
 use tumen_core::cluster::consensus::slow_disks::Allowance;
-use tumen_core::ids::{Life, Term};
+use tumen_core::ids::{StoreId, Term};
 
 use super::absent_voters;
 use super::round_trips::GROWTH_MAX;
@@ -101,7 +101,7 @@ impl VoterConnection {
             self.connections.exchange.round_trips().deadline(node, option.hard_ttl()) + for_disks
         };
         let reply =
-            self.connections.exchange.send_request(node, Some(Life(self.store_id)), request, deadline);
+            self.connections.exchange.send_request(node, Some(StoreId(self.store_id)), request, deadline);
         reply.await.map_err(|error| match error {
             RequestError::Timeout | RequestError::UnexpectedReply => {
                 RPCError::Network(NetworkError::new(&error))

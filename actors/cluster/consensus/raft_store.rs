@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, broadcast};
 use tumen_core::cluster::consensus::control::{Command, ControlState, Founding, Outcome};
 use tumen_core::cluster::placement::snapshot::Snapshot as ClusterSnapshot;
-use tumen_core::ids::{Life, NodeName, Term};
+use tumen_core::ids::{StoreId, NodeName, Term};
 
 use super::status::AppliedState;
 use super::stored_vote::StoredVote;
@@ -587,7 +587,7 @@ pub fn read_stored_state(store: &Store) -> Result<StoredRaftState, StoredStateEr
 /// # Errors
 /// The state cannot be encoded, because it is too large.
 pub fn initial_records(
-    store_id: Life,
+    store_id: StoreId,
     node: &NodeName,
     state: &ControlState,
     term: Term,

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::ids::{Life, NodeName};
+use tumen_core::ids::{StoreId, NodeName};
 
 use super::round_trips::RoundTrips;
 use super::types::{LogId, TypeConfig};
@@ -82,7 +82,7 @@ pub(super) enum Message {
     Request {
         id: u64,
         /// The store id that the receiver must have, or else it rejects the request. `None` accepts any.
-        store_id: Option<Life>,
+        store_id: Option<StoreId>,
         request: Request,
     },
     Reply {
@@ -124,7 +124,7 @@ pub(super) enum Reply {
     Mismatch(SnapshotMismatch),
     PreVote(bool),
     Done,
-    StoreId(Life),
+    StoreId(StoreId),
     Refused(Refusal),
     /// A [`Reply::Vote`] with the time since the voter's last contact with a leader. It needs `Feature::LeaseSetting`.
     VoteAfterSilence {
@@ -138,7 +138,7 @@ pub(super) enum Reply {
 pub enum Refusal {
     /// The requested store id no longer exists, because the node has lost that data.
     #[error("the node lost that store, its store id is {0} now")]
-    OtherStoreId(Life),
+    OtherStoreId(StoreId),
     /// The node's openraft does not run at the moment.
     #[error("the Raft node does not run at the moment")]
     Idle,
@@ -204,7 +204,7 @@ impl RpcChannel {
     pub(super) async fn send_request(
         &self,
         node: &NodeName,
-        store_id: Option<Life>,
+        store_id: Option<StoreId>,
         request: Request,
         deadline: Duration,
     ) -> Result<Reply, RequestError> {
@@ -331,7 +331,7 @@ mod tests {
     fn counting(index: u32, members: u32, replicas: u32) -> Vec<ReplicaId> {
         let replica = |at| ReplicaId {
             node: member(u64::from(at)).name().clone(),
-            life: Life(u64::MAX - u64::from(index)),
+            life: StoreId(u64::MAX - u64::from(index)),
         };
         let mut all: Vec<ReplicaId> = holders(index, members, replicas).map(replica).collect();
         all.sort_unstable();
@@ -380,7 +380,7 @@ mod tests {
             entries: vec![Entry { log_id, payload }],
             leader_commit: Some(log_id),
         };
-        Message::Request { id: u64::MAX, store_id: Some(Life(u64::MAX)), request: Request::Append(request) }
+        Message::Request { id: u64::MAX, store_id: Some(StoreId(u64::MAX)), request: Request::Append(request) }
     }
 
     #[test]

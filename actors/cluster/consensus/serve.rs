@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::error::{InstallSnapshotError, RaftError};
 use openraft::raft::AppendEntriesResponse;
 use tokio::sync::oneshot;
-use tumen_core::ids::{Life, NodeName};
+use tumen_core::ids::{StoreId, NodeName};
 
 use super::rpc::{self, Message, Refusal, Reply, Request};
 use super::shared::{ConsensusMsg, ConsensusParts};
@@ -61,7 +61,7 @@ async fn serve(
     shared: &ConsensusParts,
     from: &NodeName,
     older_lease: Option<Duration>,
-    store_id: Option<Life>,
+    store_id: Option<StoreId>,
     request: Request,
 ) -> Result<Reply, Refusal> {
     let own_store_id = shared.store.store_id();

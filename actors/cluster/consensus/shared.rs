@@ -13,7 +13,7 @@ use tokio::sync::{Notify, Semaphore, broadcast, oneshot};
 use tumen_core::cluster::consensus::election::Electorate;
 use tumen_core::cluster::consensus::lease::Contacts;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::ids::{Life, NodeName, Term};
+use tumen_core::ids::{StoreId, NodeName, Term};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::MonotonicTime;
 
@@ -74,7 +74,7 @@ pub enum ConsensusMsg {
         /// The round of pre-votes to which the response belongs.
         round: u64,
         /// The other voter.
-        voter: Life,
+        voter: StoreId,
     },
     /// Another voter stands for election.
     RivalStands,
@@ -298,7 +298,7 @@ impl ConsensusParts {
                 !shown.joint && *metrics.membership_config.log_id() <= metrics.last_applied;
             let replication = metrics.replication.iter().flatten();
             shown.replication = replication
-                .map(|(store_id, last)| (Life(*store_id), last.map(|last| last.index)))
+                .map(|(store_id, last)| (StoreId(*store_id), last.map(|last| last.index)))
                 .collect_map();
         });
     }
@@ -320,7 +320,7 @@ impl ConsensusParts {
 /// Returns the voters that decide an election, by openraft's membership.
 pub(super) fn electorate(metrics: &RaftMetrics) -> Electorate {
     let sets = metrics.membership_config.membership().get_joint_config();
-    let store_ids = |set: &BTreeSet<u64>| set.iter().copied().map(Life).collect_set();
+    let store_ids = |set: &BTreeSet<u64>| set.iter().copied().map(StoreId).collect_set();
     Electorate { sets: sets.iter().map(store_ids).collect() }
 }
 

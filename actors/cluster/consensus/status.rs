@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tumen_core::cluster::consensus::control::ControlState;
 use tumen_core::cluster::consensus::voters::Voters;
-use tumen_core::ids::{Life, NodeName, Term};
+use tumen_core::ids::{StoreId, NodeName, Term};
 use tumen_core::time::MonotonicTime;
 
 use super::rpc::Refusal;
@@ -73,7 +73,7 @@ pub struct Metrics {
     /// commit.
     pub voters_committed: bool,
     /// On the leader: the last entry that each other voter and learner is known to have.
-    pub replication: BTreeMap<Life, Option<u64>>,
+    pub replication: BTreeMap<StoreId, Option<u64>>,
     /// Number of new leaders that this node has seen, including itself.
     pub elections: u64,
     /// Number of elections in which this node was a candidate.

@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
 use tumen_core::cluster::consensus::control::{Command, Outcome};
 use tumen_core::cluster::consensus::voters::Voters;
-use tumen_core::ids::{Life, NodeName};
+use tumen_core::ids::{StoreId, NodeName};
 use tumen_core::sorting::CollectOrdered;
 
 openraft::declare_raft_types!(
@@ -58,7 +58,7 @@ pub(crate) fn voters_of(membership: &Membership) -> Voters {
     let target = membership.get_joint_config().last();
     let voter = |store_id: &u64| {
         let node = membership.get_node(store_id)?.node.clone()?;
-        Some((Life(*store_id), node))
+        Some((StoreId(*store_id), node))
     };
     target.into_iter().flatten().filter_map(voter).collect_map()
 }

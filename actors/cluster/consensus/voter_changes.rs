@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use tumen_core::cluster::consensus::voters::Voters;
-use tumen_core::ids::{Life, NodeName};
+use tumen_core::ids::{StoreId, NodeName};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::time::MonotonicTime;
 
@@ -114,7 +114,7 @@ pub(super) async fn complete_interrupted_changes(shared: Arc<ConsensusParts>, ra
             let present = membership(&raft);
             if is_joint(&present) {
                 let target: BTreeSet<u64> =
-                    voters_of(&present).into_keys().map(|Life(store_id)| store_id).collect();
+                    voters_of(&present).into_keys().map(|StoreId(store_id)| store_id).collect();
                 let patience = shared.settings.election_timeout_max * 4;
                 let finished = tokio::time::timeout(patience, change_voters(&raft, target)).await;
                 tracing::info!(result = ?finished, "interrupted change of voters completed");

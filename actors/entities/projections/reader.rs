@@ -59,14 +59,14 @@ impl Reader {
     /// Returns the next changes of deleted entities. Only another version, which starts over, may leave out their events.
     fn read_held(&self, limit: usize) -> Vec<Unread> {
         let mut changes = Vec::new();
-        for life in self.cursor.held.split_inclusive(|held| held.version.is_some()) {
-            match life.last() {
+        for store_id in self.cursor.held.split_inclusive(|held| held.version.is_some()) {
+            match store_id.last() {
                 Some(deletion)
-                    if deletion.version.is_some_and(|it| it != self.info.version) && !self.can_read(life) =>
+                    if deletion.version.is_some_and(|it| it != self.info.version) && !self.can_read(store_id) =>
                 {
                     changes.push(Unread { change: Change::DeletedAfterGap, ..deletion.clone() });
                 }
-                _ => changes.extend(life.iter().take(limit).cloned()),
+                _ => changes.extend(store_id.iter().take(limit).cloned()),
             }
         }
         changes.truncate(limit);

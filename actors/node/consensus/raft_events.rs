@@ -24,7 +24,7 @@ use tumen_core::cluster::membership::member::Status;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::Lineage;
 use tumen_core::cluster::topics::Topic;
-use tumen_core::ids::{Life, NodeBoot, NodeName, Version};
+use tumen_core::ids::{StoreId, NodeBoot, NodeName, Version};
 
 use super::raft_node::RaftNode;
 use crate::actor_port::ActorPort;
@@ -455,7 +455,7 @@ pub(crate) fn withdraw_announcements(parts: &NodeParts) {
 
 /// Caches the members' store ids, so that each boot is asked only once.
 #[derive(Default)]
-pub(crate) struct StoreIds(SortedMap<NodeBoot, Life>);
+pub(crate) struct StoreIds(SortedMap<NodeBoot, StoreId>);
 
 impl StoreIds {
     /// Returns each member's standing as a voter, as this node sees it. Callers have none.

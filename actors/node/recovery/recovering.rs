@@ -260,7 +260,7 @@ pub(crate) async fn begin_generation(
     };
 
     // Everything that can fail must do so before anything changes.
-    let store_id = tumen_core::ids::Life(0);
+    let store_id = tumen_core::ids::StoreId(0);
     consensus::initial_records(store_id, &parts.id.node, &next, term, last + 1)
         .map_err(|why| NotRecovered::Unable(why.to_string()))?;
 

@@ -85,13 +85,13 @@ impl InSyncUpdateQueue {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::ids::{Epoch, Life, NodeName, Revision};
+    use tumen_core::ids::{Epoch, StoreId, NodeName, Revision};
     use tumen_core::partitions::replica_set::{Change, ReplicaId};
 
     use super::*;
 
     fn requested(partition: u32, epoch: u64, is_urgent: bool) -> RequestedUpdate {
-        let gone = ReplicaId { node: NodeName::new("gone").unwrap(), life: Life(1) };
+        let gone = ReplicaId { node: NodeName::new("gone").unwrap(), life: StoreId(1) };
         let epoch = Epoch(epoch);
         let revision = Revision::ZERO;
         let update = InSyncUpdate {

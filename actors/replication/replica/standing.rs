@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tumen_core::ids::{Life, NodeBoot};
+use tumen_core::ids::{StoreId, NodeBoot};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::ReplicaLog;
 use tumen_core::partitions::replication::wire::{Reply, Request};
@@ -41,7 +41,7 @@ impl Lag {
 /// What a request states about its receiver.
 #[derive(Clone, Copy)]
 pub(super) struct Announced {
-    in_sync_store_id: Option<Life>,
+    in_sync_store_id: Option<StoreId>,
     commit_index: Option<u64>,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Announced {
 #[derive(Default)]
 pub(super) struct Standing {
     /// Store id of this node's replica that counts, as a primary reported last.
-    in_sync_store_id: Option<Life>,
+    in_sync_store_id: Option<StoreId>,
     lag: Lag,
     last_primary: Option<SeenPrimary>,
 }
@@ -106,7 +106,7 @@ impl Standing {
         self.lag = Lag::Unknown;
     }
 
-    pub(super) const fn in_sync_store_id(&self) -> Option<Life> {
+    pub(super) const fn in_sync_store_id(&self) -> Option<StoreId> {
         self.in_sync_store_id
     }
 

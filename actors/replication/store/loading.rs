@@ -648,7 +648,7 @@ fn restore_replica(
     found: StoredReplica,
     state: Option<StateImage>,
     Trust { is_rolled_back, is_whole }: Trust,
-    new_store_id: tumen_core::ids::Life,
+    new_store_id: tumen_core::ids::StoreId,
     kinds: &ReplicatedKindsByGroup,
     config: &Config,
 ) -> LocalReplica {

@@ -5,7 +5,7 @@
 //! the loss.
 
 use bytes::{Buf, Bytes};
-use tumen_core::ids::{Generation, Life, PartitionId};
+use tumen_core::ids::{Generation, StoreId, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicaId, WriteNumber};
@@ -53,7 +53,7 @@ fn newest_state(store: &Store, partition: PartitionId) -> Result<Option<StoredRe
 
         let write = DiskWrite::<Bytes> {
             number: WriteNumber::default(),
-            id: ReplicaId { node: store.node().clone(), life: Life(0) },
+            id: ReplicaId { node: store.node().clone(), life: StoreId(0) },
             former_store_ids: Vec::new(),
             acks: AckPolicy::AfterDisk,
             sealed_fence: Fence { generation, epoch: position.epoch, partition },

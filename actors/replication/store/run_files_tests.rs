@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use tumen_core::MonotonicTime;
-use tumen_core::ids::{Epoch, Generation, Life, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, StoreId, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
@@ -19,7 +19,7 @@ use crate::replication::store::loading;
 use crate::store::{Batch, Store};
 
 const PARTITION: PartitionId = PartitionId::user(3);
-const STORE_ID: Life = Life(1);
+const STORE_ID: StoreId = StoreId(1);
 
 fn name() -> NodeName {
     NodeName::new("n1").unwrap()

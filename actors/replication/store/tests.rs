@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::placement::snapshot::Mode;
-use tumen_core::ids::{Boot, Epoch, Generation, Life, NodeBoot, NodeName};
+use tumen_core::ids::{Boot, Epoch, Generation, StoreId, NodeBoot, NodeName};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
@@ -49,7 +49,7 @@ fn version_of(replica: &LocalReplica) -> Version {
 #[derive(Default)]
 struct Promises {
     /// From the one that the disk has to the present one. `None`: there was no replica.
-    versions: Vec<Option<(Life, Version)>>,
+    versions: Vec<Option<(StoreId, Version)>>,
     /// Index of the last version that the journal has.
     journaled: usize,
 }
@@ -64,7 +64,7 @@ struct World {
     model: BTreeMap<PartitionId, Promises>,
     has_lost_power: bool,
     /// The store ids with which replicas were created.
-    store_ids: Vec<Life>,
+    store_ids: Vec<StoreId>,
 }
 
 impl World {
@@ -122,7 +122,7 @@ impl World {
         Ok(())
     }
 
-    fn present(&self, partition: PartitionId) -> Option<(Life, Version)> {
+    fn present(&self, partition: PartitionId) -> Option<(StoreId, Version)> {
         self.replicas
             .get(&partition)
             .map(|replica| (replica.read_log(Clone::clone).id().life, version_of(replica)))
@@ -163,7 +163,7 @@ impl World {
 
     fn replica(&mut self, partition: PartitionId) -> Arc<LocalReplica> {
         if !self.replicas.contains_key(&partition) {
-            let id = ReplicaId { node: name(), life: Life(clock::random_u64()) };
+            let id = ReplicaId { node: name(), life: StoreId(clock::random_u64()) };
             let mode = mode_of(partition);
             self.store_ids.push(id.life);
             let config = Config { mode, ..Config::default() };
@@ -351,7 +351,7 @@ async fn a_damaged_or_missing_segment_never_shows_an_older_replica_under_a_store
             world.load().await.unwrap();
             for (partition, promises) in &world.model {
                 let log = world.replicas.get(partition).map(|replica| replica.read_log(Clone::clone));
-                let counts = |store_id: &Life| {
+                let counts = |store_id: &StoreId| {
                     log.as_ref().is_some_and(|log| {
                         log.id().life == *store_id || log.former_store_ids().contains(store_id)
                     })

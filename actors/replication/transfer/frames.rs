@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
-use tumen_core::ids::{Epoch, Generation, GroupId, Life, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, GroupId, StoreId, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::ReplicaId;
@@ -84,10 +84,10 @@ fn take_request(frame: &mut Bytes) -> Result<Request<Bytes>, MalformedMessage> {
     match frame.try_get_u8()? {
         APPEND => {
             let fence = take_fence(frame)?;
-            let to = Life(frame.try_get_u64_le()?);
+            let to = StoreId(frame.try_get_u64_le()?);
             let counts = match (frame.try_get_u8()?, frame.try_get_u64_le()?) {
                 (0, 0) => None,
-                (1, store_id) => Some(Life(store_id)),
+                (1, store_id) => Some(StoreId(store_id)),
                 _ => return Err(MalformedMessage),
             };
             let prev = LogPosition::new(Epoch(frame.try_get_u64_le()?), frame.try_get_u64_le()?);
@@ -135,7 +135,7 @@ pub(super) fn take_replies(node: &NodeName, mut frame: Bytes) -> Result<Vec<Repl
         replies.push(match frame.try_get_u8()? {
             ACKED => {
                 let fence = take_fence(&mut frame)?;
-                let by = ReplicaId { node: node.clone(), life: Life(frame.try_get_u64_le()?) };
+                let by = ReplicaId { node: node.clone(), life: StoreId(frame.try_get_u64_le()?) };
                 Reply::Acked { fence, replica: by, end: frame.try_get_u64_le()? }
             }
             OTHER => take_other(&mut frame)?,
@@ -293,27 +293,27 @@ mod tests {
         proptest::collection::vec(entry, 0..5)
     }
 
-    fn store_ids() -> impl Strategy<Value = Option<Life>> {
-        proptest::option::of(any::<u64>().prop_map(Life))
+    fn store_ids() -> impl Strategy<Value = Option<StoreId>> {
+        proptest::option::of(any::<u64>().prop_map(StoreId))
     }
 
     fn requests() -> impl Strategy<Value = Request<Bytes>> {
         let append = (fences(), any::<u64>(), store_ids(), positions(), entries(), any::<u64>());
         prop_oneof![
             3 => append.prop_map(|(fence, to, counts, prev, entries, mark)| {
-                Request::Append { fence, store_id: Life(to), in_sync_store_id: counts, prev, entries, commit_index: mark }
+                Request::Append { fence, store_id: StoreId(to), in_sync_store_id: counts, prev, entries, commit_index: mark }
             }),
             1 => (fences(), store_ids()).prop_map(|(fence, counts)| Request::Seal { fence, in_sync_store_id: counts }),
             1 => (fences(), any::<u64>(), any::<u64>(), positions(), positions()).prop_map(
                 |(fence, to, asker, last, shared)| Request::Fetch {
-                    fence, store_id: Life(to), requester_store_id: Life(asker), last, shared
+                    fence, store_id: StoreId(to), requester_store_id: StoreId(asker), last, shared
                 }
             ),
         ]
     }
 
     fn replies() -> impl Strategy<Value = Reply<Bytes>> {
-        let by = any::<u64>().prop_map(|store_id| ReplicaId { node: node(), life: Life(store_id) });
+        let by = any::<u64>().prop_map(|store_id| ReplicaId { node: node(), life: StoreId(store_id) });
         let tail = (fences(), by.clone(), positions(), entries());
         prop_oneof![
             3 => (fences(), by.clone(), any::<u64>()).prop_map(|(fence, by, end)| Reply::Acked { fence, replica: by, end }),

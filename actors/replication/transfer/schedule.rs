@@ -438,7 +438,7 @@ pub(super) fn millis(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::ids::{Epoch, Generation, Life};
+    use tumen_core::ids::{Epoch, Generation, StoreId};
     use tumen_core::partitions::fence::Fence;
     use tumen_core::partitions::identity::LogPosition;
 
@@ -451,7 +451,7 @@ mod tests {
     fn header(partition: u32, epoch: u64) -> StateSnapshotHeader {
         let partition = PartitionId::user(partition);
         let fence = Fence { generation: Generation::ZERO, epoch: Epoch(epoch), partition };
-        StateSnapshotHeader { fence, store_id: Life(1), in_sync_store_id: None, position: LogPosition::ZERO }
+        StateSnapshotHeader { fence, store_id: StoreId(1), in_sync_store_id: None, position: LogPosition::ZERO }
     }
 
     fn new_transfers(at_once: u32) -> Transfers {

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use crate::backoff::Backoff;
 use crate::cluster::consensus::slow_disks::Allowance;
-use crate::ids::Life;
+use crate::ids::StoreId;
 use crate::time::MonotonicTime;
 
 /// Number of pre-vote rounds that a voter runs at short intervals. After that, the interval doubles each time, up to a
@@ -68,18 +68,18 @@ pub enum Effect {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Electorate {
     /// Sets of store ids. During a joint configuration change there are two, and a majority of each is required.
-    pub sets: Vec<BTreeSet<Life>>,
+    pub sets: Vec<BTreeSet<StoreId>>,
 }
 
 impl Electorate {
     /// Returns whether these store ids are a majority of every set.
-    pub fn is_majority(&self, store_ids: &BTreeSet<Life>) -> bool {
+    pub fn is_majority(&self, store_ids: &BTreeSet<StoreId>) -> bool {
         !self.sets.is_empty()
             && self.sets.iter().all(|set| set.intersection(store_ids).count() * 2 > set.len())
     }
 
     /// Returns whether this store id votes.
-    pub fn contains(&self, store_id: Life) -> bool {
+    pub fn contains(&self, store_id: StoreId) -> bool {
         self.sets.iter().any(|set| set.contains(&store_id))
     }
 }
@@ -88,7 +88,7 @@ impl Electorate {
 #[derive(Clone, Debug)]
 pub struct Election {
     timing: Timing,
-    me: Life,
+    me: StoreId,
     electorate: Electorate,
     is_leader: bool,
     /// Time of the last message from a leader, or of this voter's start.
@@ -98,7 +98,7 @@ pub struct Election {
     /// No question is sent before this.
     next_attempt: MonotonicTime,
     /// Voters that agreed in this round.
-    pre_votes: Option<BTreeSet<Life>>,
+    pre_votes: Option<BTreeSet<StoreId>>,
     round: u64,
     /// Number of pre-vote rounds since the last message from a leader, or since the leader called this voter to succeed
     /// it.
@@ -117,7 +117,7 @@ pub struct Election {
 
 impl Election {
     /// Creates a voter that starts now. Two voters with the same `seed` begin their pre-votes at the same moment.
-    pub fn new(now: MonotonicTime, me: Life, timing: Timing, seed: u64) -> Self {
+    pub fn new(now: MonotonicTime, me: StoreId, timing: Timing, seed: u64) -> Self {
         let mut election = Self {
             timing,
             me,
@@ -253,7 +253,7 @@ impl Election {
     }
 
     /// Another voter would vote for this one.
-    pub fn handle_pre_vote(&mut self, now: MonotonicTime, round: u64, voter: Life) -> Option<Effect> {
+    pub fn handle_pre_vote(&mut self, now: MonotonicTime, round: u64, voter: StoreId) -> Option<Effect> {
         if round != self.round || self.is_leader {
             return None;
         }
@@ -323,11 +323,11 @@ mod tests {
     }
 
     fn three() -> Electorate {
-        Electorate { sets: vec![[1, 2, 3].map(Life).into()] }
+        Electorate { sets: vec![[1, 2, 3].map(StoreId).into()] }
     }
 
     fn voter(me: u64) -> Election {
-        let mut election = Election::new(at(0), Life(me), timing(), me);
+        let mut election = Election::new(at(0), StoreId(me), timing(), me);
         election.handle_membership(at(0), three(), false);
         election
     }
@@ -350,7 +350,7 @@ mod tests {
                 let next = answers.first().copied().filter(|(arrives, _)| *arrives <= wake);
                 if let Some((arrives, round)) = next {
                     answers.remove(0);
-                    stood = election.handle_pre_vote(arrives, round, Life(2)).map(|_| arrives);
+                    stood = election.handle_pre_vote(arrives, round, StoreId(2)).map(|_| arrives);
                 } else if let Some(Effect::RequestPreVotes { round }) = election.handle_tick(wake) {
                     answers.push((wake + round_trip, round));
                 }
@@ -366,8 +366,8 @@ mod tests {
         let wake = election.wake_at().unwrap();
         assert!(wake >= at(305) && wake < at(350));
         assert_eq!(election.handle_tick(wake), Some(Effect::RequestPreVotes { round: 1 }));
-        assert_eq!(election.handle_pre_vote(at(351), 1, Life(2)), Some(Effect::StandForElection));
-        assert_eq!(election.handle_pre_vote(at(352), 1, Life(3)), None, "once is enough");
+        assert_eq!(election.handle_pre_vote(at(351), 1, StoreId(2)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_pre_vote(at(352), 1, StoreId(3)), None, "once is enough");
     }
 
     #[test]
@@ -378,7 +378,7 @@ mod tests {
         assert_eq!(frozen.handle_tick(at(5_000)), Some(Effect::RequestPreVotes { round: 1 }));
         assert!(!well.would_vote(at(5_001), true));
         frozen.handle_leader_message(at(5_002));
-        assert_eq!(frozen.handle_pre_vote(at(5_003), 1, Life(2)), None, "old news");
+        assert_eq!(frozen.handle_pre_vote(at(5_003), 1, StoreId(2)), None, "old news");
         assert_eq!(frozen.handle_tick(at(5_100)), None);
     }
 
@@ -389,8 +389,8 @@ mod tests {
         let again = election.wake_at().unwrap();
         assert!(again > at(400) && again <= at(480));
         assert_eq!(election.handle_tick(again), Some(Effect::RequestPreVotes { round: 2 }));
-        assert_eq!(election.handle_pre_vote(again, 1, Life(2)), None);
-        assert_eq!(election.handle_pre_vote(again, 2, Life(2)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_pre_vote(again, 1, StoreId(2)), None);
+        assert_eq!(election.handle_pre_vote(again, 2, StoreId(2)), Some(Effect::StandForElection));
         let unheard = election.wake_at().unwrap();
         assert!(unheard > again, "an election without outcome is tried again");
         assert_eq!(election.handle_tick(unheard), Some(Effect::RequestPreVotes { round: 3 }));
@@ -436,7 +436,7 @@ mod tests {
             Some(Effect::RequestPreVotes { round: 3 }),
             "and raises no term meanwhile"
         );
-        assert_eq!(election.handle_pre_vote(again, 3, Life(3)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_pre_vote(again, 3, StoreId(3)), Some(Effect::StandForElection));
         assert!(election.wake_at().unwrap() <= again + 30 * MS, "quickly, for the crash is proven");
     }
 
@@ -459,7 +459,7 @@ mod tests {
         let mut election = voter(1);
         assert_eq!(election.handle_tick(at(400)), Some(Effect::RequestPreVotes { round: 1 }));
         election.handle_vote_granted(at(401));
-        assert_eq!(election.handle_pre_vote(at(402), 1, Life(2)), None);
+        assert_eq!(election.handle_pre_vote(at(402), 1, StoreId(2)), None);
         assert!(!election.would_vote(at(402), true) && election.would_vote(at(481), true));
         assert_eq!(election.handle_tick(at(480)), None);
         assert!(election.wake_at().unwrap() <= at(561), "but not for ever");
@@ -470,7 +470,7 @@ mod tests {
         let mut election = voter(1);
         assert_eq!(election.handle_tick(at(400)), Some(Effect::RequestPreVotes { round: 1 }));
         assert!(election.would_vote(at(400), true), "two voters that only ask must not block each other");
-        assert_eq!(election.handle_pre_vote(at(401), 1, Life(2)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_pre_vote(at(401), 1, StoreId(2)), Some(Effect::StandForElection));
         assert!(!election.would_vote(at(402), true) && election.would_vote(at(481), true));
     }
 
@@ -481,18 +481,18 @@ mod tests {
         election.handle_leader_crash(at(11));
         assert_eq!((election.wake_at(), election.handle_tick(at(9_000))), (None, None));
         assert!(!election.would_vote(at(9_000), true));
-        election.handle_membership(at(9_000), Electorate { sets: vec![[2, 3].map(Life).into()] }, false);
+        election.handle_membership(at(9_000), Electorate { sets: vec![[2, 3].map(StoreId).into()] }, false);
         assert_eq!(election.wake_at(), None);
-        election.handle_membership(at(9_000), Electorate { sets: vec![[1].map(Life).into()] }, false);
+        election.handle_membership(at(9_000), Electorate { sets: vec![[1].map(StoreId).into()] }, false);
         assert_eq!(election.handle_tick(at(9_001)), Some(Effect::StandForElection));
         assert_eq!(election.handle_tick(at(9_002)), None, "one try at a time");
     }
 
     #[test]
     fn a_joint_change_needs_both_majorities() {
-        let joint = Electorate { sets: vec![[1, 2, 3].map(Life).into(), [1, 4, 5].map(Life).into()] };
-        assert!(!joint.is_majority(&[1, 2, 3].map(Life).into()));
-        assert!(joint.is_majority(&[1, 2, 4].map(Life).into()));
-        assert!(!Electorate::default().is_majority(&[1].map(Life).into()));
+        let joint = Electorate { sets: vec![[1, 2, 3].map(StoreId).into(), [1, 4, 5].map(StoreId).into()] };
+        assert!(!joint.is_majority(&[1, 2, 3].map(StoreId).into()));
+        assert!(joint.is_majority(&[1, 2, 4].map(StoreId).into()));
+        assert!(!Electorate::default().is_majority(&[1].map(StoreId).into()));
     }
 }

@@ -9,7 +9,7 @@
 //!           A B C  ──C stops──▶  A B C  ──B stops too──▶  A          committed while B still runs
 //! ```
 //!
-//! A voter is identified by its store id (`Life`), which stands for the stored bytes that remember its votes. A node that
+//! A voter is identified by its store id (`StoreId`), which stands for the stored bytes that remember its votes. A node that
 //! lost them is a new voter. One joint configuration change replaces the old store id by the new one, and the new voter
 //! never counts as the old one. A dead voter keeps its voting right until a live member can take its place. A smaller quorum
 //! would leave committed entries on fewer disks, although no operator decided that.
@@ -22,11 +22,11 @@ pub use self::spreading::Spreading;
 use crate::SortedMap;
 use crate::cluster::membership::departures::Departures;
 use crate::cluster::membership::member::{Member, Status, Zone};
-use crate::ids::{Life, NodeName};
+use crate::ids::{StoreId, NodeName};
 use crate::sorting::CollectOrdered;
 
 /// The voters: the store id of each, and the node that has it.
-pub type Voters = BTreeMap<Life, NodeName>;
+pub type Voters = BTreeMap<StoreId, NodeName>;
 
 /// State of one committed member, as the leader sees it when it selects voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct MemberState {
     /// Its failure domain, if one is configured.
     pub zone: Option<Zone>,
     /// Store id of its Raft store, as last reported. `None` if it has not reported one yet.
-    pub store_id: Option<Life>,
+    pub store_id: Option<StoreId>,
     /// True if the member is connected now. New voters are selected only among connected members. A present voter keeps its
     /// vote until the cluster marks it as lost, so a short interruption changes nothing.
     pub reachable: bool,
@@ -46,7 +46,7 @@ pub struct MemberState {
 
 impl MemberState {
     /// Combines a committed member with its reported store id and its reachability.
-    pub fn new(member: &Member, store_id: Option<Life>, reachable: bool) -> Self {
+    pub fn new(member: &Member, store_id: Option<StoreId>, reachable: bool) -> Self {
         let name = member.name().clone();
         let zone = member.info.zone.clone();
         Self { name, status: member.status, zone, store_id, reachable }
@@ -74,7 +74,7 @@ pub fn next_voters(
     members: &[MemberState],
     departures: &Departures,
     present: &Voters,
-    leader: Life,
+    leader: StoreId,
 ) -> Option<Voters> {
     let mut next = next_voters_step(members, departures, present, leader)?;
     // A smaller quorum can require further removals. All of them form one change, so that none remains after it.
@@ -92,7 +92,7 @@ fn next_voters_step(
     members: &[MemberState],
     departures: &Departures,
     present: &Voters,
-    leader: Life,
+    leader: StoreId,
 ) -> Option<Voters> {
     let mut candidates = rank_candidates(members, departures, present, leader);
     if !candidates.iter().any(|candidate| candidate.priority <= VotePriority::Drained) {
@@ -142,7 +142,7 @@ fn voter_target(candidates: &[Candidate<'_>], members: usize, present: usize) ->
 /// Returns the names of the voters that can vote as they run now. A node that lost its store keeps its name here, but not
 /// its vote. It votes again once its new store id is a voter.
 pub fn active_voters(members: &[MemberState], present: &Voters) -> BTreeSet<NodeName> {
-    let can_vote = |(store_id, name): &(&Life, &NodeName)| {
+    let can_vote = |(store_id, name): &(&StoreId, &NodeName)| {
         let reported = members.iter().find(|member| member.name == **name).and_then(|member| member.store_id);
         // A member that has not reported its store id yet may still have the voting store.
         reported.is_none_or(|reported| reported == **store_id)
@@ -161,7 +161,7 @@ pub fn waits_for_successors(
     members: &[MemberState],
     present: &Voters,
     leaving: &NodeName,
-    store_id: Life,
+    store_id: StoreId,
     joint: bool,
 ) -> bool {
     let departs = members.iter().any(|member| member.name == *leaving && member.status != Status::Up);
@@ -171,7 +171,7 @@ pub fn waits_for_successors(
         return false;
     }
     // A node that restarted without its disk has the name of a voter and no vote.
-    let (voting, ready): (Vec<Life>, Vec<Life>) =
+    let (voting, ready): (Vec<StoreId>, Vec<StoreId>) =
         staying.filter_map(|member| member.store_id).partition(|store_id| present.contains_key(store_id));
     joint || !ready.is_empty() || 2 * voting.len() <= present.len()
 }
@@ -183,7 +183,7 @@ pub fn successors_of_leader(
     departures: &Departures,
     present: &Voters,
     next: &Voters,
-    leader: Life,
+    leader: StoreId,
 ) -> Voters {
     if next.contains_key(&leader) {
         return Voters::new();
@@ -238,7 +238,7 @@ impl VotePriority {
 #[derive(Debug)]
 struct Candidate<'a> {
     priority: VotePriority,
-    store_id: Life,
+    store_id: StoreId,
     name: &'a NodeName,
     zone: Option<&'a Zone>,
 }
@@ -248,7 +248,7 @@ fn rank_candidates<'a>(
     members: &'a [MemberState],
     departures: &Departures,
     present: &'a Voters,
-    leader: Life,
+    leader: StoreId,
 ) -> Vec<Candidate<'a>> {
     let leaving = |name: &NodeName| {
         if departures.stops_or_leaves(name) { VotePriority::Leaving } else { VotePriority::Drained }

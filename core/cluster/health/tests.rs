@@ -8,7 +8,7 @@ use super::*;
 use crate::assignment::{Balanced, Candidate, Problem, Strategy as _};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_DEFAULT};
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
-use crate::ids::{Boot, ClusterName, Generation, Life, Revision, Term};
+use crate::ids::{Boot, ClusterName, Generation, StoreId, Revision, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::replica_set::{Record, ReplicaId};
 use crate::partitions::replication::{CopyReport, CopyState, Report, State};
@@ -434,7 +434,7 @@ fn evenness_is_judged_by_the_certificate_where_it_is_promised() {
 
 #[test]
 fn a_report_is_sent_only_if_it_differs_from_the_snapshot() {
-    let id = |n| ReplicaId { node: boot(n).node, life: Life(n) };
+    let id = |n| ReplicaId { node: boot(n).node, life: StoreId(n) };
     let copy = |n, state, sequence| CopyReport { id: id(n), state, sequence };
     let members = vec![id(1), id(2), id(3)];
     let mut report = Report {

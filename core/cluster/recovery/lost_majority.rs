@@ -30,7 +30,7 @@ use crate::cluster::placement::snapshot::{Assignment, GroupPlan, Snapshot};
 use crate::cluster::recovery::accepted_losses::{AcceptedLosses, LOSSES_MAX};
 use crate::cluster::replication::replica_set::{Record, ReplicaId};
 use crate::ids::{
-    ClusterId, ConfigVersion, Epoch, Generation, Life, LogPosition, NodeName, PartitionId, Revision, Term,
+    ClusterId, ConfigVersion, Epoch, Generation, StoreId, LogPosition, NodeName, PartitionId, Revision, Term,
     Version,
 };
 use crate::sorting::CollectOrdered;
@@ -83,7 +83,7 @@ pub struct HeldReplica {
     /// Id of the replica.
     pub replica: ReplicaId,
     /// Store ids of previous replicas whose bytes this replica read from disk.
-    pub former_store_ids: Vec<Life>,
+    pub former_store_ids: Vec<StoreId>,
     /// Position of the last entry in the replica's log.
     pub last: LogPosition,
     /// True if the replica is in sync, as far as the node knows.

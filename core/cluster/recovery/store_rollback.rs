@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 
 use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
-use crate::ids::{Boot, Life, NodeBoot, NodeName};
+use crate::ids::{Boot, StoreId, NodeBoot, NodeName};
 use crate::sorting::{CollectOrdered, SharedSort};
 use crate::storage::StoreMark;
 
@@ -28,7 +28,7 @@ const STORES_MAX: usize = 1024;
 /// ago their nodes started, and then those whose nodes started last.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownStores {
-    stores: SortedMap<Life, KnownStore>,
+    stores: SortedMap<StoreId, KnownStore>,
     /// The members, and the previous members whose replicas still count.
     needed_nodes: BTreeSet<NodeName>,
 }
@@ -42,7 +42,7 @@ struct KnownStore {
 
 impl KnownStores {
     /// Restores the memory from the results of [`Self::marks`] and [`Self::needed_stores`].
-    pub fn restored(marks: Vec<StoreMark>, needed: Vec<(Life, NodeName)>) -> Self {
+    pub fn restored(marks: Vec<StoreMark>, needed: Vec<(StoreId, NodeName)>) -> Self {
         let stores = marks.into_iter().map(|mark| (mark.store_id, KnownStore { mark, node: None }));
         let mut memory = Self { stores: stores.collect(), needed_nodes: BTreeSet::new() };
 
@@ -101,7 +101,7 @@ impl KnownStores {
     }
 
     /// The stores on which the cluster relies, each with its node.
-    pub fn needed_stores(&self) -> Vec<(Life, NodeName)> {
+    pub fn needed_stores(&self) -> Vec<(StoreId, NodeName)> {
         let needed = self.stores.values().filter(|known| self.is_needed(known));
         needed.filter_map(|known| Some((known.mark.store_id, known.node.clone()?))).collect()
     }
@@ -110,7 +110,7 @@ impl KnownStores {
         known.node.as_ref().is_some_and(|node| self.needed_nodes.contains(node))
     }
 
-    fn rank(&self, known: &KnownStore) -> (bool, Boot, Life) {
+    fn rank(&self, known: &KnownStore) -> (bool, Boot, StoreId) {
         (self.is_needed(known), known.mark.boot, known.mark.store_id)
     }
 }
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     fn mark(store_id: u64, boot: u64, writes: u64) -> StoreMark {
-        StoreMark { store_id: Life(store_id), boot: Boot(boot), writes }
+        StoreMark { store_id: StoreId(store_id), boot: Boot(boot), writes }
     }
 
     #[test]

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::report::{CopyReport, CopyState, Report, State};
 pub use self::seal_progress::{LossNotAccepted, SealProgress};
-use crate::ids::{Epoch, Life, NodeName, Revision};
+use crate::ids::{Epoch, StoreId, NodeName, Revision};
 
 /// One replica of a partition: a node, together with the id of the data that the node stores.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -24,7 +24,7 @@ pub struct ReplicaId {
     /// The node that stores the replica.
     pub node: NodeName,
     /// The store id, which changes whenever the stored data may have been lost.
-    pub life: Life,
+    pub life: StoreId,
 }
 
 impl fmt::Display for ReplicaId {
@@ -151,7 +151,7 @@ impl Record {
     }
 
     /// Store id of the member on this node.
-    pub fn life_on(&self, node: &NodeName) -> Option<Life> {
+    pub fn life_on(&self, node: &NodeName) -> Option<StoreId> {
         self.members.iter().find(|replica| replica.node == *node).map(|replica| replica.life)
     }
 
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     fn replica(node: &str, store_id: u64) -> ReplicaId {
-        ReplicaId { node: NodeName::new(node).unwrap(), life: Life(store_id) }
+        ReplicaId { node: NodeName::new(node).unwrap(), life: StoreId(store_id) }
     }
 
     fn with_members(nodes: &[&str]) -> Record {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::log::{Log, Payload};
 use super::wire::Request;
 use super::{LogPosition, Record, ReplicaId};
-use crate::ids::{Life, NodeName};
+use crate::ids::{StoreId, NodeName};
 use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::time::MonotonicTime;
@@ -39,7 +39,7 @@ pub(super) struct Peer {
     /// Id of the replica that responded last.
     pub(super) id: Option<ReplicaId>,
     /// Previous store ids whose data that replica continues.
-    pub(super) former_store_ids: Vec<Life>,
+    pub(super) former_store_ids: Vec<StoreId>,
     /// True if the replica has promised to accept nothing older than this epoch.
     pub(super) sealed: bool,
     /// The last entry and the last committed entry of its log, as of its report.
@@ -97,7 +97,7 @@ impl Peer {
     pub(super) fn record_report(
         &mut self,
         replica: ReplicaId,
-        former_store_ids: Vec<Life>,
+        former_store_ids: Vec<StoreId>,
         last: LogPosition,
         commit_position: LogPosition,
     ) {

@@ -18,7 +18,7 @@ mod writes;
 use super::log::{Log, Payload};
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::{Config, Entry, LogPosition, ReplicaId};
-use crate::ids::{Epoch, Generation, Life, PartitionId};
+use crate::ids::{Epoch, Generation, StoreId, PartitionId};
 use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::time::MonotonicTime;
@@ -59,7 +59,7 @@ pub struct SavedReplica<E> {
     /// The id that the replica had when it was saved.
     pub id: ReplicaId,
     /// Previous store ids whose data the replica continues.
-    pub former_store_ids: Vec<Life>,
+    pub former_store_ids: Vec<StoreId>,
     /// The newest fence that it had sealed.
     pub sealed_fence: Fence,
     /// Commit index.
@@ -76,7 +76,7 @@ pub struct SavedReplica<E> {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ReplicaLog<E> {
     id: ReplicaId,
-    former_store_ids: Vec<Life>,
+    former_store_ids: Vec<StoreId>,
     acks: AckPolicy,
     /// Set while the replica changes to acknowledgements before the disk write. The change takes effect once this
     /// write, which records it, is on disk.
@@ -121,7 +121,7 @@ impl<E: Payload> ReplicaLog<E> {
     /// `acks` is the value in the last write. The replica keeps its store id if its data are complete (`is_complete`),
     /// or if it acknowledged only entries that were on disk. Otherwise it gets the store id `new_store_id`, which must
     /// never have been used before, because acknowledged entries may be lost.
-    pub fn restore(stored: SavedReplica<E>, acks: AckPolicy, is_complete: bool, new_store_id: Life) -> Self {
+    pub fn restore(stored: SavedReplica<E>, acks: AckPolicy, is_complete: bool, new_store_id: StoreId) -> Self {
         let mut log = Log::new(stored.start);
         stored.entries.into_iter().for_each(|entry| log.push(entry));
 
@@ -383,7 +383,7 @@ impl<E: Payload> ReplicaLog<E> {
     fn reply_fetch(
         &self,
         config: &Config,
-        requester_store_id: Life,
+        requester_store_id: StoreId,
         last: LogPosition,
         shared: LogPosition,
     ) -> DeferredReply<E> {
@@ -419,7 +419,7 @@ impl<E> ReplicaLog<E> {
     }
 
     /// Previous store ids whose data the replica continues, the newest last.
-    pub fn former_store_ids(&self) -> &[Life] {
+    pub fn former_store_ids(&self) -> &[StoreId] {
         &self.former_store_ids
     }
 

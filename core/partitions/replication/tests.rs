@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::*;
 use crate::check;
-use crate::ids::{Epoch, Generation, Life, NodeName, PartitionId, Revision};
+use crate::ids::{Epoch, Generation, StoreId, NodeName, PartitionId, Revision};
 use crate::partitions::fence::Fence;
 use crate::time::MonotonicTime;
 
@@ -46,7 +46,7 @@ fn name(node: &str) -> NodeName {
 }
 
 fn id(node: &str, store_id: u64) -> ReplicaId {
-    ReplicaId { node: name(node), life: Life(store_id) }
+    ReplicaId { node: name(node), life: StoreId(store_id) }
 }
 
 fn fence(epoch: u64) -> Fence {
@@ -70,7 +70,7 @@ fn nominated(config: Config, own: ReplicaLog<Bytes>, record: Record) -> Checked 
 }
 
 fn sealed(by: ReplicaId, former: &[u64], epoch: u64, last: LogPosition) -> Reply<Bytes> {
-    let former = former.iter().map(|store_id| Life(*store_id)).collect();
+    let former = former.iter().map(|store_id| StoreId(*store_id)).collect();
     Reply::Sealed {
         fence: fence(epoch),
         replica: by,
@@ -106,7 +106,7 @@ fn an_append_shows_its_fence_when_it_is_made() {
     assert_eq!(primary.append(&fence(2), data()), Err(AppendError::Fenced(fence(1))));
     assert_eq!(primary.append(&fence(1), data()), Ok(LogPosition::new(Epoch(1), 2)));
     let (reply, effects) =
-        primary.handle_request(NOW, Request::Seal { fence: fence(2), in_sync_store_id: Some(Life(1)) });
+        primary.handle_request(NOW, Request::Seal { fence: fence(2), in_sync_store_id: Some(StoreId(1)) });
     assert!(matches!(reply.reply, Reply::Sealed { last: LogPosition { sequence: 2, .. }, .. }));
     assert_eq!(effects, [Effect::Deposed]);
     assert_eq!(primary.append(&fence(1), data()), Err(AppendError::Fenced(fence(2))));
@@ -234,7 +234,7 @@ fn below_s_all_disks_together_open_a_partition_and_an_event_reports_it() {
         start: write.start,
         entries: vec![Entry { epoch: Epoch(1), body: Body::Opening }],
     };
-    let own = ReplicaLog::restore(saved, AckPolicy::BeforeDisk, false, Life(2));
+    let own = ReplicaLog::restore(saved, AckPolicy::BeforeDisk, false, StoreId(2));
     let mut primary = nominated(Config::default(), own, record(2, &members));
     let write = primary.take_write().unwrap();
     primary.handle_written(NOW, write.number);
@@ -262,13 +262,13 @@ fn a_replica_keeps_its_store_id_if_no_acknowledged_entry_can_be_missing() {
         entries: Vec::new(),
     };
     let store_id = |acks, in_good_order| {
-        let replica_log = ReplicaLog::restore(saved(), acks, in_good_order, Life(2));
+        let replica_log = ReplicaLog::restore(saved(), acks, in_good_order, StoreId(2));
         assert_eq!(*replica_log.sealed_fence(), fence(4));
         (replica_log.id().life, replica_log.former_store_ids().to_vec())
     };
-    assert_eq!(store_id(AckPolicy::AfterDisk, false), (Life(1), vec![]));
-    assert_eq!(store_id(AckPolicy::BeforeDisk, true), (Life(1), vec![]));
-    assert_eq!(store_id(AckPolicy::BeforeDisk, false), (Life(2), vec![Life(1)]));
+    assert_eq!(store_id(AckPolicy::AfterDisk, false), (StoreId(1), vec![]));
+    assert_eq!(store_id(AckPolicy::BeforeDisk, true), (StoreId(1), vec![]));
+    assert_eq!(store_id(AckPolicy::BeforeDisk, false), (StoreId(2), vec![StoreId(1)]));
 }
 
 #[test]
@@ -276,13 +276,13 @@ fn a_seal_cuts_no_log_and_refuses_the_former_epoch_whether_the_replica_counts_or
     let entry = |epoch| Entry { epoch: Epoch(epoch), body: Body::Data(data()) };
     let append = |in_sync_store_id| Request::Append {
         fence: fence(1),
-        store_id: Life(1),
+        store_id: StoreId(1),
         in_sync_store_id,
         prev: LogPosition::ZERO,
         entries: vec![entry(1), entry(1)],
         commit_index: 1,
     };
-    for in_sync_store_id in [None, Some(Life(1))] {
+    for in_sync_store_id in [None, Some(StoreId(1))] {
         let mut replica_log = empty("d", 1, AckPolicy::WithoutDisk);
         replica_log.handle_request(NOW, &Config::default(), append(None));
         let reply = replica_log.handle_request(
@@ -301,8 +301,8 @@ fn committed_entries_are_never_replaced_by_entries() {
     let entry = |epoch| Entry { epoch: Epoch(epoch), body: Body::Data(data()) };
     let append = |epoch, entries, commit_index| Request::Append {
         fence: fence(epoch),
-        store_id: Life(1),
-        in_sync_store_id: Some(Life(1)),
+        store_id: StoreId(1),
+        in_sync_store_id: Some(StoreId(1)),
         prev: LogPosition::ZERO,
         entries,
         commit_index,
@@ -327,8 +327,8 @@ fn with_two_committed(node: &str) -> ReplicaLog<Bytes> {
     let entry = || Entry { epoch: Epoch(1), body: Body::Data(data()) };
     let append = Request::Append {
         fence: fence(1),
-        store_id: Life(1),
-        in_sync_store_id: Some(Life(1)),
+        store_id: StoreId(1),
+        in_sync_store_id: Some(StoreId(1)),
         prev: LogPosition::ZERO,
         entries: vec![entry(), entry()],
         commit_index: 2,
@@ -343,8 +343,8 @@ fn an_older_snapshot_never_replaces_committed_entries() {
     let mut replica_log = with_two_committed("b");
     let header = |position| StateSnapshotHeader {
         fence: fence(2),
-        store_id: Life(1),
-        in_sync_store_id: Some(Life(1)),
+        store_id: StoreId(1),
+        in_sync_store_id: Some(StoreId(1)),
         position,
     };
     // The position is earlier in the same log, so there is nothing to replace.
@@ -462,8 +462,8 @@ fn answers_from_before_a_fetched_snapshot_discard_no_replica() {
     let at = |sequence| LogPosition::new(Epoch(1), sequence);
     let snapshot = |sequence| StateSnapshotHeader {
         fence: fence(2),
-        store_id: Life(1),
-        in_sync_store_id: Some(Life(1)),
+        store_id: StoreId(1),
+        in_sync_store_id: Some(StoreId(1)),
         position: at(sequence),
     };
     let tail = |prev| Reply::Tail {
@@ -589,8 +589,8 @@ fn a_takeover_keeps_its_replica_if_the_second_source_lacks_the_entries_of_the_fi
     let mut c = with_two_committed("c");
     let append = Request::Append {
         fence: fence(2),
-        store_id: Life(1),
-        in_sync_store_id: Some(Life(1)),
+        store_id: StoreId(1),
+        in_sync_store_id: Some(StoreId(1)),
         prev: committed,
         entries: vec![entry(2)],
         commit_index: 2,
@@ -608,7 +608,7 @@ fn a_takeover_keeps_its_replica_if_the_second_source_lacks_the_entries_of_the_fi
     assert_eq!(primary.phase(), Phase::Sealing);
 
     let later = NOW + Duration::from_secs(12);
-    let seal = Request::Seal { fence: fence(3), in_sync_store_id: Some(Life(1)) };
+    let seal = Request::Seal { fence: fence(3), in_sync_store_id: Some(StoreId(1)) };
     let effects = primary.handle_reply(later, c.handle_request(later, &config, seal).reply);
     let [Effect::Send { request, .. }] = &effects[..] else { panic!("{effects:?}") };
     let effects = primary.handle_reply(later, c.handle_request(later, &config, request.clone()).reply);

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, LogPosition, ReplicaId};
-use crate::ids::Life;
+use crate::ids::StoreId;
 use crate::partitions::fence::Fence;
 
 /// A request from a primary to one node's replica.
@@ -18,16 +18,16 @@ pub enum Request<E> {
         /// Fence of the new primary.
         fence: Fence,
         /// Store id of the member on the receiving node, if there is one.
-        in_sync_store_id: Option<Life>,
+        in_sync_store_id: Option<StoreId>,
     },
     /// Accept these entries. The reply is [`Reply::Acked`], or [`Reply::Behind`] if they do not fit.
     Append {
         /// Fence of the primary. The replica checks it when it accepts the entries.
         fence: Fence,
         /// Expected store id of the replica.
-        store_id: Life,
+        store_id: StoreId,
         /// Store id of the member on the receiving node, if there is one.
-        in_sync_store_id: Option<Life>,
+        in_sync_store_id: Option<StoreId>,
         /// Position of the entry before the first one.
         prev: LogPosition,
         /// Consecutive entries. Empty: only the commit index.
@@ -41,9 +41,9 @@ pub enum Request<E> {
         /// Fence of the new primary.
         fence: Fence,
         /// Expected store id of the replica.
-        store_id: Life,
+        store_id: StoreId,
         /// Store id of the requesting node's replica.
-        requester_store_id: Life,
+        requester_store_id: StoreId,
         /// Position of the last entry in the requesting node's log.
         last: LogPosition,
         /// Position of its last entry that the best log certainly contains too.
@@ -62,7 +62,7 @@ pub enum Reply<E> {
         replica: ReplicaId,
         /// Previous store ids whose data this replica continues, the newest last. Entries that those stores had not
         /// written to disk are missing.
-        former_store_ids: Vec<Life>,
+        former_store_ids: Vec<StoreId>,
         /// Position of the last entry in its log.
         last: LogPosition,
         /// Position of the last committed entry that it knows of.
@@ -161,9 +161,9 @@ pub struct StateSnapshotHeader {
     /// Fence of the primary that sends or fetches it.
     pub fence: Fence,
     /// Expected store id of the receiving replica.
-    pub store_id: Life,
+    pub store_id: StoreId,
     /// Store id of the member on the receiving node, if there is one.
-    pub in_sync_store_id: Option<Life>,
+    pub in_sync_store_id: Option<StoreId>,
     /// Position of the last entry that the state includes. It is committed.
     pub position: LogPosition,
 }

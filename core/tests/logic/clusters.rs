@@ -7,7 +7,7 @@ use tumen_core::cluster::membership::member::{Member, NodeInfo, Status, Zone};
 use tumen_core::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode, Snapshot};
 use tumen_core::cluster::replication::replica_set::ReplicaId;
 use tumen_core::ids::{
-    Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, Life, NodeBoot, NodeName, Term, Version,
+    Boot, ClusterId, ClusterName, Epoch, Generation, GroupId, StoreId, NodeBoot, NodeName, Term, Version,
 };
 use tumen_core::partitioner::Partitioner;
 use tumen_core::time::UnixMillis;
@@ -73,7 +73,7 @@ pub fn group(id: GroupId, members: &[Member], replication: u32) -> GroupPlan {
 
 /// Returns a partition whose replicas are in sync on these nodes. The first is its primary.
 pub fn assignment(nodes: &[u32]) -> Assignment {
-    let replicas = nodes.iter().map(|number| ReplicaId { node: name(*number as usize), life: Life(1) });
+    let replicas = nodes.iter().map(|number| ReplicaId { node: name(*number as usize), life: StoreId(1) });
     let mut members: Vec<ReplicaId> = replicas.collect();
     members.sort();
     Assignment {

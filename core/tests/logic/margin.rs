@@ -13,7 +13,7 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::Departure;
 use tumen_core::cluster::placement::snapshot::{Mode, Snapshot};
 use tumen_core::cluster::replication::quorum_floor::Floor;
-use tumen_core::ids::{Boot, GroupId, Kind, Life, NodeName, PartitionId};
+use tumen_core::ids::{Boot, GroupId, Kind, StoreId, NodeName, PartitionId};
 use tumen_core::random::mix;
 use tumen_core::time::MonotonicTime;
 
@@ -24,7 +24,7 @@ use crate::storms;
 fn cluster(zones: &str, voters: &[usize]) -> Facts {
     let snapshot = snapshot(zones, 3);
     Facts {
-        voters: voters.iter().map(|number| (Life(*number as u64), name(*number))).collect(),
+        voters: voters.iter().map(|number| (StoreId(*number as u64), name(*number))).collect(),
         active_voters: voters.iter().copied().map(name).collect(),
         reached: snapshot.members.iter().map(|member| member.id().clone()).collect(),
         cut_links: BTreeSet::new(),

@@ -3,7 +3,7 @@
 use tumen_core::cluster::consensus::lease;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::recovery::store_rollback::KnownStores;
-use tumen_core::ids::{Boot, Life, NodeBoot};
+use tumen_core::ids::{Boot, StoreId, NodeBoot};
 use tumen_core::storage::StoreMark;
 
 use crate::clusters::{name, snapshot};
@@ -15,7 +15,7 @@ const VISITS: u64 = 600;
 fn announce(memory: &mut KnownStores, node: usize, boot: u64, disk: u64) -> [StoreMark; 2] {
     let from = NodeBoot::new(name(node), Boot(boot));
     let marks =
-        [0, 1].map(|store| StoreMark { store_id: Life(2 * disk + store), boot: from.boot, writes: 7 });
+        [0, 1].map(|store| StoreMark { store_id: StoreId(2 * disk + store), boot: from.boot, writes: 7 });
     for mark in marks {
         memory.record(&from, mark);
     }

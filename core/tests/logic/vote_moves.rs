@@ -3,14 +3,14 @@
 use tumen_core::cluster::consensus::voters::{self, MemberState, Spreading, Voters};
 use tumen_core::cluster::membership::departures::Departures;
 use tumen_core::cluster::membership::member::Status;
-use tumen_core::ids::{Boot, Life, NodeBoot, Term};
+use tumen_core::ids::{Boot, StoreId, NodeBoot, Term};
 use tumen_core::random::mix;
 use tumen_core::time::MonotonicTime;
 
 use crate::clusters::{name, snapshot};
 use crate::storms;
 
-const LEADER: Life = Life(0);
+const LEADER: StoreId = StoreId(0);
 
 fn at(seconds: u64) -> MonotonicTime {
     MonotonicTime::from_millis(1000 * seconds)
@@ -18,11 +18,11 @@ fn at(seconds: u64) -> MonotonicTime {
 
 fn members(zones: &str) -> Vec<MemberState> {
     let members = snapshot(zones, 1).members;
-    (0..).zip(&members).map(|(number, member)| MemberState::new(member, Some(Life(number)), true)).collect()
+    (0..).zip(&members).map(|(number, member)| MemberState::new(member, Some(StoreId(number)), true)).collect()
 }
 
 fn votes(numbers: &[usize]) -> Voters {
-    numbers.iter().map(|number| (Life(*number as u64), name(*number))).collect()
+    numbers.iter().map(|number| (StoreId(*number as u64), name(*number))).collect()
 }
 
 fn boots(count: usize) -> Vec<NodeBoot> {

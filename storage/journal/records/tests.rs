@@ -12,7 +12,7 @@ use tumen_core::partitions::replication::{Config, ReplicaLog};
 use super::*;
 
 const PARTITION: PartitionId = PartitionId::user(7);
-const STORE_ID: Life = Life(1);
+const STORE_ID: StoreId = StoreId(1);
 
 fn name() -> NodeName {
     NodeName::new("n1").unwrap()

@@ -110,11 +110,11 @@ async fn an_older_snapshot_never_replaces_a_newer_one() {
 async fn a_leader_that_restarts_has_to_be_elected_again() {
     let store = in_memory();
     let (mut log, _) = open_log_and_machine(&store).await;
-    let life = store.store_id().0;
-    log.save_vote(&Vote::new_committed(4, life)).await.unwrap();
+    let store_id = store.store_id().0;
+    log.save_vote(&Vote::new_committed(4, store_id)).await.unwrap();
     log.resign_leadership().await.unwrap();
-    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(5, life)));
-    let others = Vote::new_committed(6, life ^ 1);
+    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(5, store_id)));
+    let others = Vote::new_committed(6, store_id ^ 1);
     log.save_vote(&others).await.unwrap();
     log.resign_leadership().await.unwrap();
     assert_eq!(log.read_vote().await.unwrap(), Some(others));

@@ -7,14 +7,14 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::health::Standing;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::crashes::Presence;
-use tumen_core::ids::{Life, NodeBoot, NodeName};
+use tumen_core::ids::{StoreId, NodeBoot, NodeName};
 
 use super::crashes_of;
 use crate::node::parts::NodeParts;
 
 /// The store ids with which crashed nodes without disks voted. Such a node returns under its name, but without its vote.
 #[derive(Clone, Default)]
-pub(super) struct LostVotes(Arc<Mutex<SortedMap<Life, NodeBoot>>>);
+pub(super) struct LostVotes(Arc<Mutex<SortedMap<StoreId, NodeBoot>>>);
 
 impl LostVotes {
     pub(super) fn handle_crashed(&self, parts: &NodeParts, peer: &NodeBoot) {

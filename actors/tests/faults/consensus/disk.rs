@@ -19,12 +19,12 @@ async fn a_voter_that_restarts_with_its_disk_goes_on_as_the_same_voter() {
     world.found(&ALL).await;
     world.publish(&ALL).await;
     for (node, clean) in [("n2", true), ("n1", false)] {
-        let life = world.handle(node).store_id();
+        let store_id = world.handle(node).store_id();
         world.stop(node, clean).await;
         let rest: Vec<&str> = ALL.into_iter().filter(|other| *other != node).collect();
         world.publish(&rest).await;
         let handle = world.start(node).await;
-        assert_eq!(handle.store_id(), life);
+        assert_eq!(handle.store_id(), store_id);
         let version = world.publish(&ALL).await;
         world.wait_for_version(&ALL, version).await;
     }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::placement::snapshot::{Assignment, Mode};
-use crate::ids::{Boot, Life, NodeBoot, NodeName, Revision, Term};
+use crate::ids::{Boot, StoreId, NodeBoot, NodeName, Revision, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::replica_set::ReplicaId;
 
@@ -242,7 +242,7 @@ fn command(state: &ControlState, (kind, number): (u8, u32)) -> Command {
 fn replica(number: u32) -> ReplicaId {
     ReplicaId {
         node: NodeName::new(["a", "b"][(number % 2) as usize]).unwrap(),
-        life: Life(u64::from(number % 3)),
+        life: StoreId(u64::from(number % 3)),
     }
 }
 

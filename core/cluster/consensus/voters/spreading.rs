@@ -15,7 +15,7 @@ use super::{MemberState, Voters};
 use crate::SortedMap;
 use crate::cluster::health::zones;
 use crate::cluster::membership::member::{Status, Zone};
-use crate::ids::{Life, NodeBoot, NodeName, Term};
+use crate::ids::{StoreId, NodeBoot, NodeName, Term};
 use crate::time::MonotonicTime;
 
 /// Time for which a node must have been healthy before a vote moves to it. All voters must have been healthy for this
@@ -59,7 +59,7 @@ impl Spreading {
         now: MonotonicTime,
         members: &[MemberState],
         present: &Voters,
-        leader: Life,
+        leader: StoreId,
     ) -> Option<Voters> {
         if now < self.paused_until || members.iter().all(|member| member.zone.is_none()) {
             return None;
@@ -95,7 +95,7 @@ impl Spreading {
 /// A stable member.
 #[derive(Clone, Copy)]
 struct Node<'a> {
-    store_id: Life,
+    store_id: StoreId,
     name: &'a NodeName,
     zone: Option<&'a Zone>,
 }
@@ -112,7 +112,7 @@ fn spare_zones(voters: &[Node<'_>]) -> usize {
 
 /// Moves a vote from a node without a zone, or else from the zone with the most, to the zone with the fewest. The leader keeps
 /// its own. `None`: no move makes the zones more even.
-fn move_one<'a>(voters: &mut [Node<'a>], others: &mut Vec<Node<'a>>, leader: Life) -> Option<()> {
+fn move_one<'a>(voters: &mut [Node<'a>], others: &mut Vec<Node<'a>>, leader: StoreId) -> Option<()> {
     let sizes = zones::sizes(voters.iter().map(|node| node.zone));
     let votes_beside =
         |node: &Node<'_>| node.zone.map_or(usize::MAX, |zone| sizes.get(zone).copied().unwrap_or(0));

@@ -16,7 +16,7 @@ fn name(name: &str) -> NodeName {
 /// A member that is up, connected, and has reported its store id.
 fn up(node: &str, store_id: u64) -> MemberState {
     let status = Status::Up;
-    let store_id = Some(Life(store_id));
+    let store_id = Some(StoreId(store_id));
     MemberState { name: name(node), status, zone: None, store_id, reachable: true }
 }
 
@@ -29,7 +29,7 @@ fn with(member: MemberState, status: Status) -> MemberState {
 }
 
 /// Returns the next voters if no node leaves on purpose.
-fn planned(members: &[MemberState], present: &Voters, leader: Life) -> Option<Voters> {
+fn planned(members: &[MemberState], present: &Voters, leader: StoreId) -> Option<Voters> {
     next_voters(members, &Departures::default(), present, leader)
 }
 
@@ -40,7 +40,7 @@ fn stopping(nodes: &[&str]) -> Departures {
 }
 
 fn voters(present: &[(u64, &str)]) -> Voters {
-    present.iter().map(|(store_id, node)| (Life(*store_id), name(node))).collect()
+    present.iter().map(|(store_id, node)| (StoreId(*store_id), name(node))).collect()
 }
 
 #[test]
@@ -63,14 +63,14 @@ fn one_three_five_and_never_an_even_number() {
 
 #[test]
 fn a_cluster_grows_from_one_to_five_voters_and_back() {
-    let members: Vec<_> = (1..=6).map(|life| up(&format!("n{life}"), life)).collect();
+    let members: Vec<_> = (1..=6).map(|store_id| up(&format!("n{store_id}"), store_id)).collect();
     let mut present = voters(&[(1, "n1")]);
     let mut sizes = Vec::new();
     for count in [1, 2, 3, 4, 5, 6, 4, 3, 2, 1] {
         let gone: Vec<&str> = members[count..].iter().map(|member| member.name.as_str()).collect();
-        present = next_voters(&members[..count], &stopping(&gone), &present, Life(1)).unwrap_or(present);
+        present = next_voters(&members[..count], &stopping(&gone), &present, StoreId(1)).unwrap_or(present);
         sizes.push(present.len());
-        assert!(present.contains_key(&Life(1)), "the leader keeps its seat");
+        assert!(present.contains_key(&StoreId(1)), "the leader keeps its seat");
     }
     assert_eq!(sizes, [1, 1, 3, 3, 5, 5, 3, 3, 1, 1]);
 }
@@ -79,12 +79,12 @@ fn a_cluster_grows_from_one_to_five_voters_and_back() {
 fn a_lost_voter_is_replaced_by_a_live_member_and_otherwise_keeps_its_vote() {
     let present = voters(&[(1, "a"), (2, "b"), (3, "c")]);
     let mut members = vec![up("a", 1), up("b", 2), with(up("c", 3), Status::Lost)];
-    assert_eq!(planned(&members, &present, Life(1)), None);
+    assert_eq!(planned(&members, &present, StoreId(1)), None);
     members.push(up("d", 4));
-    assert_eq!(planned(&members, &present, Life(1)), Some(voters(&[(1, "a"), (2, "b"), (4, "d")])));
+    assert_eq!(planned(&members, &present, StoreId(1)), Some(voters(&[(1, "a"), (2, "b"), (4, "d")])));
     let without = [up("a", 1), up("b", 2)];
-    assert_eq!(planned(&without, &present, Life(2)), None, "it vanished: two disks hold what was agreed on");
-    let left = next_voters(&without, &stopping(&["c"]), &present, Life(2));
+    assert_eq!(planned(&without, &present, StoreId(2)), None, "it vanished: two disks hold what was agreed on");
+    let left = next_voters(&without, &stopping(&["c"]), &present, StoreId(2));
     assert_eq!(left, Some(voters(&[(2, "b")])), "it left on purpose");
 }
 
@@ -92,7 +92,7 @@ fn a_lost_voter_is_replaced_by_a_live_member_and_otherwise_keeps_its_vote() {
 fn a_voter_that_lost_its_store_is_replaced_by_its_new_store_id() {
     let present = voters(&[(1, "a"), (2, "b"), (3, "c")]);
     let members = [up("a", 1), up("b", 2), up("c", 9)];
-    assert_eq!(planned(&members, &present, Life(1)), Some(voters(&[(1, "a"), (2, "b"), (9, "c")])));
+    assert_eq!(planned(&members, &present, StoreId(1)), Some(voters(&[(1, "a"), (2, "b"), (9, "c")])));
 }
 
 #[test]
@@ -101,10 +101,10 @@ fn a_short_interruption_replaces_no_voter_and_unreachable_members_are_not_select
     let silent = |member: MemberState| MemberState { reachable: false, ..member };
     let unreported = |member: MemberState| MemberState { store_id: None, ..member };
     let members = [up("a", 1), silent(up("b", 2)), unreported(up("c", 3)), up("d", 4)];
-    assert_eq!(planned(&members, &present, Life(1)), None);
+    assert_eq!(planned(&members, &present, StoreId(1)), None);
     let members =
         [up("a", 1), up("b", 2), with(up("c", 3), Status::Lost), silent(up("d", 4)), unreported(up("e", 5))];
-    assert_eq!(planned(&members, &present, Life(1)), None);
+    assert_eq!(planned(&members, &present, StoreId(1)), None);
 }
 
 #[test]
@@ -112,20 +112,20 @@ fn a_leaving_or_stopped_node_votes_until_another_can() {
     let present = voters(&[(1, "a")]);
     let away = with(up("b", 2), Status::Away);
     let members = [up("a", 1), away.clone(), up("c", 3)];
-    assert_eq!(planned(&members, &present, Life(1)), None, "two can vote, and two is even");
+    assert_eq!(planned(&members, &present, StoreId(1)), None, "two can vote, and two is even");
     let present = voters(&[(1, "a"), (2, "b"), (3, "c")]);
     let members = [up("a", 1), away, with(up("c", 3), Status::Leaving)];
-    assert_eq!(planned(&members, &present, Life(1)), None, "the third is drained, and stays");
-    let last = next_voters(&members, &stopping(&["b", "c"]), &present, Life(1));
+    assert_eq!(planned(&members, &present, StoreId(1)), None, "the third is drained, and stays");
+    let last = next_voters(&members, &stopping(&["b", "c"]), &present, StoreId(1));
     assert_eq!(last, Some(voters(&[(1, "a")])), "the first has to go on alone");
     let members = [up("a", 1), up("b", 2), with(up("c", 3), Status::Leaving), up("d", 4)];
-    assert_eq!(planned(&members, &present, Life(1)), Some(voters(&[(1, "a"), (2, "b"), (4, "d")])));
+    assert_eq!(planned(&members, &present, StoreId(1)), Some(voters(&[(1, "a"), (2, "b"), (4, "d")])));
 }
 
 #[test]
 fn a_voter_that_stops_waits_until_the_others_can_decide_without_it() {
     let waits = |members: &[MemberState], present: &[(u64, &str)], joint| {
-        waits_for_successors(members, &voters(present), &name("a"), Life(1), joint)
+        waits_for_successors(members, &voters(present), &name("a"), StoreId(1), joint)
     };
     let leaving = with(up("a", 1), Status::Leaving);
     let four = [leaving.clone(), up("b", 2), up("c", 3), up("d", 4)];
@@ -139,14 +139,14 @@ fn a_voter_that_stops_waits_until_the_others_can_decide_without_it() {
     let one_dead = [leaving.clone(), dead(up("b", 2)), up("c", 3), up("d", 4)];
     assert!(waits(&one_dead, &three, false), "the fourth can take a seat");
     assert!(waits(&one_dead[..3], &three, false), "the third is to go on alone");
-    let alone = next_voters(&one_dead[..3], &stopping(&["a"]), &voters(&three), Life(1));
+    let alone = next_voters(&one_dead[..3], &stopping(&["a"]), &voters(&three), StoreId(1));
     assert_eq!(alone, Some(voters(&[(3, "c")])));
     let forgetful = [leaving.clone(), up("b", 22), up("c", 3)];
     assert!(waits(&forgetful, &three, false), "the second lost its disk, and has no vote yet");
     let all_go = [leaving.clone(), with(up("b", 2), Status::Leaving), with(up("c", 3), Status::Leaving)];
     assert!(!waits(&all_go, &three, false), "nobody stays");
     assert_eq!(
-        next_voters(&all_go, &stopping(&["a", "b", "c"]), &voters(&three), Life(1)),
+        next_voters(&all_go, &stopping(&["a", "b", "c"]), &voters(&three), StoreId(1)),
         None,
         "nobody stays"
     );
@@ -161,7 +161,7 @@ fn dead_members_do_not_raise_the_number_of_voters() {
     let present = voters(&[(1, "a"), (2, "gone"), (3, "c")]);
     let unreported = MemberState { store_id: None, ..up("f", 6) };
     let members = [up("a", 1), up("c", 3), up("d", 4), up("e", 5), unreported];
-    assert_eq!(planned(&members, &present, Life(1)), Some(voters(&[(1, "a"), (3, "c"), (4, "d")])));
+    assert_eq!(planned(&members, &present, StoreId(1)), Some(voters(&[(1, "a"), (3, "c"), (4, "d")])));
 }
 
 #[test]
@@ -172,10 +172,10 @@ fn new_voters_are_spread_over_zones() {
         in_zone(up("c", 3), "y"),
         in_zone(up("d", 4), "z"),
     ];
-    let grown = planned(&members, &voters(&[(1, "a")]), Life(1)).unwrap();
+    let grown = planned(&members, &voters(&[(1, "a")]), StoreId(1)).unwrap();
     assert_eq!(grown, voters(&[(1, "a"), (3, "c"), (4, "d")]));
     let kept = voters(&[(1, "a"), (2, "b"), (3, "c")]);
-    assert_eq!(planned(&members, &kept, Life(1)), None, "a seat that is well held is not moved for a zone");
+    assert_eq!(planned(&members, &kept, StoreId(1)), None, "a seat that is well held is not moved for a zone");
 }
 
 fn any_members() -> impl Strategy<Value = Vec<MemberState>> {
@@ -190,7 +190,7 @@ fn any_members() -> impl Strategy<Value = Vec<MemberState>> {
     proptest::collection::vec(one, 1..9).prop_map(|all| {
         let build_member =
             |(index, (status, store_id, zone, reachable)): (u64, (Status, Option<u64>, Option<u8>, bool))| {
-                let store_id = store_id.map(|store_id| Life(index * 3 + store_id + 1));
+                let store_id = store_id.map(|store_id| StoreId(index * 3 + store_id + 1));
                 let zone = zone.map(|zone| Zone(Arc::from(zone.to_string())));
                 MemberState { name: name(&format!("n{index}")), status, zone, store_id, reachable }
             };
@@ -206,8 +206,8 @@ proptest! {
         departed in proptest::sample::subsequence(vec!["n0", "n1", "n2", "n3", "n4"], 0..5),
     ) {
         let departures = stopping(&departed);
-        let present: Voters = (0..present).map(|i| (Life(i * 3 + 1), name(&format!("n{i}")))).collect();
-        let leader = Life(1);
+        let present: Voters = (0..present).map(|i| (StoreId(i * 3 + 1), name(&format!("n{i}")))).collect();
+        let leader = StoreId(1);
         let Some(next) = next_voters(&members, &departures, &present, leader) else { return Ok(()) };
         prop_assert_eq!(next.len() % 2, 1);
         prop_assert!(next.len() <= voter_count(members.len()).max(present.len()));
@@ -222,7 +222,7 @@ proptest! {
             prop_assert!(member.status == Status::Up && member.reachable && member.store_id == Some(*store_id));
         }
         // No live node is left out while a voter that cannot continue keeps its vote.
-        let living = |store_id: &Life| {
+        let living = |store_id: &StoreId| {
             members.iter().any(|m| m.store_id == Some(*store_id) && m.status == Status::Up && (m.reachable || present.contains_key(store_id)))
                 || members.iter().any(|m| m.store_id.is_none() && m.status == Status::Up && present.get(store_id) == Some(&m.name))
         };

@@ -3,7 +3,7 @@ use crate::cluster::consensus::lease;
 use crate::cluster::membership::greeting::PeerRefusal;
 use crate::cluster::membership::member::Status;
 use crate::cluster::membership::sides::SplitPolicy;
-use crate::ids::{Life, NAME_LEN_MAX};
+use crate::ids::{StoreId, NAME_LEN_MAX};
 use crate::partitions::replica_set::ReplicaId;
 use crate::partitions::test_snapshots::{boot, test_snapshot};
 
@@ -27,7 +27,7 @@ fn cluster(services: &[&[&str]]) -> Snapshot {
     }
     snapshot.groups[0].spec.replicated = true;
     snapshot.groups[0].assignments[0].members =
-        vec![ReplicaId { node: members[0].0.node.clone(), life: Life(1) }];
+        vec![ReplicaId { node: members[0].0.node.clone(), life: StoreId(1) }];
     snapshot
 }
 

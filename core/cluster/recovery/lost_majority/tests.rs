@@ -6,7 +6,7 @@ use crate::cluster::consensus::control::Command;
 use crate::cluster::deploys::format::SwitchStage;
 use crate::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::placement::snapshot::{GroupSpec, Mode};
-use crate::ids::{Boot, ClusterName, GroupId, Life, NodeBoot};
+use crate::ids::{Boot, ClusterName, GroupId, StoreId, NodeBoot};
 use crate::partitioner::Partitioner;
 
 fn node(name: &str) -> NodeInfo {
@@ -19,7 +19,7 @@ fn node(name: &str) -> NodeInfo {
 }
 
 fn replica(node: &str) -> ReplicaId {
-    ReplicaId { node: NodeName::new(node).unwrap(), life: Life(7) }
+    ReplicaId { node: NodeName::new(node).unwrap(), life: StoreId(7) }
 }
 
 /// Three nodes, and one partition for each list of in-sync replicas.
@@ -133,9 +133,9 @@ fn what_is_kept_depends_on_how_many_replicas_a_write_needed() {
         all.iter().map(|one| one.better.as_ref().map(|(_, last)| last.sequence)).collect();
     assert_eq!(better, [Some(12), None, None, Some(4), None, None]);
     // A crash replaced the store id of the in-sync replica.
-    let crashed = ReplicaId { life: Life(8), ..replica("c") };
+    let crashed = ReplicaId { life: StoreId(8), ..replica("c") };
     let crashed =
-        [HeldReplica { replica: crashed, former_store_ids: vec![Life(7)], ..held(0, "c", 10, false) }];
+        [HeldReplica { replica: crashed, former_store_ids: vec![StoreId(7)], ..held(0, "c", 10, false) }];
     assert_eq!(remaining_partitions(&snapshot, &crashed, &[], |_| true)[0].kept, Kept::Most);
     // If replies wait for no replica, only the primary's replica has everything.
     let all = remaining_partitions(&snapshot, &mine, &[], |_| false);

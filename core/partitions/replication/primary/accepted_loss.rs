@@ -7,7 +7,7 @@
 
 use super::{Effect, Phase, Primary};
 use crate::cluster::replication::replica_set::{LossNotAccepted, SealProgress};
-use crate::ids::{Life, NodeName};
+use crate::ids::{StoreId, NodeName};
 use crate::mark;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::{LogPosition, ReplicaId};
@@ -76,7 +76,7 @@ impl<E: Payload> Primary<E> {
             match &peer.id {
                 Some(id) if peer.sealed => found.push((id.clone(), peer.last)),
                 // The store id is unknown until the replica responds.
-                _ => silent.push(ReplicaId { node: peer.node.clone(), life: Life(0) }),
+                _ => silent.push(ReplicaId { node: peer.node.clone(), life: StoreId(0) }),
             }
         }
 

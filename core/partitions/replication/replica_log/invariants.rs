@@ -90,12 +90,12 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::ids::{Life, NodeName, PartitionId};
+    use crate::ids::{StoreId, NodeName, PartitionId};
     use crate::partitions::replication::ReplicaId;
 
     #[test]
     fn a_commit_index_beyond_the_log_is_found() {
-        let id = ReplicaId { node: NodeName::new("a").unwrap(), life: Life(1) };
+        let id = ReplicaId { node: NodeName::new("a").unwrap(), life: StoreId(1) };
         let mut replica_log = ReplicaLog::<Bytes>::new(PartitionId::user(0), id, AckPolicy::AfterDisk);
         assert_eq!(replica_log.validate(), Ok(()));
 

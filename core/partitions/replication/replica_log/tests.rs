@@ -7,7 +7,7 @@ use crate::check;
 use crate::ids::NodeName;
 use crate::partitions::replication::Body;
 
-const STORE_ID: Life = Life(1);
+const STORE_ID: StoreId = StoreId(1);
 const PARTITION: PartitionId = PartitionId::user(0);
 
 fn new(acks: AckPolicy) -> ReplicaLog<Bytes> {

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use super::{AckPolicy, ReplicaLog};
-use crate::ids::Life;
+use crate::ids::StoreId;
 use crate::partitions::fence::Fence;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::{Entry, LogPosition, ReplicaId};
@@ -24,7 +24,7 @@ pub struct DiskWrite<E> {
     /// Id of the replica.
     pub id: ReplicaId,
     /// Previous store ids whose data the replica continues.
-    pub former_store_ids: Vec<Life>,
+    pub former_store_ids: Vec<StoreId>,
     /// Time at which the replica acknowledges entries, starting with this write. Pass it to [`ReplicaLog::restore`].
     pub acks: AckPolicy,
     /// The newest sealed fence.

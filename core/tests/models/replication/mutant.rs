@@ -3,7 +3,7 @@
 //! The state machine itself has no switches. A mutant changes its input or output, so that it behaves like an
 //! implementation without the rule.
 
-use tumen_core::ids::{Epoch, Life};
+use tumen_core::ids::{Epoch, StoreId};
 use tumen_core::partitions::replication::wire::{Reply, Request};
 use tumen_core::partitions::replication::{LogPosition, Phase, Primary, Record};
 
@@ -50,10 +50,10 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub fn store_id(self, node: &Node, run: u8) -> Life {
+    pub fn store_id(self, node: &Node, run: u8) -> StoreId {
         match self {
             Self::KeepsItsStoreIdWithoutItsBytes => node.replica_log().id().life,
-            _ => Life(run.into()),
+            _ => StoreId(run.into()),
         }
     }
 

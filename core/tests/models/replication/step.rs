@@ -133,14 +133,14 @@ impl World {
                 let node = &mut state.nodes[*at as usize];
                 let run = node.run + 1;
                 let mut new = self.blank(*at, run);
-                let life = self.mutant.store_id(node, run);
+                let store_id = self.mutant.store_id(node, run);
                 new.role = Role::Replica(Box::new(match node.disk.clone() {
                     Some((saved, contents)) => {
                         new.disk = Some((saved.clone(), contents.clone()));
                         new.snapshot = contents;
-                        ReplicaLog::restore(saved, self.acks, false, life)
+                        ReplicaLog::restore(saved, self.acks, false, store_id)
                     }
-                    None => ReplicaLog::new(partition(), replica_id(*at, life.0), self.acks),
+                    None => ReplicaLog::new(partition(), replica_id(*at, store_id.0), self.acks),
                 }));
                 *node = new;
                 // A new boot has not announced its departure.

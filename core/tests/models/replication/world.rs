@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use stateright::{Model, Property};
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
-use tumen_core::ids::{Epoch, Generation, Life, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, Generation, StoreId, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
@@ -284,8 +284,8 @@ pub fn fence(epoch: Epoch) -> Fence {
     Fence { generation: Generation::ZERO, epoch, partition: partition() }
 }
 
-pub fn replica_id(at: u8, life: u64) -> ReplicaId {
-    ReplicaId { node: name(at), life: Life(life) }
+pub fn replica_id(at: u8, store_id: u64) -> ReplicaId {
+    ReplicaId { node: name(at), life: StoreId(store_id) }
 }
 
 impl Model for World {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::consensus::control::{Command, InSyncUpdate, Outcome};
 use tumen_core::cluster::placement::snapshot::{Assignment, Snapshot};
-use tumen_core::ids::{Epoch, Life, NodeBoot, NodeName, PartitionId};
+use tumen_core::ids::{Epoch, StoreId, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::{Change, ReplicaId};
 use tumen_core::partitions::replication::{LogPosition, LossNotAccepted, SealProgress};
 
@@ -22,7 +22,7 @@ pub(super) struct Transfers(BTreeMap<(PartitionId, ReplicaId), MonotonicTime>);
 
 /// Replica of a boot. Without a disk, its data exist as long as the boot.
 fn replica_of(boot: &NodeBoot) -> ReplicaId {
-    ReplicaId { node: boot.node.clone(), life: Life(boot.boot.0) }
+    ReplicaId { node: boot.node.clone(), life: StoreId(boot.boot.0) }
 }
 
 impl World {
@@ -81,7 +81,7 @@ impl World {
             }
             // A node has only one replica, so its previous store is removed before any other.
             let former =
-                record.life_on(&replica.node).map(|life| ReplicaId { node: replica.node.clone(), life });
+                record.life_on(&replica.node).map(|store_id| ReplicaId { node: replica.node.clone(), life: store_id });
             let goes = || record.members.iter().find(|old| !wanted.contains(old) && **old != mine).cloned();
             return Some(match former.or_else(goes) {
                 Some(old) => Change::Swap(old, replica),
