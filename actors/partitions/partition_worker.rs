@@ -2,7 +2,7 @@
 
 mod batches;
 mod holding;
-mod life;
+mod instance_state;
 mod merging;
 mod tasks;
 
@@ -18,7 +18,7 @@ use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::Activity;
 
-use self::life::{AbsentWorker, Failures, Life};
+use self::instance_state::{AbsentWorker, Failures, InstanceState};
 use super::manager_messages::PartitionManagerMsg;
 use super::worker_table::{PartitionWorkerMsg, ServeInbox, WorkerReceiver, WorkerSlot};
 use crate::alarm::{Alarm, is_timer_due};
@@ -63,7 +63,7 @@ pub struct PartitionWorkerState {
     worker: Box<dyn RunningWorker>,
     /// The tasks of the present instance, or of the last one.
     tasks: Tasks,
-    life: Life,
+    instance_state: InstanceState,
     failures: Failures,
     has_ever_started: bool,
     /// True after [`PartitionWorkerMsg::Finish`].
@@ -114,11 +114,11 @@ impl PartitionWorker {
                 slot.set_log(state.log.as_ref());
                 state.slot = Some(slot);
             }
-            PartitionWorkerMsg::Deliver(batch) => match state.life {
-                Life::Running { .. } | Life::Restoring => {
+            PartitionWorkerMsg::Deliver(batch) => match state.instance_state {
+                InstanceState::Running { .. } | InstanceState::Restoring => {
                     handled = boxed_in_place(|| self.serve(state, batch)).await;
                 }
-                Life::Pausing { .. } | Life::Starting { .. } | Life::Ended => self.hold(state, batch),
+                InstanceState::Pausing { .. } | InstanceState::Starting { .. } | InstanceState::Ended => self.hold(state, batch),
             },
             PartitionWorkerMsg::Alarm => handled = Box::pin(self.handle_alarm(state)).await,
             PartitionWorkerMsg::Finish(done) => {
@@ -224,7 +224,7 @@ impl Actor for PartitionWorker {
         Ok(PartitionWorkerState {
             actor: myself.get_id(),
             worker: Box::new(AbsentWorker),
-            life: Life::Pausing { until: now },
+            instance_state: InstanceState::Pausing { until: now },
             tasks: Tasks::default(),
             failures: Failures::default(),
             has_ever_started: false,

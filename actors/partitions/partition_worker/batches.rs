@@ -17,7 +17,7 @@ use tumen_core::overload::SLOW_FROM;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::Ending;
 
-use super::life::Life;
+use super::instance_state::InstanceState;
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::call_chain;
 use crate::calls::body::Input;
@@ -518,7 +518,7 @@ impl BatchContext {
         let now = lease_guard.now();
         Self {
             counters,
-            is_started: matches!(state.life, Life::Running { .. }),
+            is_started: matches!(state.instance_state, InstanceState::Running { .. }),
             has_finished: state.has_finished,
             failure: None,
 

@@ -20,7 +20,7 @@ use tumen_core::partitions::entry::{CHANGES_LEN_MAX, Changes};
 use tumen_core::partitions::failure::Failure;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::life::AbsentWorker;
+use super::instance_state::AbsentWorker;
 use super::{PartitionWorker, panic_text};
 use crate::calls::delivery::{AttemptOutcome, Delivery};
 use crate::calls::state_machine::{ChangeBuffer, DurableLog};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::life::Life;
+use super::instance_state::InstanceState;
 use super::{PartitionWorker, PartitionWorkerState};
 use crate::supervision::Interrupted;
 use crate::tasks::{NEWS_AT_ONCE, News, Owner, Tasks};
@@ -23,7 +23,7 @@ impl PartitionWorker {
 
     /// Handles some messages from the tasks. An error terminates the instance.
     pub(super) async fn serve_tasks(&self, state: &mut PartitionWorkerState) -> Result<(), Interrupted> {
-        if !matches!(state.life, Life::Running { .. })
+        if !matches!(state.instance_state, InstanceState::Running { .. })
             || (self.stop_signal.is_stopping() && !state.has_finished)
         {
             return Ok(());

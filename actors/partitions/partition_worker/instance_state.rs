@@ -34,7 +34,7 @@ const DOUBLINGS_MAX: u32 = 8;
 type Started = Result<Box<dyn RunningWorker>, Interrupted>;
 
 /// The stage of a worker's present instance.
-pub(super) enum Life {
+pub(super) enum InstanceState {
     Pausing {
         until: Instant,
     },
@@ -78,7 +78,7 @@ impl PartitionWorker {
     /// Returns whether [`Self::advance`] may have anything to do.
     #[inline]
     pub(super) fn must_advance(&self, state: &PartitionWorkerState) -> bool {
-        !matches!(state.life, Life::Running { .. }) || self.lease_guard.restore_pause().blocks_calls()
+        !matches!(state.instance_state, InstanceState::Running { .. }) || self.lease_guard.restore_pause().blocks_calls()
     }
 
     /// Takes all steps that are due.
@@ -92,30 +92,30 @@ impl PartitionWorker {
             // A restore doesn't touch a worker without a log, and a stop would lose its state.
             let must_stop = is_restoring && state.log.is_some();
 
-            match &mut state.life {
-                Life::Running { .. } | Life::Starting { .. } if must_stop => {
+            match &mut state.instance_state {
+                InstanceState::Running { .. } | InstanceState::Starting { .. } if must_stop => {
                     self.await_restore(state).await?;
                 }
-                Life::Pausing { .. } if is_restoring => self.await_restore(state).await?,
-                Life::Pausing { until } if *until > Instant::now() => {
+                InstanceState::Pausing { .. } if is_restoring => self.await_restore(state).await?,
+                InstanceState::Pausing { until } if *until > Instant::now() => {
                     state.alarm.set(Some(*until));
                     break;
                 }
-                Life::Pausing { .. } => self.begin_start(state)?,
-                Life::Restoring if !is_restoring => self.begin_start(state)?,
-                Life::Starting { start, since } => {
+                InstanceState::Pausing { .. } => self.begin_start(state)?,
+                InstanceState::Restoring if !is_restoring => self.begin_start(state)?,
+                InstanceState::Starting { start, since } => {
                     let since = *since;
                     let polled = start.as_mut().poll(&mut state.alarm.context());
                     let Poll::Ready(started) = polled else { break };
                     self.handle_start_ended(state, since, started);
                 }
-                Life::Running { .. } | Life::Restoring if !state.held.is_empty() => {
+                InstanceState::Running { .. } | InstanceState::Restoring if !state.held.is_empty() => {
                     let held = std::mem::take(&mut state.held);
                     if let Err(why) = self.serve(state, held).await {
                         self.handle_failure(state, &why);
                     }
                 }
-                Life::Running { .. } | Life::Restoring | Life::Ended => break,
+                InstanceState::Running { .. } | InstanceState::Restoring | InstanceState::Ended => break,
             }
         }
 
@@ -154,7 +154,7 @@ impl PartitionWorker {
             run.await?.map_err(Interrupted::from)
         });
 
-        state.life = Life::Starting { start, since: Instant::now() };
+        state.instance_state = InstanceState::Starting { start, since: Instant::now() };
         Ok(())
     }
 
@@ -170,7 +170,7 @@ impl PartitionWorker {
         let why = match started {
             Ok(worker) => {
                 state.worker = worker;
-                state.life = Life::Running { since: Instant::now() };
+                state.instance_state = InstanceState::Running { since: Instant::now() };
                 state.slot.iter().for_each(|slot| slot.set_running(state.actor, true));
                 state.tasks.handle_owner_started();
                 if state.tasks.has_news() {
@@ -225,7 +225,7 @@ impl PartitionWorker {
     /// Handles an instance that can't continue. The next instance of a replicated worker begins with the state at the
     /// end of the log.
     pub(super) fn handle_failure(&self, state: &mut PartitionWorkerState, why: &Interrupted) {
-        if let Life::Running { since } = state.life {
+        if let InstanceState::Running { since } = state.instance_state {
             if *why == Interrupted::Replaced {
                 // Its slot is closed, so only its stop hooks still run.
                 return;
@@ -245,7 +245,7 @@ impl PartitionWorker {
         self.watched.record_restart(why);
         match why {
             Interrupted::Restarted | Interrupted::LeaseLost => {
-                state.life = Life::Pausing { until: Instant::now() };
+                state.instance_state = InstanceState::Pausing { until: Instant::now() };
                 return;
             }
             Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
@@ -267,7 +267,7 @@ impl PartitionWorker {
         let pause =
             self.kind.supervision.pause(state.failures.in_a_row, random_u64()).max(Duration::from_millis(1));
         tracing::debug!(worker = &*state.label, error = why, retry_in = ?pause, "worker failed, restarting it");
-        state.life = Life::Pausing { until: Instant::now() + pause };
+        state.instance_state = InstanceState::Pausing { until: Instant::now() + pause };
         pause
     }
 
@@ -278,7 +278,7 @@ impl PartitionWorker {
 
     /// Reports to health that calls are failing because a start is slow.
     pub(super) fn report_delay(&self, state: &mut PartitionWorkerState) {
-        if let Life::Starting { since, .. } = state.life
+        if let InstanceState::Starting { since, .. } = state.instance_state
             && since.elapsed() >= BRIEF
             && state.failures.reported.is_none()
         {
@@ -289,7 +289,7 @@ impl PartitionWorker {
     async fn await_restore(&self, state: &mut PartitionWorkerState) -> Result<(), Failure> {
         self.end(state).await;
         state.worker = create(state.info.clone(), state.log.as_ref())?;
-        state.life = Life::Restoring;
+        state.instance_state = InstanceState::Restoring;
         self.announce_start(state);
         Ok(())
     }
@@ -297,14 +297,14 @@ impl PartitionWorker {
     /// Called when the partition is about to stop. A start that may be nearly done gets a little time, and no new start
     /// begins.
     pub(super) async fn finish_start(&self, state: &mut PartitionWorkerState) {
-        if let Life::Starting { start, since } = &mut state.life
+        if let InstanceState::Starting { start, since } = &mut state.instance_state
             && state.failures.last.is_none()
             && let Ok(Ok(worker)) = timeout(BRIEF.saturating_sub(since.elapsed()), start).await
         {
             state.worker = worker;
-            state.life = Life::Running { since: Instant::now() };
+            state.instance_state = InstanceState::Running { since: Instant::now() };
         }
-        if !matches!(state.life, Life::Running { .. }) {
+        if !matches!(state.instance_state, InstanceState::Running { .. }) {
             drop_instance(state);
         }
         self.return_held(state);
@@ -313,7 +313,7 @@ impl PartitionWorker {
     /// Runs the `hand_over` hook, logs what it commits, and stops the instance. The partition moves even if this fails.
     pub(super) async fn hand_over(&self, state: &mut PartitionWorkerState) {
         let is_writable = state.log.is_some() && !self.lease_guard.restore_pause().blocks_calls();
-        if is_writable && matches!(state.life, Life::Running { .. }) && !self.watched.is_replaced() {
+        if is_writable && matches!(state.instance_state, InstanceState::Running { .. }) && !self.watched.is_replaced() {
             let worker = &mut state.worker;
             // The watchdog logs an interruption.
             drop(self.watched.run(Activity::HandOver, pin!(async { worker.hand_over().await })).await);
@@ -331,7 +331,7 @@ impl PartitionWorker {
 
     /// Runs the stop hooks if the instance has started, and drops it.
     pub(super) async fn end(&self, state: &mut PartitionWorkerState) {
-        if matches!(state.life, Life::Running { .. }) {
+        if matches!(state.instance_state, InstanceState::Running { .. }) {
             let worker = &mut state.worker;
             let tasks = &state.tasks;
             drop(
@@ -356,8 +356,8 @@ fn drop_instance(state: &mut PartitionWorkerState) {
     state.slot.iter().for_each(|slot| slot.set_running(state.actor, false));
     state.tasks.end();
     let worker = std::mem::replace(&mut state.worker, Box::new(AbsentWorker));
-    let life = std::mem::replace(&mut state.life, Life::Ended);
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop((worker, life)))) {
+    let instance_state = std::mem::replace(&mut state.instance_state, InstanceState::Ended);
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| drop((worker, instance_state)))) {
         tracing::warn!(
             worker = &*state.label,
             error = panic_text(&*panic),
