@@ -65,7 +65,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tumen_base::codec::STATE_LEN_MAX;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::messages::Tray;
+use tumen_core::entities::messages::MessageLocation;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{CollectionId, History, Part, TableChange, Write};
 
@@ -308,8 +308,8 @@ impl fmt::Debug for Table {
 }
 
 /// Returns whether a collection has durable messages and can be in files.
-fn is_tray(id: CollectionId) -> bool {
-    [Tray::DELAYED, Tray::DEAD].contains(&id)
+fn is_message_location(id: CollectionId) -> bool {
+    [MessageLocation::DELAYED, MessageLocation::DEAD].contains(&id)
 }
 
 /// Counts the write of an entity. `existed`: it had a record before.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::{ExportPart, encode_gap};
-use tumen_core::entities::messages::{Letter, Number, Tray};
+use tumen_core::entities::messages::{Letter, Number, MessageLocation};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::wire::{StableHasher, stable_hash};
 
@@ -120,9 +120,9 @@ fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
 }
 
 /// Returns a stored message together with its id, if it has one.
-pub(crate) fn with_id(table: &Table, tray: Tray, number: Number, letter: Bytes) -> Bytes {
+pub(crate) fn with_id(table: &Table, location: MessageLocation, number: Number, letter: Bytes) -> Bytes {
     // If the id is unreadable, the message is still exported.
-    match table.item(tray.id_collection(), &tray.id_key(number)) {
+    match table.item(location.id_collection(), &location.id_key(number)) {
         Ok(Some(id)) => Letter::with_id(letter, id.value()),
         Ok(None) | Err(_) => letter,
     }
@@ -149,21 +149,21 @@ pub(crate) fn all_parts(
 
     let table = copy.clone();
     let rows =
-        Tray::COLLECTIONS.into_iter().flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
+        MessageLocation::COLLECTIONS.into_iter().flat_map(move |id| copy.items_and_gaps(id).map(move |row| (id, row)));
     let letters = (0..).zip(rows).filter_map(move |(nth, (collection, scanned))| {
         let row = match scanned {
             Ok(Scanned::Row(row)) => row,
             Ok(Scanned::Gap(_)) => return Some(Ok(encode_gap("delayed messages or dead letters"))),
             Err(error) => return Some(Err(error.into())),
         };
-        let (tray, number) = Tray::of_key(collection, row.key())?;
-        let letter = with_id(&table, tray, number, Bytes::copy_from_slice(row.value()));
-        let part = match tray {
-            Tray::Outbox(target) if Some(&number) <= accepted.get(&target) => return None,
-            Tray::Outbox(_) => {
-                ExportPart::of_letter(Tray::Inbox, Number::restored(false, partition, nth), &letter)
+        let (location, number) = MessageLocation::of_key(collection, row.key())?;
+        let letter = with_id(&table, location, number, Bytes::copy_from_slice(row.value()));
+        let part = match location {
+            MessageLocation::Outbox(target) if Some(&number) <= accepted.get(&target) => return None,
+            MessageLocation::Outbox(_) => {
+                ExportPart::of_letter(MessageLocation::Inbox, Number::restored(false, partition, nth), &letter)
             }
-            tray => ExportPart::of_letter(tray, Number::restored(true, partition, nth), &letter),
+            location => ExportPart::of_letter(location, Number::restored(true, partition, nth), &letter),
         };
         Some(part.ok_or_else(|| {
             CallError::Rejected("the request for an entity is malformed; nothing changed".into())

@@ -7,7 +7,7 @@
 //!                                                                             └─ taken by nobody ─▶ Dead
 //! ```
 //!
-//! Each location of a message ([`Tray`]) is a collection of the partition's table that no entity owns, so messages are
+//! Each location of a message ([`MessageLocation`]) is a collection of the partition's table that no entity owns, so messages are
 //! replicated like any item. A message changes its location in one log entry. Only the step between partitions is
 //! retried. The receiver recognises a duplicate by its *mark*: the highest [`Number`] that it has accepted from the
 //! sending partition.
@@ -29,7 +29,7 @@ pub use self::budget::{BudgetUse, LETTER_OVERHEAD};
 pub use self::delayed::DelayedShares;
 pub use self::inbox::{Failure, Inboxes};
 pub use self::letter::Letter;
-pub use self::moves::{ID_PREFIX, IDS_IN_FILES, MARKS, Marks, Moves, Tray};
+pub use self::moves::{ID_PREFIX, IDS_IN_FILES, MARKS, Marks, Moves, MessageLocation};
 pub use self::outbox::Outbox;
 pub use self::tally::{Gap, Received, Sent, Tally};
 use serde::{Deserialize, Serialize};

@@ -266,7 +266,7 @@ impl<'a> Checkpoint<'a> {
             self.totals.entities_len = (self.totals.entities_len + size.len).saturating_sub(former.len);
             change(&mut self.totals.kind_lens, &former.kind, 0, former.len);
             change(&mut self.totals.kind_lens, &size.kind, size.len, 0);
-            if super::is_tray(id) {
+            if super::is_message_location(id) {
                 self.totals.trays.remove(&id.0);
                 self.totals.trays.extend((size.count > 0).then_some((id.0, (size.count, size.len))));
             }

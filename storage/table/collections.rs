@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use tumen_core::entities::messages::{MARKS, Tray};
+use tumen_core::entities::messages::{MARKS, MessageLocation};
 use tumen_core::table::{CollectionId, Row, collections};
 
 use super::space::{AnyRow, Deletions, ROW_OVERHEAD};
@@ -19,7 +19,7 @@ const COLLECTION_OVERHEAD: usize = 320;
 /// moments, their primary has them in memory anyway, and a deletion in a file would outlast them by far.
 #[inline]
 pub(super) fn is_resident(id: CollectionId) -> bool {
-    [Tray::OUTBOX, Tray::INBOX, MARKS].contains(&id)
+    [MessageLocation::OUTBOX, MessageLocation::INBOX, MARKS].contains(&id)
 }
 
 #[derive(Clone, Default)]

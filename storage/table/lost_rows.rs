@@ -26,7 +26,7 @@ pub use self::layers::{Layers, Origin};
 use self::verdict::Verdict;
 use super::cell::{self, Cell};
 use super::collections::is_resident;
-use super::{Arriving, Destination, OlderRows, Rows, Table, TableFiles, is_tray};
+use super::{Arriving, Destination, OlderRows, Rows, Table, TableFiles, is_message_location};
 
 /// Memory in bytes at which entities with collections are moved to files.
 const BUFFER_LEN: usize = 16 << 20;
@@ -109,7 +109,7 @@ impl Comparison<'_> {
         let collection = cell::collection_of(&present.key);
         // A message that came back could be handled twice. An index follows from the entities.
         if present.cleared().is_some()
-            || collection.is_some_and(|id| is_tray(id) || is_resident(id) || is_index(id))
+            || collection.is_some_and(|id| is_message_location(id) || is_resident(id) || is_index(id))
         {
             return Ok(());
         }

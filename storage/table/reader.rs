@@ -144,10 +144,10 @@ impl<'a> Reader<'a> {
 
     /// Returns whether a scan of a collection has to read files.
     pub fn has_items_in_files(&self, id: CollectionId) -> bool {
-        let is_empty_tray = |stored: &Stored| {
-            super::is_tray(id) && !stored.totals.trays.contains_key(&id.0) && !stored.totals.is_inexact()
+        let is_empty_location = |stored: &Stored| {
+            super::is_message_location(id) && !stored.totals.trays.contains_key(&id.0) && !stored.totals.is_inexact()
         };
-        self.stored().is_some_and(|stored| !is_resident(id) && !is_empty_tray(stored))
+        self.stored().is_some_and(|stored| !is_resident(id) && !is_empty_location(stored))
             && !self.item_layers(id).any(|layer| layer.is_cleared())
     }
 
@@ -216,10 +216,10 @@ impl<'a> Reader<'a> {
 
     /// Number of delayed messages or dead letters in this collection.
     #[inline]
-    pub fn letter_count(&self, tray: CollectionId) -> usize {
-        let logged = self.logged().and_then(|logged| logged.collections.get(&tray));
+    pub fn letter_count(&self, location: CollectionId) -> usize {
+        let logged = self.logged().and_then(|logged| logged.collections.get(&location));
         let committed =
-            if logged.is_some_and(|it| it.clears > 0) { 0 } else { self.rows().tray_size(tray).0 };
+            if logged.is_some_and(|it| it.clears > 0) { 0 } else { self.rows().location_size(location).0 };
         let (deleted, added): (Vec<_>, Vec<_>) =
             logged.into_iter().flat_map(|it| &it.items).partition(|item| item.is_deletion());
         (committed + added.len()).saturating_sub(deleted.len())
@@ -227,8 +227,8 @@ impl<'a> Reader<'a> {
 
     /// Length of the committed messages in that collection, in bytes.
     #[inline]
-    pub fn letters_len(&self, tray: CollectionId) -> usize {
-        self.rows().tray_size(tray).1
+    pub fn letters_len(&self, location: CollectionId) -> usize {
+        self.rows().location_size(location).1
     }
 
     /// Newest version of any value of the key-value store.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tumen_core::entities::messages::Tray;
+use tumen_core::entities::messages::MessageLocation;
 use tumen_core::partitions::session::key_rows::{self, ErasableReply};
 use tumen_core::table::values::ValueRow;
 use tumen_core::table::{History, Part, Row, Write, put_sized, take_sized};
@@ -136,7 +136,7 @@ impl Rows {
         let buffered =
             self.buffers().flat_map(|it| &it.kind_lens.lens).map(|(kind, len)| (kind.clone(), *len));
         in_files.chain(buffered).for_each(|(kind, len)| *lens.entry(kind).or_default() += len);
-        let letters: usize = [Tray::DELAYED, Tray::DEAD].map(|tray| self.tray_size(tray).1).iter().sum();
+        let letters: usize = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| self.location_size(location).1).iter().sum();
         let built_in = [
             ("kv", self.stored_len(Part::Values)),
             ("tumen.messages", letters + self.resident.items_len),
@@ -150,11 +150,11 @@ impl Rows {
 
     /// Number and length of the messages in a collection that can be in files. There, a deleted message counts with the
     /// average length.
-    pub(super) fn tray_size(&self, tray: tumen_core::table::CollectionId) -> (usize, usize) {
-        let in_files = self.stored.as_ref().and_then(|stored| stored.totals.trays.get(&tray.0));
+    pub(super) fn location_size(&self, location: tumen_core::table::CollectionId) -> (usize, usize) {
+        let in_files = self.stored.as_ref().and_then(|stored| stored.totals.trays.get(&location.0));
         let (mut count, mut len) = in_files.map_or((0, 0), |(count, len)| (*count as usize, *len as usize));
         let oldest_first = self.frozen.iter().map(|frozen| &frozen.buffer).chain([&self.buffer]);
-        for collection in oldest_first.filter_map(|buffer| buffer.collections.by_id.get(&tray)) {
+        for collection in oldest_first.filter_map(|buffer| buffer.collections.by_id.get(&location)) {
             let deleted = if collection.is_cleared { count } else { collection.deleted_elsewhere.min(count) };
             let deleted_len = if deleted == count { len } else { len / count * deleted };
             count = count - deleted + collection.items.len();

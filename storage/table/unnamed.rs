@@ -17,7 +17,7 @@ use super::cell::{self, Cell};
 use super::engine::{DIR_NAME, id_of};
 use super::readable::Readable;
 use super::run::Run;
-use super::{Rows, Stored, TableFiles, is_tray};
+use super::{Rows, Stored, TableFiles, is_message_location};
 
 /// All files in a data directory.
 pub struct UnnamedFiles {
@@ -95,7 +95,7 @@ impl Found {
             [cell::ENTITY, id @ ..] if self.key.is_none() => {
                 self.key = std::str::from_utf8(id).ok().and_then(split_id).map(|(_, key)| key.into());
             }
-            other => self.has_letters |= cell::collection_of(other).is_some_and(is_tray),
+            other => self.has_letters |= cell::collection_of(other).is_some_and(is_message_location),
         }
     }
 }

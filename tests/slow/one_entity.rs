@@ -373,7 +373,7 @@ async fn only_the_work_from_after_the_backup_is_dropped() {
     assert_eq!(cluster.any_node().entity::<Account>("ann").results().await.unwrap(), 1);
 
     let backlog = Operator::of(&cluster).json("GET /cluster/messages", "").await;
-    assert_eq!(["waiting", "delayed", "dead"].map(|tray| backlog[tray].as_u64()), [Some(0); 3]);
+    assert_eq!(["waiting", "delayed", "dead"].map(|location| backlog[location].as_u64()), [Some(0); 3]);
     assert_eq!(cluster.any_node().admin().check_messages().await.unwrap().gaps, []);
 }
 

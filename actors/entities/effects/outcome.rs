@@ -9,7 +9,7 @@ use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress, id_of};
 use tumen_core::entities::messages::RESULT_SUFFIX;
-use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
+use tumen_core::entities::messages::{Letter, Moves, Number, MessageLocation};
 use tumen_core::entities::projections::{Delivered, is_projection, short_name};
 use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::request::MessageId;
@@ -46,7 +46,7 @@ enum Plan {
 
 impl Step {
     pub(super) fn removing(number: Number) -> Self {
-        Self::ending(number, Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() })
+        Self::ending(number, Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() })
     }
 
     fn ending(number: Number, moves: Moves) -> Self {
@@ -125,7 +125,7 @@ fn advancing_together(
 
 fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
     let letter = Letter { cause: &progress.encode(), ..effect.letter() }.encode();
-    Moves { rewritten: vec![(Tray::Inbox, effect.number, letter)], ..Moves::default() }
+    Moves { rewritten: vec![(MessageLocation::Inbox, effect.number, letter)], ..Moves::default() }
 }
 
 /// Counts an attempt before it runs. The retry delay that is stored here applies if no outcome is ever logged.
@@ -328,7 +328,7 @@ fn giving_up(
 
 /// Replaces the effect with its result in one entry. With two entries, a failover could leave no result, or two (O14).
 fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> Step {
-    let mut moves = Moves { removed: [(Tray::Inbox, effect.number)].into(), ..Moves::default() };
+    let mut moves = Moves { removed: [(MessageLocation::Inbox, effect.number)].into(), ..Moves::default() };
     if !effect.drops_result
         && let Some(body) = answer
     {
@@ -339,7 +339,7 @@ fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> 
         let id = id_of(letter.to);
         let result =
             Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, id, ..letter };
-        moves.added.push((Tray::Inbox, result.encode()));
+        moves.added.push((MessageLocation::Inbox, result.encode()));
     }
     Step::ending(effect.number, moves)
 }

@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes};
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::handlers::{condition, origin};
-use tumen_core::entities::messages::Tray;
+use tumen_core::entities::messages::MessageLocation;
 use tumen_core::entities::watches::events::collection_of;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
@@ -80,7 +80,7 @@ pub(crate) struct Update {
     /// See [`EncodedState::items`].
     pub(crate) items: Vec<ItemChanges>,
     /// The messages that the handler has sent.
-    pub(crate) letters: Vec<(Tray, Bytes)>,
+    pub(crate) letters: Vec<(MessageLocation, Bytes)>,
     pub(crate) indexes: Option<Box<IndexChanges>>,
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::messages::{Letter, Moves, Tray};
+use tumen_core::entities::messages::{Letter, Moves, MessageLocation};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -266,10 +266,10 @@ impl EntityHost {
 /// Returns the changes to inboxes and outboxes for a handler that consumed or sent messages, or `None` if it did
 /// neither.
 #[inline]
-fn plan_moves(taken: Option<&InboxLetter>, added: Vec<(Tray, Bytes)>) -> Option<Box<Moves>> {
+fn plan_moves(taken: Option<&InboxLetter>, added: Vec<(MessageLocation, Bytes)>) -> Option<Box<Moves>> {
     if taken.is_none() && added.is_empty() {
         return None;
     }
-    let removed = taken.into_iter().map(|letter| (Tray::Inbox, letter.number)).collect();
+    let removed = taken.into_iter().map(|letter| (MessageLocation::Inbox, letter.number)).collect();
     Some(Box::new(Moves { removed, added, ..Moves::default() }))
 }

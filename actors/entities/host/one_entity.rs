@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tumen_core::entities::backup::one_entity::{EntityRestore, Fate, Found, InBackup, Listing, Step};
 use tumen_core::entities::effects::{self, Cancellation};
-use tumen_core::entities::messages::{Letter, Moves, Tray};
+use tumen_core::entities::messages::{Letter, Moves, MessageLocation};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::key_rows::{CopiedKey, has_owner, message_of_row};
@@ -220,14 +220,14 @@ impl EntityHost {
         let table = self.partition.records.table();
         let index = self.partition.slot.fence().partition.index;
         let mut all = Vec::new();
-        for (tray, number, bytes) in search::letters(table, &backup.entity, step)? {
+        for (location, number, bytes) in search::letters(table, &backup.entity, step)? {
             let Some(letter) = Letter::decode(&bytes) else { continue };
-            let Some(mut found) = Found::of(&backup.entity, tray, number, &letter) else { continue };
+            let Some(mut found) = Found::of(&backup.entity, location, number, &letter) else { continue };
             found.partition = Some(index);
 
             let is_discarded = self.messages.shared.effects().get(number).is_some_and(|it| it.drops_result);
             let has_arrived =
-                tray == Tray::Outbox(index) && found.is_accepted(&self.messages.marks().accepted);
+                location == MessageLocation::Outbox(index) && found.is_accepted(&self.messages.marks().accepted);
             if is_discarded || has_arrived {
                 continue;
             }
@@ -276,13 +276,13 @@ impl EntityHost {
 
     fn dropping(&self, dropped: &[Stored]) -> Moves {
         let mut moves = Moves::default();
-        for (Found { tray, number, id, sender, .. }, bytes) in dropped {
-            if *tray == Tray::Inbox && Letter::is_effect(bytes) {
+        for (Found { location, number, id, sender, .. }, bytes) in dropped {
+            if *location == MessageLocation::Inbox && Letter::is_effect(bytes) {
                 let target = &format!("{:x}", id.unwrap_or_default());
                 let cancellation = Cancellation { entity: sender, target, drops_results: true };
-                moves.added.push((Tray::Inbox, cancellation.encode(self.partition.unix())));
+                moves.added.push((MessageLocation::Inbox, cancellation.encode(self.partition.unix())));
             } else {
-                moves.removed.push((*tray, *number));
+                moves.removed.push((*location, *number));
             }
         }
         moves
@@ -290,10 +290,10 @@ impl EntityHost {
 
     /// Updates the in-memory state after the deletion of these messages was logged.
     fn handle_dropped(&mut self, dropped: &[Stored]) {
-        for (Found { tray, number, .. }, bytes) in dropped {
-            if let Tray::Delayed(_) = tray {
+        for (Found { location, number, .. }, bytes) in dropped {
+            if let MessageLocation::Delayed(_) = location {
                 self.messages.shared.delayed().remove(bytes);
-            } else if let Some(letter) = Letter::decode(bytes).filter(|_| *tray == Tray::Inbox) {
+            } else if let Some(letter) = Letter::decode(bytes).filter(|_| *location == MessageLocation::Inbox) {
                 self.messages.inboxes.remove(letter.to, *number);
                 // No handler finishes here, so nothing else would start the receiver's next message.
                 self.messages.inboxes.defer(letter.to);

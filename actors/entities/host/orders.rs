@@ -14,7 +14,7 @@ use crate::entities::replies::malformed;
 use crate::table::Table;
 use bytes::Bytes;
 use tumen_core::entities::messages::requests::Order;
-use tumen_core::entities::messages::{Letter, Moves, Number, Tray};
+use tumen_core::entities::messages::{Letter, Moves, Number, MessageLocation};
 use tumen_core::entities::projections::is_projection;
 use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
 use tumen_core::partitions::request::CallError;
@@ -28,8 +28,8 @@ pub(super) fn prefetch(table: &Table, body: &[u8]) {
 
 /// Reads a dead letter with its id, which it keeps when it is retried.
 fn dead_letter(table: &Table, number: Number) -> Result<Option<Bytes>, CallError> {
-    let row = table.item(Tray::DEAD, &Tray::Dead.key(number))?;
-    Ok(row.map(|row| with_id(table, Tray::Dead, number, Bytes::copy_from_slice(row.value()))))
+    let row = table.item(MessageLocation::DEAD, &MessageLocation::Dead.key(number))?;
+    Ok(row.map(|row| with_id(table, MessageLocation::Dead, number, Bytes::copy_from_slice(row.value()))))
 }
 
 /// Carries out an [`Order`].
@@ -70,7 +70,7 @@ fn plan(
 ) -> Result<Option<(Moves, String)>, CallError> {
     let dead = dead_letter(partition.records.table(), number)?;
     if let Some(letter) = dead.as_deref().and_then(Letter::decode) {
-        let mut moves = Moves { removed: [(Tray::Dead, number)].into(), ..Moves::default() };
+        let mut moves = Moves { removed: [(MessageLocation::Dead, number)].into(), ..Moves::default() };
         match order {
             // The projection's position has moved on, so the read model would ignore the skipped change. Start over
             // instead.
@@ -80,7 +80,7 @@ fn plan(
             }
             Order::Retry => {
                 let retried = Letter { cause: "", since: partition.unix(), ..letter };
-                moves.put(Tray::Inbox, number, retried.encode());
+                moves.put(MessageLocation::Inbox, number, retried.encode());
             }
             Order::Discard => {}
             Order::Skip => return Ok(None),

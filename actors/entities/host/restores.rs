@@ -8,7 +8,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects::PREFIX;
 use tumen_core::entities::messages::requests::stamp;
-use tumen_core::entities::messages::{IDS_IN_FILES, Letter, MARKS, Moves, Tray};
+use tumen_core::entities::messages::{IDS_IN_FILES, Letter, MARKS, Moves, MessageLocation};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::keys::owners_of_entity;
@@ -225,7 +225,7 @@ fn dropping(partition: &Partition, batch: &HandlerBatch) -> Result<Changes, Call
     }
     let mut room = 0;
     let mut changes = partition.records.begin_entry(&mut room);
-    changes.clear(Tray::COLLECTIONS.into_iter().chain([IDS_IN_FILES]))?;
+    changes.clear(MessageLocation::COLLECTIONS.into_iter().chain([IDS_IN_FILES]))?;
     Ok(changes.finish())
 }
 
@@ -339,15 +339,15 @@ fn restoring(
 
 /// Writes the messages of a part under their numbers.
 fn write_letters(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), CallError> {
-    for (tray, number, letter) in ExportPart::letters_in(change) {
+    for (location, number, letter) in ExportPart::letters_in(change) {
         if let Some(id) = Letter::id_in(&letter) {
             changes.write_items(
-                ItemChanges::of(tray.id_collection(), [Row::put(&tray.id_key(number), &[id])]).into(),
+                ItemChanges::of(location.id_collection(), [Row::put(&location.id_key(number), &[id])]).into(),
                 id.len(),
             )?;
         }
-        let row = Row::put(&tray.key(number), &[&Letter::without_id(letter)]);
-        changes.write_items(ItemChanges::of(tray.collection(), [row]).into(), change.len())?;
+        let row = Row::put(&location.key(number), &[&Letter::without_id(letter)]);
+        changes.write_items(ItemChanges::of(location.collection(), [row]).into(), change.len())?;
     }
     Ok(())
 }

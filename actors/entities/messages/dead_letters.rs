@@ -4,7 +4,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use tumen_core::entities::effects::Effect;
 use tumen_core::entities::messages::requests::{List, Listed, Search};
-use tumen_core::entities::messages::{Letter, Number, Tray};
+use tumen_core::entities::messages::{Letter, Number, MessageLocation};
 use tumen_core::partitions::request::Reply;
 use tumen_core::sorting::SharedSort;
 
@@ -70,9 +70,9 @@ pub(crate) fn list_effects(messages: &MessageStore, body: &[u8]) -> Reply {
 }
 
 fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
-    let key = after.map(|after| Tray::Dead.key(after));
+    let key = after.map(|after| MessageLocation::Dead.key(after));
     let mut failure = None;
-    let dead = letters(table, Tray::DEAD, key.as_deref().map_or(Unbounded, Excluded));
+    let dead = letters(table, MessageLocation::DEAD, key.as_deref().map_or(Unbounded, Excluded));
     let dead = dead.map_while(|letter| letter.map_err(|error| failure = Some(error)).ok());
     let reply = page(dead.map(|(_, number, letter)| Listed { number, letter }).take(limit));
     failure.map_or(reply, |error| Err(error.into()))

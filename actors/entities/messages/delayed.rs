@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tumen_core::UnixMillis;
 use tumen_core::entities::messages::requests::{Listed, Search};
-use tumen_core::entities::messages::{DELAYED_LEN_MAX, DelayedShares, Letter, Moves, Number, Tray};
+use tumen_core::entities::messages::{DELAYED_LEN_MAX, DelayedShares, Letter, Moves, Number, MessageLocation};
 use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 
@@ -34,11 +34,11 @@ pub(crate) enum DelayedCount {
 
 impl DelayedCount {
     pub(crate) fn new(table: &Table) -> Self {
-        if table.read().letters_len(Tray::DELAYED) == 0 { Self::Done } else { Self::Postponed }
+        if table.read().letters_len(MessageLocation::DELAYED) == 0 { Self::Done } else { Self::Postponed }
     }
 
     pub(crate) fn advance(&mut self, table: &Table, messages: &mut MessageStore, alarm: &Alarm) {
-        if matches!(self, Self::Postponed) && table.read().letters_len(Tray::DELAYED) >= COUNTED_FROM_LEN {
+        if matches!(self, Self::Postponed) && table.read().letters_len(MessageLocation::DELAYED) >= COUNTED_FROM_LEN {
             // From here on, `DelayedShares` tracks only the changes made after this copy of the table.
             *messages.shared.delayed() = DelayedShares::default();
             let copy = table.copy();
@@ -59,7 +59,7 @@ impl DelayedCount {
 /// Sums each entity's delayed messages. Unreadable messages count only towards the partition's limit.
 fn count(table: &Table) -> DelayedShares {
     let mut time_slices = DelayedShares::default();
-    letters(table, Tray::DELAYED, Unbounded)
+    letters(table, MessageLocation::DELAYED, Unbounded)
         .map_while(Result::ok)
         .for_each(|(_, _, letter)| time_slices.add(&letter));
     time_slices
@@ -68,12 +68,12 @@ fn count(table: &Table) -> DelayedShares {
 /// Handles a [`Search`]. May wait for the disk.
 pub(crate) fn list(table: &Table, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
-    let key = after.map(|(due, number)| Tray::Delayed(due).key(number));
+    let key = after.map(|(due, number)| MessageLocation::Delayed(due).key(number));
     let is_wanted =
         |letter: Letter<'_>| entity.as_deref().is_none_or(|id| letter.to == id || letter.from == id);
 
     let mut failure = None;
-    let found = letters(table, Tray::DELAYED, key.as_deref().map_or(Unbounded, Excluded))
+    let found = letters(table, MessageLocation::DELAYED, key.as_deref().map_or(Unbounded, Excluded))
         .map_while(|letter| letter.map_err(|error| failure = Some(error)).ok())
         .filter(|(_, _, letter)| Letter::decode(letter).is_some_and(is_wanted))
         .map(|(_, number, letter)| Listed { number, letter });
@@ -99,10 +99,10 @@ pub(crate) fn handle_drop(partition: &Partition, messages: &mut MessageStore, mu
 /// Returns the changes that drop the requested message, and the message itself.
 fn find(table: &Table, body: &[u8]) -> Result<(Moves, Bytes), CallError> {
     let (due, number): (UnixMillis, Number) = codec::decode_body(body).map_err(|_| malformed())?;
-    let tray = Tray::Delayed(due);
+    let location = MessageLocation::Delayed(due);
     let row = table
-        .item(Tray::DELAYED, &tray.key(number))?
+        .item(MessageLocation::DELAYED, &location.key(number))?
         .ok_or_else(|| Refusal::NoSuchLetter.error(NO_SUCH_LETTER))?;
-    let letter = with_id(table, tray, number, Bytes::copy_from_slice(row.value()));
-    Ok((Moves { removed: [(tray, number)].into(), ..Moves::default() }, letter))
+    let letter = with_id(table, location, number, Bytes::copy_from_slice(row.value()));
+    Ok((Moves { removed: [(location, number)].into(), ..Moves::default() }, letter))
 }

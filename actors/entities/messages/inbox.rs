@@ -7,7 +7,7 @@
 use tumen_core::PartitionId;
 use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::messages::requests::{Batch, Posted, Receipt};
-use tumen_core::entities::messages::{Letter, Moves, Received, Tally, Tray};
+use tumen_core::entities::messages::{Letter, Moves, Received, Tally, MessageLocation};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -110,7 +110,7 @@ fn add_batch(
         earlier.map(|earlier| Tally::after_batch(former, earlier.saturating_add(offered as u64 - new), new));
 
     moves.marks.accept(batch.source, *last, tally);
-    moves.added.extend(batch.letters.into_iter().map(|(_, letter)| (Tray::Inbox, letter)));
+    moves.added.extend(batch.letters.into_iter().map(|(_, letter)| (MessageLocation::Inbox, letter)));
     Ok(())
 }
 
@@ -191,7 +191,7 @@ fn posting(
     } else {
         messages.shared.check_budget("", posted.name, false)?;
     }
-    let moves = Moves { added: vec![(due.map_or(Tray::Inbox, Tray::Delayed), letter)], ..Moves::default() };
+    let moves = Moves { added: vec![(due.map_or(MessageLocation::Inbox, MessageLocation::Delayed), letter)], ..Moves::default() };
     partition.log.check_room()?;
     partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
 

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 use tumen_core::PartitionId;
 use tumen_core::entities::messages::requests::{Batch, DELIVER, Receipt, stamp};
-use tumen_core::entities::messages::{Marks, Moves, Number, Sent, Tray};
+use tumen_core::entities::messages::{Marks, Moves, Number, Sent, MessageLocation};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -34,7 +34,7 @@ const DELETE_WITHIN: Duration = Duration::from_millis(100);
 pub(crate) struct OutboxSender {
     under_way: FuturesUnordered<BoxFuture<'static, Carried>>,
     /// Confirmed messages whose rows are not deleted yet.
-    confirmed: Vec<(Tray, Number)>,
+    confirmed: Vec<(MessageLocation, Number)>,
     /// [`Marks::confirmed`] including those messages, for each partition that has sent this worker a receipt.
     counts: BTreeMap<u32, u64>,
     delete_at: Option<Instant>,
@@ -150,8 +150,8 @@ impl OutboxSender {
             // This mark is written once. It makes a backup take a consistent snapshot even after the last message has
             // left.
             let mut marks = Marks { has_sent: !messages.marks().has_sent, ..Marks::default() };
-            for (tray, _) in removed {
-                if let Tray::Outbox(target) = tray {
+            for (location, _) in removed {
+                if let MessageLocation::Outbox(target) = location {
                     let logged = || messages.marks().confirmed.get(target).copied().unwrap_or(0);
                     *marks.confirmed.entry(*target).or_insert_with(logged) += 1;
                 }

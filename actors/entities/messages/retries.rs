@@ -11,7 +11,7 @@
 use std::time::Duration;
 
 use tumen_core::compat::failure::spell;
-use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, Moves, Number, Tray};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, Moves, Number, MessageLocation};
 use tumen_core::partitions::failure::{Cause, Failure, with_details};
 use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
 use tumen_core::partitions::request::CallError;
@@ -70,7 +70,7 @@ pub(crate) fn judge(
     verdict: Verdict,
 ) -> Option<Moves> {
     let letter = Letter::decode(&failed.bytes)?;
-    let dropped = || Moves { removed: [(Tray::Inbox, failed.number)].into(), ..Moves::default() };
+    let dropped = || Moves { removed: [(MessageLocation::Inbox, failed.number)].into(), ..Moves::default() };
     let lacks_room = matches!(verdict, Verdict::LacksRoom(_));
     let (why, retry_for) = match verdict {
         // Returning the message would create the very entity that it must not create.
@@ -130,7 +130,7 @@ fn own_pauses(partition: &Partition, kind: &str) -> Option<Supervision> {
 fn returning(partition: &Partition, number: Number, letter: &Letter<'_>, why: &str) -> Option<Moves> {
     let returned = letter.returned(partition.unix(), why)?;
     let added = vec![(partition.outbox_for(&returned).ok()?, returned.encode())];
-    Some(Moves { removed: [(Tray::Inbox, number)].into(), added, ..Moves::default() })
+    Some(Moves { removed: [(MessageLocation::Inbox, number)].into(), added, ..Moves::default() })
 }
 
 /// Turns a message in an inbox into a dead letter. Returns `None` if there is no capacity for it.
@@ -141,7 +141,7 @@ pub(crate) fn burying(
     cause: &str,
 ) -> Option<Moves> {
     // Dead letters stay until an operator acts, so only this limit bounds them.
-    (partition.records.read().letters_len(Tray::DEAD) < DEAD_LEN_MAX).then(|| {
+    (partition.records.read().letters_len(MessageLocation::DEAD) < DEAD_LEN_MAX).then(|| {
         let entity = letter.to;
         let name = letter.name;
         tracing::error!(
@@ -150,8 +150,8 @@ pub(crate) fn burying(
             error = cause,
             "sent message is a dead letter, see `tumen messages dead`"
         );
-        let mut moves = Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() };
-        moves.put(Tray::Dead, number, Letter { cause, since: partition.unix(), ..*letter }.encode());
+        let mut moves = Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() };
+        moves.put(MessageLocation::Dead, number, Letter { cause, since: partition.unix(), ..*letter }.encode());
         moves
     })
 }

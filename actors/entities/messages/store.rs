@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::entities::effects::{Ledger, is_effect};
 use tumen_core::entities::messages::requests::Backlog;
-use tumen_core::entities::messages::{ID_PREFIX, Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, Tray};
+use tumen_core::entities::messages::{ID_PREFIX, Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, MessageLocation};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
@@ -167,15 +167,15 @@ impl MessageStore {
 
     fn load(&mut self, table: &Table) {
         let mut outbox = Outbox::default();
-        for (tray, number, letter) in letters(table, Tray::OUTBOX, Unbounded).flatten() {
-            if let Tray::Outbox(target) = tray {
+        for (location, number, letter) in letters(table, MessageLocation::OUTBOX, Unbounded).flatten() {
+            if let MessageLocation::Outbox(target) = location {
                 outbox.push(target, number, self.shared.charge(letter));
             }
         }
         *self.shared.outbox() = outbox;
         self.inboxes = Inboxes::default();
         *self.shared.effects() = Ledger::default();
-        for (_, number, letter) in letters(table, Tray::INBOX, Unbounded).flatten() {
+        for (_, number, letter) in letters(table, MessageLocation::INBOX, Unbounded).flatten() {
             let letter = self.shared.charge(letter);
             if Letter::is_effect(&letter) {
                 self.shared.effects().push(number, &letter, true);
@@ -186,7 +186,7 @@ impl MessageStore {
         self.marks = Marks::of(table.all_items(MARKS).flatten().collect::<Vec<_>>().iter());
         // If delayed messages are on disk, the first release determines when the next one is due.
         self.next_delayed = Some(UnixMillis(0));
-        if !table.read().has_items_in_files(Tray::DELAYED) {
+        if !table.read().has_items_in_files(MessageLocation::DELAYED) {
             self.find_next_delayed(table);
         }
         if self.backlog(table).is_used {
@@ -206,16 +206,16 @@ impl MessageStore {
         if due > now || self.is_reading_delayed {
             return None;
         }
-        if !partition.records.read().has_items_in_files(Tray::DELAYED) {
+        if !partition.records.read().has_items_in_files(MessageLocation::DELAYED) {
             return Some(now);
         }
         // This reads as far as the release will, which then finds the blocks in memory.
         let letters = self.delayed(partition.records.table());
         let mut len = 0;
-        let is_released = move |(tray, _, bytes): &(Tray, Number, Bytes)| {
+        let is_released = move |(location, _, bytes): &(MessageLocation, Number, Bytes)| {
             let fits = len < MOVED_LEN;
             len += bytes.len();
-            fits && !matches!(tray, Tray::Delayed(due) if *due > now)
+            fits && !matches!(location, MessageLocation::Delayed(due) if *due > now)
         };
         self.is_reading_delayed = true;
         reads.start(move |_| {
@@ -238,19 +238,19 @@ impl MessageStore {
         let mut released = Vec::new();
         let mut len = 0;
         for letter in self.delayed(partition.records.table()).take(MOVED_AT_ONCE) {
-            let Ok((tray, number, bytes)) = letter else {
+            let Ok((location, number, bytes)) = letter else {
                 has_failed = true;
                 break;
             };
-            if len >= MOVED_LEN || matches!(tray, Tray::Delayed(due) if due > now) {
+            if len >= MOVED_LEN || matches!(location, MessageLocation::Delayed(due) if due > now) {
                 break;
             }
             len += bytes.len();
-            moves.removed.push((tray, number));
+            moves.removed.push((location, number));
             moves.added.extend(Letter::decode(&bytes).map(|letter| match partition.outbox_for(&letter) {
                 Ok(outbox) => (outbox, bytes.clone()),
                 // A backup was restored into a cluster whose partitioner doesn't accept the key.
-                Err(cause) => (Tray::Dead, Letter { cause: &cause.to_string(), ..letter }.encode()),
+                Err(cause) => (MessageLocation::Dead, Letter { cause: &cause.to_string(), ..letter }.encode()),
             }));
             released.push(bytes);
         }
@@ -267,7 +267,7 @@ impl MessageStore {
     fn find_next_delayed(&mut self, table: &Table) {
         let first = self.delayed(table).next();
         self.next_delayed = match first {
-            Some(Ok((Tray::Delayed(due), ..))) => Some(due),
+            Some(Ok((MessageLocation::Delayed(due), ..))) => Some(due),
             // The next release reads again.
             Some(Err(_)) => Some(self.next_delayed.unwrap_or(UnixMillis(0))),
             _ => None,
@@ -279,8 +279,8 @@ impl MessageStore {
     fn delayed(
         &self,
         table: &Table,
-    ) -> impl Iterator<Item = Result<(Tray, Number, Bytes), TableError>> + use<> {
-        letters(table, Tray::DELAYED, Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()))
+    ) -> impl Iterator<Item = Result<(MessageLocation, Number, Bytes), TableError>> + use<> {
+        letters(table, MessageLocation::DELAYED, Included(&self.next_delayed.map_or(0, |due| due.0).to_be_bytes()))
     }
 
     /// Logs an entry that only moves messages. Any message that leaves an inbox belongs to `receiver`.
@@ -329,32 +329,32 @@ impl MessageStore {
         self.has_changed = true;
         self.marks.extend(&moves.marks);
 
-        for (_, number) in moves.removed.iter().filter(|(tray, _)| *tray == Tray::Inbox) {
+        for (_, number) in moves.removed.iter().filter(|(location, _)| *location == MessageLocation::Inbox) {
             if is_effect(receiver) {
                 self.shared.effects().remove(*number);
             } else {
                 self.inboxes.remove(receiver, *number);
             }
         }
-        for (_, number, letter) in moves.rewritten.iter().filter(|(tray, ..)| *tray == Tray::Inbox) {
+        for (_, number, letter) in moves.rewritten.iter().filter(|(location, ..)| *location == MessageLocation::Inbox) {
             self.shared.effects().rewrite(*number, &self.shared.charge(letter.clone()));
         }
-        for (nth, (tray, letter)) in moves.added.into_iter().enumerate() {
+        for (nth, (location, letter)) in moves.added.into_iter().enumerate() {
             let letter = self.shared.charge(letter);
-            match tray {
-                Tray::Outbox(target) => {
+            match location {
+                MessageLocation::Outbox(target) => {
                     self.shared.outbox().push(target, first.plus(nth), letter);
                     self.quorum.want();
                 }
-                Tray::Inbox if Letter::is_effect(&letter) => {
+                MessageLocation::Inbox if Letter::is_effect(&letter) => {
                     self.shared.effects().push(first.plus(nth), &letter, false);
                 }
-                Tray::Inbox => self.inboxes.push(first.plus(nth), &letter),
-                Tray::Delayed(due) => {
+                MessageLocation::Inbox => self.inboxes.push(first.plus(nth), &letter),
+                MessageLocation::Delayed(due) => {
                     self.shared.delayed().add(&letter);
                     self.next_delayed = Some(self.next_delayed.map_or(due, |next| next.min(due)));
                 }
-                Tray::Dead => {}
+                MessageLocation::Dead => {}
             }
         }
         Ok(())
@@ -371,13 +371,13 @@ impl MessageStore {
         let (sent, sent_len) = outbox.size();
         let (accepted, accepted_len) = inboxes.size();
         let reader = table.read();
-        let [delayed, dead] = [Tray::DELAYED, Tray::DEAD].map(|tray| reader.letter_count(tray) as u64);
-        let full_delays = self.shared.delayed().full_count(reader.letters_len(Tray::DELAYED));
+        let [delayed, dead] = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| reader.letter_count(location) as u64);
+        let full_delays = self.shared.delayed().full_count(reader.letters_len(MessageLocation::DELAYED));
         // The reader holds the table's lock, which `all_items` takes again.
         drop(reader);
-        let has_any = |tray| table.all_items(tray).next().is_some();
+        let has_any = |location| table.all_items(location).next().is_some();
         let has_letters =
-            self.next_delayed.is_some() || dead > 0 || [Tray::OUTBOX, Tray::INBOX].into_iter().any(has_any);
+            self.next_delayed.is_some() || dead > 0 || [MessageLocation::OUTBOX, MessageLocation::INBOX].into_iter().any(has_any);
         Backlog {
             waiting: (sent + accepted) as u64,
             waiting_len: (sent_len + accepted_len) as u64,
@@ -424,12 +424,12 @@ pub(crate) fn letters(
     table: &Table,
     collection: CollectionId,
     start: Bound<&[u8]>,
-) -> impl Iterator<Item = Result<(Tray, Number, Bytes), TableError>> + Send + use<> {
+) -> impl Iterator<Item = Result<(MessageLocation, Number, Bytes), TableError>> + Send + use<> {
     let ids = table.clone();
     let letter = move |row: Row| {
-        let (tray, number) = Tray::of_key(collection, row.key())?;
+        let (location, number) = MessageLocation::of_key(collection, row.key())?;
         let value_at = row.as_bytes().len() - row.value().len();
-        Some((tray, number, with_id(&ids, tray, number, Bytes::from_owner(row).slice(value_at..))))
+        Some((location, number, with_id(&ids, location, number, Bytes::from_owner(row).slice(value_at..))))
     };
     table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(&letter).transpose())
 }

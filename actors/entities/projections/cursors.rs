@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::{Effect, History, PREFIX, Progress, receiver};
-use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, MARKS, Moves, Tray};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, MARKS, Moves, MessageLocation};
 use tumen_core::entities::projections::{
     CHANGES_LEN_MAX, Change, Cursor, Delivered, ProjectionInfo, Registration, Unread, is_projection,
     next_position, owed_collection,
@@ -177,8 +177,8 @@ impl<'a> Follower<'a> {
 
     fn put(&self, letter: Bytes, moves: &mut Moves) {
         match &self.effect {
-            Some(effect) => moves.put(Tray::Inbox, effect.number, letter),
-            None => moves.added.push((Tray::Inbox, letter)),
+            Some(effect) => moves.put(MessageLocation::Inbox, effect.number, letter),
+            None => moves.added.push((MessageLocation::Inbox, letter)),
         }
     }
 
@@ -215,7 +215,7 @@ fn ceiling_of(effect: &Effect) -> u64 {
 
 /// Removes an effect. The next cursor of its key begins at `position` or above (J2).
 fn remove(messages: &MessageStore, effect: &Effect, position: u64, moves: &mut Moves) {
-    moves.removed.push((Tray::Inbox, effect.number));
+    moves.removed.push((MessageLocation::Inbox, effect.number));
     if position > messages.marks().position {
         moves.marks.position = moves.marks.position.max(position);
     }
@@ -246,7 +246,7 @@ pub(crate) fn advancing(
     let since = last.and_then(|last| cursor.renew_since(last, partition.unix()));
     let since = since.unwrap_or(letter.since);
     let letter = Letter { cause: &no_attempts(), body: &cursor.encode(), since, ..letter };
-    moves.put(Tray::Inbox, effect.number, letter.encode());
+    moves.put(MessageLocation::Inbox, effect.number, letter.encode());
     moves
 }
 
@@ -266,7 +266,7 @@ pub(crate) fn skipping(
                 "a projection skips only a change that has failed twice; nothing changed; retry later".into(),
             )
         })?;
-    if partition.records.read().letters_len(Tray::DEAD) >= DEAD_LEN_MAX {
+    if partition.records.read().letters_len(MessageLocation::DEAD) >= DEAD_LEN_MAX {
         return Ok(None);
     }
 
@@ -277,7 +277,7 @@ pub(crate) fn skipping(
     };
     let dead = Letter { cause: &effect.progress.error, since: partition.unix(), body: &body, ..letter };
     let mut moves = advancing(partition, messages, effect, batch.delivered(1));
-    moves.added.push((Tray::Dead, dead.encode()));
+    moves.added.push((MessageLocation::Dead, dead.encode()));
     Ok(Some(moves))
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::effects::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
 use tumen_core::entities::messages::requests::Posted;
-use tumen_core::entities::messages::{Letter, Tray};
+use tumen_core::entities::messages::{Letter, MessageLocation};
 use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
@@ -63,7 +63,7 @@ impl EntityScope {
             )));
         }
         self.outgoing.check_budget(&self.id, posted.name)?;
-        self.outgoing.add_letter(Tray::Inbox, letter)
+        self.outgoing.add_letter(MessageLocation::Inbox, letter)
     }
 
     /// Records that the handler has started an effect whose result goes to the entity. The handler may then not delete
@@ -89,7 +89,7 @@ impl EntityScope {
             .collect();
 
         if !cancelled.is_empty() {
-            self.outgoing.add_letter(Tray::Inbox, cancellation.encode(self.clock.unix()))?;
+            self.outgoing.add_letter(MessageLocation::Inbox, cancellation.encode(self.clock.unix()))?;
         }
         Ok(cancelled)
     }
@@ -118,7 +118,7 @@ impl EntityScope {
     fn new_effects(&self) -> impl DoubleEndedIterator<Item = Letter<'_>> {
         let letters = self.outgoing.produced.iter().flat_map(|produced| &produced.letters);
         let effects =
-            letters.filter(|(tray, _)| *tray == Tray::Inbox).filter_map(|(_, bytes)| Letter::decode(bytes));
+            letters.filter(|(location, _)| *location == MessageLocation::Inbox).filter_map(|(_, bytes)| Letter::decode(bytes));
         effects.filter(|letter| Cancellation::of(letter).is_none())
     }
 
@@ -129,8 +129,8 @@ impl EntityScope {
 
 /// Marks the cancellations of a handler that deletes its entity, so that the effects' results are dropped. Each result
 /// would otherwise become a dead letter.
-pub(crate) fn drop_cancelled_results(letters: &mut [(Tray, Bytes)]) {
-    for (_, bytes) in letters.iter_mut().filter(|(tray, _)| *tray == Tray::Inbox) {
+pub(crate) fn drop_cancelled_results(letters: &mut [(MessageLocation, Bytes)]) {
+    for (_, bytes) in letters.iter_mut().filter(|(location, _)| *location == MessageLocation::Inbox) {
         if let Some(letter) = Letter::decode(bytes)
             && let Some(cancellation) = Cancellation::of(&letter)
         {

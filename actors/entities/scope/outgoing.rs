@@ -12,7 +12,7 @@ use tumen_core::entities::effects::Ledger;
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{
-    DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, Tray,
+    DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, MessageLocation,
 };
 use tumen_core::entities::watches::events::{EVENT_LEN_MAX, new_collection};
 use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
@@ -34,10 +34,10 @@ const OUTGOING_LEN_MAX: usize = 4 << 20;
 
 /// The stored messages against which handlers check their limits. Only the partition's worker changes them.
 #[derive(Clone, Debug)]
-pub(crate) struct SharedMessages(Arc<Trays>);
+pub(crate) struct SharedMessages(Arc<OutgoingMessages>);
 
 #[derive(Debug, Default)]
-struct Trays {
+struct OutgoingMessages {
     budget: Arc<LetterBudget>,
     outbox: Mutex<Outbox>,
     effects: Mutex<Ledger>,
@@ -48,7 +48,7 @@ struct Trays {
 
 impl SharedMessages {
     pub(crate) fn new(budget: &Arc<LetterBudget>) -> Self {
-        Self(Arc::new(Trays { budget: Arc::clone(budget), ..Trays::default() }))
+        Self(Arc::new(OutgoingMessages { budget: Arc::clone(budget), ..OutgoingMessages::default() }))
     }
 
     /// Returns the same message, wrapped so that it is charged to the node's budget for as long as it exists.
@@ -86,7 +86,7 @@ impl SharedMessages {
 
     /// Checks that an entity may have `len` more bytes of delayed messages.
     pub(crate) fn check_delayed(&self, table: &Table, entity: &str, len: usize) -> Result<(), CallError> {
-        let used = table.read().letters_len(Tray::DELAYED);
+        let used = table.read().letters_len(MessageLocation::DELAYED);
         if self.delayed().has_room(entity, len, used) {
             return Ok(());
         }
@@ -116,7 +116,7 @@ pub struct Outgoing {
 
 #[derive(Debug, Default)]
 pub(crate) struct Produced {
-    pub(crate) letters: Vec<(Tray, Bytes)>,
+    pub(crate) letters: Vec<(MessageLocation, Bytes)>,
     pub(crate) events: Vec<Bytes>,
     /// Number of events that the entity keeps.
     pub(crate) events_kept: u32,
@@ -196,11 +196,11 @@ impl Outgoing {
         Ok(produced)
     }
 
-    pub(super) fn add_letter(&mut self, tray: Tray, letter: Bytes) -> Result<(), CallError> {
+    pub(super) fn add_letter(&mut self, location: MessageLocation, letter: Bytes) -> Result<(), CallError> {
         if self.produced.as_ref().is_some_and(|produced| produced.letters.len() >= SENT_AT_ONCE_MAX) {
             return Err(too_much());
         }
-        self.reserve(letter.len())?.letters.push((tray, letter));
+        self.reserve(letter.len())?.letters.push((location, letter));
         Ok(())
     }
 }
@@ -245,7 +245,7 @@ impl EntityScope {
         } else {
             self.outgoing.check_budget(&self.id, posted.name)?;
         }
-        self.outgoing.add_letter(due.map_or(Tray::Outbox(target), Tray::Delayed), letter)
+        self.outgoing.add_letter(due.map_or(MessageLocation::Outbox(target), MessageLocation::Delayed), letter)
     }
 
     /// Returns the id for an effect of the current handler. If the handler has an [`Origin`], `parameters` is called to

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use tumen_core::cluster::configuration::{KEYS_MAX, SIZE_MAX};
-use tumen_core::entities::messages::{DEAD_LEN_MAX, DELAYED_LEN_MAX, Tray};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, DELAYED_LEN_MAX, MessageLocation};
 use tumen_core::names::children::running_children::INSTANCES_MAX;
 use tumen_core::partitions::session::SessionLimits;
 use tumen_core::table::Part;
@@ -29,7 +29,7 @@ impl Runtime {
         let fullest =
             |used: &dyn Fn(&Table) -> usize, limit| ratio(tables.iter().map(used).max().unwrap_or(0), limit);
         let part = |part, limit| fullest(&|table| limit - table.read().room(part, limit), limit);
-        let tray = |tray, limit| fullest(&|table| table.read().letters_len(tray), limit);
+        let location = |location, limit| fullest(&|table| table.read().letters_len(location), limit);
 
         let mut all = vec![
             (
@@ -54,8 +54,8 @@ impl Runtime {
             ("waiting_messages", per_node.letter_budget.used_ratio()),
             ("waiting_effects", per_node.backlogs.effects_ratio()),
             ("waits", per_node.waits_ratio()),
-            ("delayed_messages", tray(Tray::DELAYED, DELAYED_LEN_MAX)),
-            ("dead_letters", tray(Tray::DEAD, DEAD_LEN_MAX)),
+            ("delayed_messages", location(MessageLocation::DELAYED, DELAYED_LEN_MAX)),
+            ("dead_letters", location(MessageLocation::DEAD, DEAD_LEN_MAX)),
         ];
         let usage = runtime.replication.usage();
         all.extend(usage.budgets.iter().map(|budget| (budget.resource.name(), budget.used_ratio())));

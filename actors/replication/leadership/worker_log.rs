@@ -9,7 +9,7 @@ use parking_lot::{MappedMutexGuard, Mutex};
 use tokio::sync::oneshot;
 use tumen_core::backup::KeyOrder;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::messages::Tray;
+use tumen_core::entities::messages::MessageLocation;
 use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
 use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::failure::Cause;
@@ -334,7 +334,7 @@ impl WorkerLog {
 
         let in_sessions = self.replica.lock_primary().map_or(0, |primary| primary.keys_in_sessions());
         let messages: usize =
-            [Tray::DELAYED, Tray::DEAD].map(|tray| table.read().letter_count(tray)).iter().sum();
+            [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| table.read().letter_count(location)).iter().sum();
         Ok(Erased { end, kept_replies: kept + in_sessions as u64, kept_messages: messages as u64 })
     }
 

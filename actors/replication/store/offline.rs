@@ -23,7 +23,7 @@ use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::consensus::control::ControlState;
 use tumen_core::cluster::deploys::kinds::Numbering;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::entities::messages::{MARKS, Marks, Number, Tray};
+use tumen_core::entities::messages::{MARKS, Marks, Number, MessageLocation};
 use tumen_core::ids::{GroupId, Kind, PartitionId};
 use tumen_core::names::Directory;
 use tumen_core::partitions::replication::Body;
@@ -214,7 +214,7 @@ impl StoredNode {
             }
         }
         // Without their partitions' marks, sent messages could be delivered twice.
-        Tray::COLLECTIONS.into_iter().for_each(|tray| state.table.write(Write::Clear(tray)));
+        MessageLocation::COLLECTIONS.into_iter().for_each(|location| state.table.write(Write::Clear(location)));
         let id = PartitionId::user(0);
         self.partitions.push(StoredPartition {
             id,

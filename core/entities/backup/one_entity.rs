@@ -20,7 +20,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::entities::effects;
-use crate::entities::messages::{Letter, Number, Tray};
+use crate::entities::messages::{Letter, Number, MessageLocation};
 use crate::entities::projections::is_projection;
 use crate::partitions::request::MessageId;
 use crate::partitions::session::key_rows::CopiedKey;
@@ -66,7 +66,7 @@ pub enum Step {
         keys: Option<Vec<CopiedKey>>,
     },
     /// Drops the rolled-back messages in these locations, and lists those that it has dropped.
-    Drop(Vec<(Tray, Number)>),
+    Drop(Vec<(MessageLocation, Number)>),
     /// Resumes the entity that was paused with this token. The reply is `None`.
     Release(u64),
 }
@@ -108,7 +108,8 @@ pub struct Found {
     /// Index of its partition. `None`: it was found in the backup.
     pub partition: Option<u32>,
     /// The message's location.
-    pub tray: Tray,
+    #[serde(rename = "tray")]
+    pub location: MessageLocation,
     /// The message's number in that location.
     pub number: Number,
     /// What happens to the message.
@@ -149,7 +150,7 @@ pub enum Fate {
 impl Found {
     /// Describes a message in a backup. `None` if it doesn't concern this entity, or it is only tumen's own
     /// bookkeeping.
-    pub fn of(entity: &str, tray: Tray, number: Number, letter: &Letter<'_>) -> Option<Self> {
+    pub fn of(entity: &str, location: MessageLocation, number: Number, letter: &Letter<'_>) -> Option<Self> {
         let Letter { from, to, name, body, .. } = *letter;
         let is_effect = effects::is_effect(to);
         let is_internal = is_effect && (effects::name_of(to).is_none() || is_projection(name));
@@ -167,7 +168,7 @@ impl Found {
         let rejection = if letter.is_returned() { "rejected" } else { "" };
         Some(Self {
             partition: None,
-            tray,
+            location,
             number,
             fate: Fate::NotSentAgain,
             id: if is_effect { effects::id_of(to) } else { letter.id },
@@ -215,7 +216,7 @@ impl InBackup {
             return Fate::Unknown;
         }
         // The receiver of a message in an outbox may accept it at any moment.
-        if is_taken || matches!(found.tray, Tray::Outbox(_)) { Fate::InFlight } else { Fate::RolledBack }
+        if is_taken || matches!(found.location, MessageLocation::Outbox(_)) { Fate::InFlight } else { Fate::RolledBack }
     }
 
     /// Returns those of the backup's `letters` that are not among the `waiting` ones. `has_all` is true if no other
@@ -244,9 +245,9 @@ impl InBackup {
 /// Returns each waiting message once, from the listings of partitions in the order of the steps.
 pub fn merge(listings: &[(u32, Listing)]) -> Vec<Found> {
     let marks: BTreeMap<u32, _> = listings.iter().map(|(index, it)| (*index, &it.accepted)).collect();
-    let is_accepted = |found: &Found| match found.tray {
-        Tray::Outbox(target) => marks.get(&target).is_some_and(|marks| found.is_accepted(marks)),
-        Tray::Inbox | Tray::Delayed(_) | Tray::Dead => false,
+    let is_accepted = |found: &Found| match found.location {
+        MessageLocation::Outbox(target) => marks.get(&target).is_some_and(|marks| found.is_accepted(marks)),
+        MessageLocation::Inbox | MessageLocation::Delayed(_) | MessageLocation::Dead => false,
     };
 
     let mut seen_later = BTreeSet::new();

@@ -8,7 +8,7 @@
 //!
 //! A message with an [id](Letter::id) has format 2, and the id (u128) follows its body. That form exists in memory, in
 //! backups, and between nodes that all know it. A table has format 1, and the id in a [row of its
-//! own](super::Tray::id_key), so a version that knows no ids still delivers the message.
+//! own](super::MessageLocation::id_key), so a version that knows no ids still delivers the message.
 
 use bytes::{Buf, Bytes};
 

@@ -42,7 +42,7 @@ const ROW_OVERHEAD: usize = 112;
 
 /// The location of a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Tray {
+pub enum MessageLocation {
     /// It is being sent to the partition with this index.
     Outbox(u32),
     /// It waits for its receiver's handler.
@@ -53,7 +53,7 @@ pub enum Tray {
     Dead,
 }
 
-impl Tray {
+impl MessageLocation {
     /// The collection of the outbox.
     pub const OUTBOX: CollectionId = CollectionId(*b"tumen.mail.out..");
     /// The collection of the inbox.
@@ -105,14 +105,14 @@ impl Tray {
     pub fn of_key(collection: CollectionId, mut key: &[u8]) -> Option<(Self, Number)> {
         let due = if collection == Self::DELAYED { key.try_get_u64().ok()? } else { 0 };
         let number = Number(key.try_get_u128().ok()?);
-        let tray = match collection {
+        let location = match collection {
             Self::OUTBOX => Self::Outbox(key.try_get_u32().ok()?),
             Self::INBOX => Self::Inbox,
             Self::DELAYED => Self::Delayed(UnixMillis(due)),
             Self::DEAD => Self::Dead,
             _ => return None,
         };
-        key.is_empty().then_some((tray, number))
+        key.is_empty().then_some((location, number))
     }
 }
 
@@ -229,22 +229,22 @@ fn read_tally(mut bytes: &[u8]) -> Option<Tally> {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Moves {
     /// Messages that leave their locations.
-    pub removed: SmallVec<[(Tray, Number); 1]>,
+    pub removed: SmallVec<[(MessageLocation, Number); 1]>,
     /// Messages that enter a location, fewer than 65,536. They get their numbers in this order.
-    pub added: Vec<(Tray, Bytes)>,
+    pub added: Vec<(MessageLocation, Bytes)>,
     /// Effects that keep their numbers, which are also their sequences: they have further progress, die, or are retried.
-    pub rewritten: Vec<(Tray, Number, Bytes)>,
+    pub rewritten: Vec<(MessageLocation, Number, Bytes)>,
     /// The marks that change.
     pub marks: Marks,
 }
 
 impl Moves {
     /// Puts the message that had this number into the inbox or among the dead letters. Only an effect keeps the number.
-    pub fn put(&mut self, tray: Tray, number: Number, letter: Bytes) {
+    pub fn put(&mut self, location: MessageLocation, number: Number, letter: Bytes) {
         if Letter::is_effect(&letter) {
-            self.rewritten.push((tray, number, letter));
+            self.rewritten.push((location, number, letter));
         } else {
-            self.added.push((tray, letter));
+            self.added.push((location, letter));
         }
     }
 
@@ -259,24 +259,24 @@ impl Moves {
     pub fn changes(&self, first: Number) -> impl Iterator<Item = Payload> {
         let change = move |collection: CollectionId| {
             let mut change = None;
-            for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.collection() == collection) {
-                change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&tray.key(*number));
+            for (location, number) in self.removed.iter().filter(|(location, _)| location.collection() == collection) {
+                change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&location.key(*number));
             }
-            for (nth, (tray, letter)) in self.added.iter().enumerate() {
-                if tray.collection() == collection {
+            for (nth, (location, letter)) in self.added.iter().enumerate() {
+                if location.collection() == collection {
                     let change = change.get_or_insert_with(|| ItemChanges::new(collection));
-                    change.put(&tray.key(first.plus(nth)), &Letter::without_id(letter.clone()));
+                    change.put(&location.key(first.plus(nth)), &Letter::without_id(letter.clone()));
                 }
             }
-            for (tray, number, letter) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
-                change.get_or_insert_with(|| ItemChanges::new(collection)).put(&tray.key(*number), letter);
+            for (location, number, letter) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
+                change.get_or_insert_with(|| ItemChanges::new(collection)).put(&location.key(*number), letter);
             }
             change
         };
         let ids = [MARKS, IDS_IN_FILES]
             .into_iter()
             .filter_map(move |collection| self.change_of_ids(collection, first));
-        Tray::COLLECTIONS
+        MessageLocation::COLLECTIONS
             .into_iter()
             .filter_map(change)
             .chain(ids)
@@ -286,16 +286,16 @@ impl Moves {
 
     fn change_of_ids(&self, collection: CollectionId, first: Number) -> Option<ItemChanges> {
         let mut change = None;
-        for (tray, number) in self.removed.iter().filter(|(tray, _)| tray.id_collection() == collection) {
-            change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&tray.id_key(*number));
+        for (location, number) in self.removed.iter().filter(|(location, _)| location.id_collection() == collection) {
+            change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&location.id_key(*number));
         }
-        for (nth, (tray, letter)) in self.added.iter().enumerate() {
+        for (nth, (location, letter)) in self.added.iter().enumerate() {
             if let Some(id) = Letter::id_in(letter)
-                && tray.id_collection() == collection
+                && location.id_collection() == collection
             {
                 change
                     .get_or_insert_with(|| ItemChanges::new(collection))
-                    .put(&tray.id_key(first.plus(nth)), id);
+                    .put(&location.id_key(first.plus(nth)), id);
             }
         }
         change

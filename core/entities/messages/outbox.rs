@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::requests::Receipt;
-use super::{Fill, Letter, Number, Tray};
+use super::{Fill, Letter, Number, MessageLocation};
 use crate::backoff::Backoff;
 use crate::{MonotonicTime, SortedMap, UnixMillis};
 
@@ -106,14 +106,14 @@ impl Outbox {
         now: MonotonicTime,
         target: u32,
         receipt: Option<Receipt>,
-    ) -> Vec<(Tray, Number)> {
+    ) -> Vec<(MessageLocation, Number)> {
         let Some(lane) = self.lanes.get_mut(&target) else { return Vec::new() };
         let sent = lane.sent.take().unwrap_or(0);
         let mut confirmed = Vec::new();
         if let Some(Receipt { full }) = receipt {
             for (number, letter) in lane.letters.drain(..sent) {
                 lane.len -= letter.len();
-                confirmed.push((Tray::Outbox(target), number));
+                confirmed.push((MessageLocation::Outbox(target), number));
             }
             lane.full = full;
             lane.failures = 0;

@@ -40,7 +40,7 @@ fn a_letter_returns_once_and_only_to_an_entity() {
 
 #[test]
 fn moves_and_marks_read_back() {
-    let trays = [Tray::Outbox(3), Tray::Inbox, Tray::Delayed(UnixMillis(8)), Tray::Dead];
+    let trays = [MessageLocation::Outbox(3), MessageLocation::Inbox, MessageLocation::Delayed(UnixMillis(8)), MessageLocation::Dead];
     let marks = Marks {
         accepted: [(2, Number(9)), (3, Number(8))].into(),
         tallies: [(3, Tally { count: 5, gap: Gap { without_cause: 6, missing: 7 } })].into(),
@@ -49,12 +49,12 @@ fn moves_and_marks_read_back() {
         has_sent: true,
         position: 12,
     };
-    let added = trays.map(|tray| (tray, Bytes::new())).into();
+    let added = trays.map(|location| (location, Bytes::new())).into();
     let moves = Moves { added, marks: marks.clone(), ..Moves::default() };
     let mut found = Vec::new();
     let mut mark_rows = Vec::new();
     for change in moves.changes(Number(100)) {
-        let read = decode_items(&change.bytes(), |id, row| match Tray::of_key(id, row.key()) {
+        let read = decode_items(&change.bytes(), |id, row| match MessageLocation::of_key(id, row.key()) {
             Some(place) => found.push(place),
             None => mark_rows.push(row),
         });
@@ -62,7 +62,7 @@ fn moves_and_marks_read_back() {
     }
     assert_eq!(
         found,
-        (100..).map(Number).zip(trays).map(|(number, tray)| (tray, number)).collect::<Vec<_>>()
+        (100..).map(Number).zip(trays).map(|(number, location)| (location, number)).collect::<Vec<_>>()
     );
     assert_eq!(Marks::of(mark_rows.iter()), marks);
 }
@@ -79,7 +79,7 @@ fn a_lane_that_fails_or_has_a_full_receiver_delays_no_other_letter() {
     assert_eq!(targets(outbox.take_batches(at(0))), [(1, 1), (2, 1)]);
     assert_eq!(outbox.handle_receipt(at(1), 1, None), []);
     let full = Receipt { full: [("b/2".to_owned(), Fill::Full)].into() };
-    assert_eq!(outbox.handle_receipt(at(1), 2, Some(full.clone())), [(Tray::Outbox(2), Number(2))]);
+    assert_eq!(outbox.handle_receipt(at(1), 2, Some(full.clone())), [(MessageLocation::Outbox(2), Number(2))]);
     assert_eq!((outbox.fill(2, "b/2"), outbox.fill(2, "b/3")), (Fill::Full, Fill::Open));
     outbox.push(2, Number(3), Bytes::new());
     assert_eq!(targets(outbox.take_batches(at(2))), [(2, 1)]);

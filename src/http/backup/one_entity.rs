@@ -10,7 +10,7 @@ use tumen_core::cluster::backup::restore::Stage;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::backup::one_entity::{Fate, Found, InBackup};
 use tumen_core::entities::effects::is_effect;
-use tumen_core::entities::messages::{Letter, Tray};
+use tumen_core::entities::messages::{Letter, MessageLocation};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::session::keys::owners_of_entity;
 
@@ -123,8 +123,8 @@ fn read_upload(
     for PartRecord { change, .. } in records {
         match ExportPart::decode(&change.0).ok_or_else(|| invalid("a record is damaged"))? {
             ExportPart::Letter { change, .. } => {
-                for (tray, number, bytes) in ExportPart::letters_in(change) {
-                    letters.extend(Letter::decode(&bytes).and_then(|it| Found::of(&id, tray, number, &it)));
+                for (location, number, bytes) in ExportPart::letters_in(change) {
+                    letters.extend(Letter::decode(&bytes).and_then(|it| Found::of(&id, location, number, &it)));
                 }
             }
             part if part.id() != id => {}
@@ -163,11 +163,11 @@ impl Report {
 impl Pending {
     fn of(found: &Found) -> Option<Self> {
         let letter = Letter::decode(&found.letter)?;
-        let what = match found.tray {
-            Tray::Dead => "dead letter",
+        let what = match found.location {
+            MessageLocation::Dead => "dead letter",
             _ if is_effect(letter.to) => "effect",
-            Tray::Delayed(_) => "delayed message",
-            Tray::Inbox | Tray::Outbox(_) => "message",
+            MessageLocation::Delayed(_) => "delayed message",
+            MessageLocation::Inbox | MessageLocation::Outbox(_) => "message",
         };
         Some(Self {
             what,

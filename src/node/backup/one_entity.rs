@@ -14,7 +14,7 @@ use tumen_core::entities::backup::one_entity::{
     EntityRestore, Fate, Found, InBackup, Listing, RESTORE_ONE, Step, merge,
 };
 use tumen_core::entities::handlers::origin;
-use tumen_core::entities::messages::{Number, Tray};
+use tumen_core::entities::messages::{Number, MessageLocation};
 use tumen_core::entities::{EntityRecord, WORKER_KIND, split_id};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::request::CallError;
@@ -187,7 +187,7 @@ impl Restorer {
 
     async fn drop_in(&self, index: u32, mut letters: Vec<&mut Found>) {
         for chunk in letters.chunks_mut(DROPPED_AT_ONCE) {
-            let places = chunk.iter().map(|it| (it.tray, it.number)).collect();
+            let places = chunk.iter().map(|it| (it.location, it.number)).collect();
             let dropped = self.drop_once(PartitionId::user(index), places).await;
             for letter in chunk {
                 letter.fate = match &dropped {
@@ -202,7 +202,7 @@ impl Restorer {
     async fn drop_once(
         &self,
         partition: PartitionId,
-        all: Vec<(Tray, Number)>,
+        all: Vec<(MessageLocation, Number)>,
     ) -> Option<BTreeMap<Number, Fate>> {
         // This request is not idempotent: a second one could not tell a dropped letter from a delivered one.
         let options = self.partitions.call_options();

@@ -8,27 +8,27 @@ use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use tumen_core::entities::backup::one_entity::Step;
-use tumen_core::entities::messages::{ID_PREFIX, Letter, Number, Tray};
+use tumen_core::entities::messages::{ID_PREFIX, Letter, Number, MessageLocation};
 use tumen_core::table::CollectionId;
 
 use crate::calls::export_parts::with_id;
 use crate::table::{Table, TableError};
 
 /// A message's location and number, and its bytes including its id.
-type Placed = (Tray, Number, Bytes);
+type Placed = (MessageLocation, Number, Bytes);
 
 pub(super) fn letters(table: &Table, entity: &str, step: &Step) -> Result<Vec<Placed>, TableError> {
     let mut all = Vec::new();
     match step {
         Step::Release(_) => {}
         Step::Drop(places) => {
-            for &(tray, number) in places {
-                let Some(row) = table.item(tray.collection(), &tray.key(number))? else { continue };
-                all.push((tray, number, with_id(table, tray, number, Bytes::copy_from_slice(row.value()))));
+            for &(location, number) in places {
+                let Some(row) = table.item(location.collection(), &location.key(number))? else { continue };
+                all.push((location, number, with_id(table, location, number, Bytes::copy_from_slice(row.value()))));
             }
         }
         Step::Hold { .. } | Step::Search | Step::Replace { .. } => {
-            for collection in Tray::COLLECTIONS {
+            for collection in MessageLocation::COLLECTIONS {
                 all.extend(search(table, entity, collection)?);
             }
         }
@@ -42,10 +42,10 @@ fn search(table: &Table, entity: &str, collection: CollectionId) -> Result<Vec<P
     let mut id_collection = None;
     for row in table.items(collection, (Unbounded, Unbounded), false) {
         let row = row?;
-        let Some((tray, number)) = Tray::of_key(collection, row.key()) else { continue };
+        let Some((location, number)) = MessageLocation::of_key(collection, row.key()) else { continue };
         if Letter::decode(row.value()).is_some_and(|letter| letter.from == entity || letter.to == entity) {
-            by_id_key.insert(tray.id_key(number), (tray, number, Bytes::copy_from_slice(row.value())));
-            id_collection = Some(tray.id_collection());
+            by_id_key.insert(location.id_key(number), (location, number, Bytes::copy_from_slice(row.value())));
+            id_collection = Some(location.id_collection());
         }
     }
     let Some(id_collection) = id_collection else { return Ok(Vec::new()) };

@@ -18,19 +18,19 @@ fn transfer(to: &str, id: Option<u128>) -> Letter<'_> {
     }
 }
 
-fn found(tray: Tray, letter: &Letter<'_>) -> Found {
-    Found::of(ANN, tray, Number(5), letter).unwrap()
+fn found(location: MessageLocation, letter: &Letter<'_>) -> Found {
+    Found::of(ANN, location, Number(5), letter).unwrap()
 }
 
 fn waiting(to: &str, id: Option<u128>) -> Found {
-    found(Tray::Inbox, &transfer(to, id))
+    found(MessageLocation::Inbox, &transfer(to, id))
 }
 
 #[test]
 fn a_refund_shares_the_fate_of_its_transfer() {
     let backup = InBackup::of(ANN, &[waiting("account/bob", Some(1))], true);
     let refund =
-        |id| found(Tray::Dead, &transfer("account/bob", Some(id)).returned(UnixMillis(9), "no").unwrap());
+        |id| found(MessageLocation::Dead, &transfer("account/bob", Some(id)).returned(UnixMillis(9), "no").unwrap());
 
     assert_eq!(backup.judge(&refund(1), false), Fate::Kept);
     assert_eq!(backup.judge(&refund(2), false), Fate::RolledBack);
@@ -66,16 +66,16 @@ fn nothing_is_left_out_without_proof() {
 
 #[test]
 fn a_letter_that_moves_is_listed_once() {
-    let listing = |index, tray, id, mark| {
-        let found = Found { partition: Some(index), ..found(tray, &transfer("account/bob", Some(id))) };
+    let listing = |index, location, id, mark| {
+        let found = Found { partition: Some(index), ..found(location, &transfer("account/bob", Some(id))) };
         (index, Listing { found: vec![found], accepted: [(0, Number(mark))].into(), ..Listing::default() })
     };
-    let trays = |listings: &[_]| merge(listings).iter().map(|it| it.tray).collect::<Vec<_>>();
+    let trays = |listings: &[_]| merge(listings).iter().map(|it| it.location).collect::<Vec<_>>();
 
-    let delayed = listing(0, Tray::Delayed(UnixMillis(7)), 1, 0);
-    let sent = listing(0, Tray::Outbox(1), 1, 0);
-    assert_eq!(trays(&[delayed, listing(1, Tray::Inbox, 1, 5), sent.clone()]), [Tray::Inbox]);
+    let delayed = listing(0, MessageLocation::Delayed(UnixMillis(7)), 1, 0);
+    let sent = listing(0, MessageLocation::Outbox(1), 1, 0);
+    assert_eq!(trays(&[delayed, listing(1, MessageLocation::Inbox, 1, 5), sent.clone()]), [MessageLocation::Inbox]);
     // The receiver has handled the first message, or has not got it yet.
-    assert_eq!(trays(&[sent.clone(), listing(1, Tray::Dead, 2, 5)]), [Tray::Dead]);
-    assert_eq!(trays(&[sent, listing(1, Tray::Dead, 2, 4)]), [Tray::Dead, Tray::Outbox(1)]);
+    assert_eq!(trays(&[sent.clone(), listing(1, MessageLocation::Dead, 2, 5)]), [MessageLocation::Dead]);
+    assert_eq!(trays(&[sent, listing(1, MessageLocation::Dead, 2, 4)]), [MessageLocation::Dead, MessageLocation::Outbox(1)]);
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use stateright::{Model, Property};
 use tumen_core::entities::messages::requests::{Batch, Receipt};
-use tumen_core::entities::messages::{MARKS, Marks, Moves, Number, Outbox, Tray};
+use tumen_core::entities::messages::{MARKS, Marks, Moves, Number, Outbox, MessageLocation};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::collections::decode_items;
 use tumen_core::table::{CollectionId, Payload, Row};
@@ -130,7 +130,7 @@ impl Log {
     fn letters(&self, collection: CollectionId) -> Vec<(Number, u8)> {
         self.rows(collection)
             .iter()
-            .map(|row| (Tray::of_key(collection, row.key()).unwrap().1, row.value()[0]))
+            .map(|row| (MessageLocation::of_key(collection, row.key()).unwrap().1, row.value()[0]))
             .collect()
     }
 
@@ -142,13 +142,13 @@ impl Log {
     fn received(&self) -> Vec<u8> {
         self.changes()
             .into_iter()
-            .chain(self.letters(Tray::INBOX).into_iter().map(|(_, letter)| letter))
+            .chain(self.letters(MessageLocation::INBOX).into_iter().map(|(_, letter)| letter))
             .collect()
     }
 
     /// The messages in a sender's outbox that this mark doesn't cover.
     fn unaccepted(&self, mark: Option<Number>) -> Vec<u8> {
-        self.letters(Tray::OUTBOX)
+        self.letters(MessageLocation::OUTBOX)
             .into_iter()
             .filter(|(number, _)| Some(*number) > mark)
             .map(|(_, letter)| letter)
@@ -182,7 +182,7 @@ impl World {
         let counted = Number((log.entries.len() - log.inherited) as u128);
         let number = if self.is(Mutant::CountsAnewInEachEpoch) { counted } else { log.next_number() };
         let letter = Bytes::from(vec![change]);
-        let rows = Moves { added: vec![(Tray::Outbox(LANE), letter.clone())], ..Moves::default() }
+        let rows = Moves { added: vec![(MessageLocation::Outbox(LANE), letter.clone())], ..Moves::default() }
             .changes(number)
             .collect();
         if self.is(Mutant::SendsInAnotherEntry) {
@@ -203,7 +203,7 @@ impl World {
         (log.epoch, log.replicated, log.inherited) = (log.epoch + 1, found, found);
         if side == SENDER {
             (state.outbox, state.call) = (Outbox::default(), None);
-            log.letters(Tray::OUTBOX)
+            log.letters(MessageLocation::OUTBOX)
                 .into_iter()
                 .for_each(|(number, letter)| state.outbox.push(LANE, number, vec![letter].into()));
             state.outbox.handle_replicated(log.next_number());
@@ -225,7 +225,7 @@ impl World {
             if state.cut.as_ref().is_some_and(|cut| cut.is_held) && !self.is(Mutant::AcceptsDuringACut) {
                 return;
             }
-            let added = new.iter().map(|(_, letter)| (Tray::Inbox, letter.clone())).collect();
+            let added = new.iter().map(|(_, letter)| (MessageLocation::Inbox, letter.clone())).collect();
             let mut moves = Moves { added, ..Moves::default() };
             if self.is(Mutant::MarksInAnotherEntry) {
                 log.append(None, &std::mem::take(&mut moves));
@@ -274,7 +274,7 @@ impl Model for World {
         offer(Action::Send, left.sends > 0);
         offer(Action::Offer, state.call.is_none());
         offer(Action::Timeout, state.call.is_some() && left.timeouts > 0);
-        offer(Action::Handle, !logs[RECEIVER].letters(Tray::INBOX).is_empty());
+        offer(Action::Handle, !logs[RECEIVER].letters(MessageLocation::INBOX).is_empty());
         offer(Action::Hold, left.cuts > 0);
         offer(Action::Copy(SENDER), cut.as_ref().is_some_and(|cut| cut.sender.is_none()));
         offer(Action::Copy(RECEIVER), cut.as_ref().is_some_and(|cut| cut.receiver.is_none()));
@@ -325,12 +325,12 @@ impl Model for World {
             Action::Confirm(_) => state.end_call(Some(Receipt::default()), true),
             Action::Handle => {
                 let log = &mut state.logs[RECEIVER];
-                let (number, letter) = log.letters(Tray::INBOX)[0];
+                let (number, letter) = log.letters(MessageLocation::INBOX)[0];
                 let mut change = Some(letter);
                 if self.is(Mutant::RemovesInAnotherEntry) {
                     log.append(change.take(), &Moves::default());
                 }
-                log.append(change, &Moves { removed: [(Tray::Inbox, number)].into(), ..Moves::default() });
+                log.append(change, &Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() });
             }
             Action::Hold => {
                 state.left.cuts -= 1;
@@ -364,7 +364,7 @@ impl Model for World {
             }),
             Property::sometimes("all messages are handled and deleted", |world: &Self, state: &State| {
                 state.logs[RECEIVER].changes().len() == usize::from(world.budget.sends)
-                    && state.logs[SENDER].letters(Tray::OUTBOX).is_empty()
+                    && state.logs[SENDER].letters(MessageLocation::OUTBOX).is_empty()
             }),
         ]
     }
