@@ -49,7 +49,7 @@ pub use self::per_node::backlogs::Backlogs;
 pub use self::per_node::decoded_states::DecodedStates;
 pub use self::per_node::in_place::InPlace;
 pub use self::per_node::indexes::SharedIndexes;
-pub use self::per_node::message_budget::LetterBudget;
+pub use self::per_node::message_budget::MessageBudget;
 pub use self::scope::EntityScope;
 pub use self::scope::index_values::{IndexError, IndexValues};
 pub use self::scope::outgoing::{CancelledEffect, Outgoing};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::{ExportPart, encode_gap};
-use tumen_core::entities::messages::{Letter, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, Number, MessageLocation};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::wire::{StableHasher, stable_hash};
 
@@ -123,7 +123,7 @@ fn mark_of(table: &Table, record: &EntityRecord) -> Result<u64, TableError> {
 pub(crate) fn with_id(table: &Table, location: MessageLocation, number: Number, letter: Bytes) -> Bytes {
     // If the id is unreadable, the message is still exported.
     match table.item(location.id_collection(), &location.id_key(number)) {
-        Ok(Some(id)) => Letter::with_id(letter, id.value()),
+        Ok(Some(id)) => DurableMessage::with_id(letter, id.value()),
         Ok(None) | Err(_) => letter,
     }
 }
@@ -161,9 +161,9 @@ pub(crate) fn all_parts(
         let part = match location {
             MessageLocation::Outbox(target) if Some(&number) <= accepted.get(&target) => return None,
             MessageLocation::Outbox(_) => {
-                ExportPart::of_letter(MessageLocation::Inbox, Number::restored(false, partition, nth), &letter)
+                ExportPart::of_durable_message(MessageLocation::Inbox, Number::restored(false, partition, nth), &letter)
             }
-            location => ExportPart::of_letter(location, Number::restored(true, partition, nth), &letter),
+            location => ExportPart::of_durable_message(location, Number::restored(true, partition, nth), &letter),
         };
         Some(part.ok_or_else(|| {
             CallError::Rejected("the request for an entity is malformed; nothing changed".into())

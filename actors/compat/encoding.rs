@@ -18,7 +18,7 @@ pub(crate) struct CommonEncoding {
     /// True after the switch while every member reads tables as streams of rows.
     has_streams: Arc<AtomicBool>,
     /// True while every member can read the count that follows a batch of sent messages.
-    counts_letters: Arc<AtomicBool>,
+    counts_messages: Arc<AtomicBool>,
 }
 
 impl CommonEncoding {
@@ -34,8 +34,8 @@ impl CommonEncoding {
         self.has_streams.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn counts_letters(&self) -> bool {
-        self.counts_letters.load(Ordering::Relaxed)
+    pub(crate) fn counts_messages(&self) -> bool {
+        self.counts_messages.load(Ordering::Relaxed)
     }
 
     pub(crate) fn handle_snapshot(&self, snapshot: &Snapshot) {
@@ -43,6 +43,6 @@ impl CommonEncoding {
         self.has_tables.store(snapshot.has_tables(), Ordering::Relaxed);
         let has_streams = snapshot.has_tables() && snapshot.oldest_release() >= Release::V0_1_2;
         self.has_streams.store(has_streams, Ordering::Relaxed);
-        self.counts_letters.store(snapshot.all_have(Feature::Repairs), Ordering::Relaxed);
+        self.counts_messages.store(snapshot.all_have(Feature::Repairs), Ordering::Relaxed);
     }
 }

@@ -110,7 +110,7 @@ impl Cuts {
         // Expire first. Messages may have got through after a pause expired, so the later steps of that snapshot must
         // fail (O9).
         self.expire(now);
-        // Otherwise the host may skip `send_letters`, which frees the copies of expired snapshots.
+        // Otherwise the host may skip `send_durable_messages`, which frees the copies of expired snapshots.
         messages.activate();
 
         match (step, self.by_id.get_mut(&id)) {

@@ -64,7 +64,7 @@ use crate::supervision::StopSignal;
 const ENDED_AT_ONCE: usize = 2048;
 /// Number of sent messages that may start before the worker returns to its mailbox, in addition to those that it has
 /// just accepted.
-const LETTERS_AT_ONCE: usize = 256;
+const MESSAGES_PER_EVENT: usize = 256;
 
 pub(super) struct EntityHost {
     partition: Partition,
@@ -115,7 +115,7 @@ impl EntityHost {
             suspects: Suspects::new(&partition),
             effects: Effects::new(&messages),
             messages,
-            letters_left: LETTERS_AT_ONCE,
+            letters_left: MESSAGES_PER_EVENT,
             inbox_writer: InboxWriter::default(),
             outbox_sender: OutboxSender::default(),
             cuts: Cuts::default(),
@@ -190,14 +190,14 @@ impl EntityHost {
         self.run_batch();
         self.indexes.advance(&self.partition, &self.alarm);
         if self.projections.exist() {
-            let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
+            let may_begin = self.phase == Phase::Serving && self.may_begin_messages();
             self.projections.advance(&self.partition, &mut self.messages, &mut self.alarm, may_begin);
         }
 
         self.release_parked();
         self.mailboxes.break_cycles(&self.partition, &mut self.active, &self.alarm);
         if self.messages.is_active() {
-            self.move_letters();
+            self.move_messages();
         }
 
         self.schedule.fetch(&self.partition, &self.active, &self.reads, &self.lanes);
@@ -213,13 +213,13 @@ impl EntityHost {
         // entries.
         self.partition.log.flush();
         let now = self.partition.now.instant;
-        let letters = if self.messages.is_active() { self.send_letters() } else { None };
+        let messages = if self.messages.is_active() { self.send_durable_messages() } else { None };
 
         let scheduled = self.schedule.next_at(&self.partition, &self.active, &self.suspects, &self.lanes);
         // Work that is due but not allowed to start would otherwise trigger the alarm in a busy loop.
         let earliest = |may_begin| if may_begin { now } else { now + LEASE_CHECK_EVERY };
         let scheduled = scheduled.map(|at| at.max(earliest(self.may_begin_timers())));
-        let next = [scheduled, upkeep, letters].into_iter().flatten().min();
+        let next = [scheduled, upkeep, messages].into_iter().flatten().min();
         let next = next.map(|at| at.max(earliest(self.may_begin_work())));
         self.alarm.set_for_work(next, &self.partition.lease_guard);
     }

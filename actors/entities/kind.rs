@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use tumen_core::crashes::fingerprint;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::IndexInfo;
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::projections::ProjectionInfo;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::refusal::refused;
@@ -199,7 +199,7 @@ pub enum Trigger {
     Activate,
     /// A message arrived.
     Message(MessageId, Bytes),
-    /// This [`Letter`] was returned to its sender.
+    /// This [`DurableMessage`] was returned to its sender.
     Returned(Bytes),
     /// The reminder with this name is due.
     Reminder(String),
@@ -216,8 +216,8 @@ impl Trigger {
         match self {
             Self::Activate => Activity::Start,
             Self::Message(message, _) => Activity::Message(*message),
-            Self::Returned(letter) => {
-                Letter::decode(letter).map_or(Activity::Other, |it| Activity::Message(it.message))
+            Self::Returned(durable_message) => {
+                DurableMessage::decode(durable_message).map_or(Activity::Other, |it| Activity::Message(it.message))
             }
             Self::Reminder(_) | Self::Timer => Activity::Timer,
             Self::Restart => Activity::Other,
@@ -229,7 +229,7 @@ impl Trigger {
     pub(super) fn fingerprint(&self) -> u64 {
         match self {
             Self::Message(_, body) => fingerprint(body),
-            Self::Returned(letter) => Letter::decode(letter).map_or(0, |it| fingerprint(it.body)),
+            Self::Returned(message) => DurableMessage::decode(message).map_or(0, |it| fingerprint(it.body)),
             Self::Reminder(name) => fingerprint(name.as_bytes()),
             Self::Activate | Self::Timer | Self::Restart | Self::Deactivate => 0,
         }

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::entities::messages::{Letter, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
@@ -130,9 +130,9 @@ impl Partition {
     }
 
     /// Returns the outbox for the partition of a message's receiver.
-    pub(super) fn outbox_for(&self, letter: &Letter<'_>) -> Result<MessageLocation, RouteError> {
+    pub(super) fn outbox_for(&self, message: &DurableMessage<'_>) -> Result<MessageLocation, RouteError> {
         let partition =
-            self.router.routing_table().partition_of(GroupId::Users, letter.receiver().1.as_bytes());
+            self.router.routing_table().partition_of(GroupId::Users, message.receiver().1.as_bytes());
         partition.map(|partition| MessageLocation::Outbox(partition.index))
     }
 }

@@ -18,7 +18,7 @@ use self::decoded_states::DecodedStates;
 use self::indexes::SharedIndexes;
 use crate::entities::per_node::backlogs::Backlogs;
 use crate::entities::per_node::in_place::InPlace;
-use crate::entities::per_node::message_budget::LetterBudget;
+use crate::entities::per_node::message_budget::MessageBudget;
 use crate::supervision::Overseer;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,7 +29,7 @@ pub struct PerNode {
     /// Statistics about the sent messages of the partitions whose primary is this node.
     pub backlogs: Backlogs,
     /// The memory that those messages use.
-    pub letter_budget: Arc<LetterBudget>,
+    pub message_budget: Arc<MessageBudget>,
     /// The attempts of effects that finish in place.
     pub in_place: InPlace,
     /// True if each handler first runs on a copy whose result is dropped, for a test.

@@ -15,7 +15,7 @@ use crate::cluster::replication::capacity::{KEYS_FULL, NODE_FULL};
 use crate::partitions::failure::{Cause, Failure, Form, in_doubt, without_advice};
 use crate::partitions::identity::Fingerprint;
 use crate::partitions::refusal::{
-    BACKLOG_FULL, BEFORE_ID, CUT_LOST, NEEDS_CUT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_LETTER, NO_WORKER,
+    BACKLOG_FULL, BEFORE_ID, CUT_LOST, NEEDS_CUT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_MESSAGE, NO_WORKER,
     NOT_RUNNING, Refusal, UNDECIDED,
 };
 use crate::partitions::request::{CallError, MessageId, PublicCallError};
@@ -275,7 +275,7 @@ fn unmarked_refusal(text: &str) -> Option<Refusal> {
     Some(match text {
         KEYS_FULL => Refusal::KeysFull,
         KEY_REUSED => Refusal::KeyReused,
-        NO_SUCH_LETTER => Refusal::NoSuchLetter,
+        NO_SUCH_MESSAGE => Refusal::NoSuchMessage,
         NO_SUCH_ENTITY => Refusal::NoSuchEntity,
         NEEDS_CUT => Refusal::NeedsCut,
         CUT_LOST => Refusal::CutLost,

@@ -17,7 +17,7 @@ pub mod one_entity;
 use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 
-use super::messages::{Letter, Number, MessageLocation};
+use super::messages::{DurableMessage, Number, MessageLocation};
 use super::{EntityRecord, split_id};
 use crate::table::{CollectionId, Row, collections, put_sized, take_sized};
 
@@ -112,12 +112,12 @@ impl<'a> ExportPart<'a> {
     }
 
     /// Encodes a message that belongs in this location.
-    pub fn of_letter(location: MessageLocation, number: Number, bytes: &[u8]) -> Option<Bytes> {
-        let letter = Letter::decode(bytes)?;
+    pub fn of_durable_message(location: MessageLocation, number: Number, bytes: &[u8]) -> Option<Bytes> {
+        let message = DurableMessage::decode(bytes)?;
         // Delayed messages stay with their sender, whose limit counts them.
-        let is_at_sender = matches!(location, MessageLocation::Delayed(_)) && !letter.from.is_empty();
+        let is_at_sender = matches!(location, MessageLocation::Delayed(_)) && !message.from.is_empty();
         let mut part = vec![LETTER];
-        put_sized(&mut part, if is_at_sender { letter.from } else { letter.to }.as_bytes());
+        put_sized(&mut part, if is_at_sender { message.from } else { message.to }.as_bytes());
         collections::put_items(&mut part, location.collection(), [&Row::put(&location.key(number), &[bytes])]);
         Some(part.into())
     }
@@ -130,7 +130,7 @@ impl<'a> ExportPart<'a> {
             collections::decode_items(change, |collection, row| {
                 let location = MessageLocation::of_key(collection, row.key()).map(|(location, _)| location);
                 is_valid &=
-                    !matches!(location, None | Some(MessageLocation::Outbox(_))) && Letter::decode(row.value()).is_some();
+                    !matches!(location, None | Some(MessageLocation::Outbox(_))) && DurableMessage::decode(row.value()).is_some();
             })?;
             if !is_valid {
                 return None;
@@ -146,13 +146,13 @@ impl<'a> ExportPart<'a> {
     }
 
     /// The messages in the `change` of [`Self::Letter`], with their locations.
-    pub fn letters_in(change: &[u8]) -> Vec<(MessageLocation, Number, Bytes)> {
-        let mut letters = Vec::new();
+    pub fn messages_in(change: &[u8]) -> Vec<(MessageLocation, Number, Bytes)> {
+        let mut messages = Vec::new();
         collections::decode_items(change, |collection, row| {
             let place = MessageLocation::of_key(collection, row.key());
-            letters.extend(place.map(|(location, number)| (location, number, Bytes::copy_from_slice(row.value()))));
+            messages.extend(place.map(|(location, number)| (location, number, Bytes::copy_from_slice(row.value()))));
         });
-        letters
+        messages
     }
 
     /// Id of the entity.

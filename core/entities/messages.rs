@@ -15,7 +15,7 @@
 mod budget;
 mod delayed;
 mod inbox;
-mod letter;
+mod durable_message;
 mod moves;
 mod outbox;
 pub mod requests;
@@ -25,10 +25,10 @@ mod tests;
 
 use std::fmt;
 
-pub use self::budget::{BudgetUse, LETTER_OVERHEAD};
+pub use self::budget::{BudgetUse, MESSAGE_OVERHEAD};
 pub use self::delayed::DelayedShares;
 pub use self::inbox::{Failure, Inboxes};
-pub use self::letter::Letter;
+pub use self::durable_message::DurableMessage;
 pub use self::moves::{ID_PREFIX, IDS_IN_FILES, MARKS, Marks, Moves, MessageLocation};
 pub use self::outbox::Outbox;
 pub use self::tally::{Gap, Received, Sent, Tally};

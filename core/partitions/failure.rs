@@ -185,7 +185,7 @@ fn causes(subject: u64) -> impl Iterator<Item = Cause> {
         Refusal::KeysFull,
         Refusal::KeyReused,
         Refusal::KeyUndecided(Fingerprint(subject)),
-        Refusal::NoSuchLetter,
+        Refusal::NoSuchMessage,
         Refusal::NoSuchEntity,
         Refusal::UnreadableMessage,
         Refusal::UnknownMessage(MessageId(subject)),

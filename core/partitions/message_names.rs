@@ -62,7 +62,7 @@ pub fn short_name(name: &str) -> String {
 /// The names that a type would have had before it moved here from an enclosing module, the nearest first. Type
 /// arguments in that module or below are assumed to have moved with it.
 pub fn enclosing_names(name: &str) -> impl Iterator<Item = String> {
-    let path = name.split(|letter| !is_in_path(letter)).next().unwrap_or_default();
+    let path = name.split(|message| !is_in_path(message)).next().unwrap_or_default();
     let modules = path.rmatch_indices("::").map(move |(at, _)| &path[..at + 2]);
     let own = modules.clone().next().unwrap_or_default();
     let mut names: Vec<String> = Vec::new();
@@ -82,7 +82,7 @@ pub fn enclosing_names(name: &str) -> impl Iterator<Item = String> {
 /// Replaces the module of each path in a name. A module ends with `::`.
 fn replace_modules<'a>(name: &str, replacement: impl Fn(&str) -> Option<&'a str>) -> String {
     let mut replaced = String::with_capacity(name.len());
-    for piece in name.split_inclusive(|letter| !is_in_path(letter)) {
+    for piece in name.split_inclusive(|message| !is_in_path(message)) {
         let (module, rest) = piece.split_at(piece.rfind("::").map_or(0, |at| at + 2));
         replaced.push_str(replacement(module).unwrap_or(module));
         replaced.push_str(rest);

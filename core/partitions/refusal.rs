@@ -19,7 +19,7 @@ pub const BACKLOG_FULL: &str = "a backlog of sent messages is full";
 pub const NEEDS_CUT: &str = "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` of \
     version 0.1.2 or later";
 /// Rejection of an operator's command for a durable message that doesn't exist.
-pub const NO_SUCH_LETTER: &str =
+pub const NO_SUCH_MESSAGE: &str =
     "there is no such message, or this order doesn't apply to it; nothing changed";
 /// Rejection of a step of a consistent snapshot that the primary doesn't know.
 pub const CUT_LOST: &str = "a partition moved or was too slow while a consistent copy of the entities was read; nothing \
@@ -49,7 +49,7 @@ pub enum Refusal {
     /// The idempotency key belongs to a request with this fingerprint, which may be the same request.
     KeyUndecided(Fingerprint),
     /// An operator's command matches no message.
-    NoSuchLetter,
+    NoSuchMessage,
     /// The message is only for a stored entity.
     NoSuchEntity,
     /// The receiver knows the message's type, but can't decode it.

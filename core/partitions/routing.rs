@@ -56,7 +56,7 @@ pub struct RoutingTable {
     without_key_notes: Vec<NodeBoot>,
     /// The nodes without [`Feature::Trees`], which don't read the details of calls.
     without_call_details: Vec<NodeBoot>,
-    all_read_letter_ids: bool,
+    all_read_message_ids: bool,
     /// The nodes without [`Feature::TaggedFields`].
     without_fields: Vec<NodeBoot>,
     entity_obstacle: Option<String>,
@@ -100,7 +100,7 @@ impl Default for RoutingTable {
             all_know_movable_ids: false,
             without_key_notes: Vec::new(),
             without_call_details: Vec::new(),
-            all_read_letter_ids: false,
+            all_read_message_ids: false,
             without_fields: Vec::new(),
             entity_obstacle: None,
             all_know_detached_attempts: false,
@@ -141,7 +141,7 @@ impl RoutingTable {
                 .map(|member| member.id().clone())
                 .collect(),
             without_call_details: boots_without(snapshot, Feature::Trees),
-            all_read_letter_ids: snapshot.all_have(Feature::Cuts),
+            all_read_message_ids: snapshot.all_have(Feature::Cuts),
             without_fields: boots_without(snapshot, Feature::TaggedFields),
             entity_obstacle: entity_obstacle(snapshot),
             all_know_detached_attempts: snapshot.all_have(Feature::DetachedAttempts),
@@ -199,8 +199,8 @@ impl RoutingTable {
     }
 
     /// True if all members can read durable messages that have an id.
-    pub const fn all_read_letter_ids(&self) -> bool {
-        self.all_read_letter_ids
+    pub const fn all_read_message_ids(&self) -> bool {
+        self.all_read_message_ids
     }
 
     /// True if all members resend a call with a request identity when its primary requires one.

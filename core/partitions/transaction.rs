@@ -78,7 +78,7 @@ impl<'a> Transaction<'a> {
 
     /// Counts a message of this length that the entry deletes. Call this first, so that the writes may use the freed
     /// space.
-    pub const fn take_letter(&mut self, len: usize) {
+    pub const fn count_deleted_message(&mut self, len: usize) {
         self.deleted += len + DELETED_LEN;
         *self.room = self.room.saturating_add(len + DELETED_LEN);
     }

@@ -27,7 +27,7 @@ use tumen_core::compat::failure;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::effects::{self, EffectPolicy, History};
 use tumen_core::entities::messages::requests::Posted;
-use tumen_core::entities::messages::{Letter, MESSAGE_LEN_MAX};
+use tumen_core::entities::messages::{DurableMessage, MESSAGE_LEN_MAX};
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId};
 
@@ -194,20 +194,20 @@ struct TypedEffect<P> {
 impl<P: Effect> EffectType for TypedEffect<P> {
     fn run<'a>(
         &'a self,
-        letter: Letter<'a>,
+        message: DurableMessage<'a>,
         info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
         Box::pin(async move {
-            let Started { id, awaited_by, emits_for, parameters } = read::<P>(letter.body)?;
-            let key = letter.receiver().1.to_owned();
+            let Started { id, awaited_by, emits_for, parameters } = read::<P>(message.body)?;
+            let key = message.receiver().1.to_owned();
             let incarnation = awaited_by.or(emits_for);
             let cx = EffectContext { id, key, incarnation, node: self.node.wait().await, info };
             let value = parameters.run(&cx).await.map_err(|error| classify(error.into_error(), &cx.info))?;
-            finish::<P>(letter.body, Outcome::Ok(value))
+            finish::<P>(message.body, Outcome::Ok(value))
         })
     }
 
-    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError> {
+    fn give_up(&self, message: DurableMessage<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError> {
         // `finish` rejects a result that is too long, and the entity would then never learn of the failure.
         let shortened = |why: &str| why[..why.floor_char_boundary(MESSAGE_LEN_MAX / 2)].to_owned();
         let outcome = match error {
@@ -218,7 +218,7 @@ impl<P: Effect> EffectType for TypedEffect<P> {
             }
             other => Outcome::Failed(shortened(&other.to_string())),
         };
-        finish::<P>(letter.body, outcome)
+        finish::<P>(message.body, outcome)
     }
 }
 

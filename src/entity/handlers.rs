@@ -437,9 +437,9 @@ impl<E: Entity> LiveEntity for TypedEntity<E> {
                 }
                 empty_reply(activated)
             }),
-            Trigger::Returned(letter) => Box::pin(async move {
+            Trigger::Returned(durable_message) => Box::pin(async move {
                 cx.scope.has_handler_begun = true;
-                match state.on_returned(Returned(letter), cx).await {
+                match state.on_returned(Returned(durable_message), cx).await {
                     Ok(()) => Ok(Bytes::new()),
                     Err(why) => Err(cx.fail(why)),
                 }

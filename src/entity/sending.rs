@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tumen_actors::partitions::router::CallOptions;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::handlers::condition::{self, Condition};
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::split_id;
 use tumen_core::partitions::failure::Failure;
@@ -134,11 +134,11 @@ pub struct Returned(pub(super) Bytes);
 impl Returned {
     /// Returns the message, or `None` if the message has a different type or can't be decoded.
     pub fn message<M: Message>(&self) -> Option<M> {
-        let letter = Letter::decode(&self.0)?;
+        let message = DurableMessage::decode(&self.0)?;
         let ids = MessageId::all_of(M::name()).map(|(id, _)| (id, M::name())).collect::<Vec<_>>();
-        let is_known = ids.iter().any(|(id, _)| *id == letter.message)
-            || letter.message.find_moved(ids.into_iter()).is_some();
-        is_known.then(|| encoding::decode(condition::strip(letter.body)).ok())?
+        let is_known = ids.iter().any(|(id, _)| *id == message.message)
+            || message.message.find_moved(ids.into_iter()).is_some();
+        is_known.then(|| encoding::decode(condition::strip(message.body)).ok())?
     }
 
     /// Returns the kind of the entity that rejected the message.
@@ -163,11 +163,11 @@ impl Returned {
     }
 
     fn rejection(&self) -> Box<Failure> {
-        Letter::decode(&self.0).map_or_else(|| "".into(), |letter| letter.read_rejection())
+        DurableMessage::decode(&self.0).map_or_else(|| "".into(), |message| message.read_rejection())
     }
 
     fn receiver(&self) -> (&str, &str) {
-        Letter::decode(&self.0).and_then(|letter| split_id(letter.from)).unwrap_or_default()
+        DurableMessage::decode(&self.0).and_then(|message| split_id(message.from)).unwrap_or_default()
     }
 }
 

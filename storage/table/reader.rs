@@ -216,7 +216,7 @@ impl<'a> Reader<'a> {
 
     /// Number of delayed messages or dead letters in this collection.
     #[inline]
-    pub fn letter_count(&self, location: CollectionId) -> usize {
+    pub fn message_count(&self, location: CollectionId) -> usize {
         let logged = self.logged().and_then(|logged| logged.collections.get(&location));
         let committed =
             if logged.is_some_and(|it| it.clears > 0) { 0 } else { self.rows().location_size(location).0 };
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
 
     /// Length of the committed messages in that collection, in bytes.
     #[inline]
-    pub fn letters_len(&self, location: CollectionId) -> usize {
+    pub fn messages_len(&self, location: CollectionId) -> usize {
         self.rows().location_size(location).1
     }
 

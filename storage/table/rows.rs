@@ -136,10 +136,10 @@ impl Rows {
         let buffered =
             self.buffers().flat_map(|it| &it.kind_lens.lens).map(|(kind, len)| (kind.clone(), *len));
         in_files.chain(buffered).for_each(|(kind, len)| *lens.entry(kind).or_default() += len);
-        let letters: usize = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| self.location_size(location).1).iter().sum();
+        let messages: usize = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| self.location_size(location).1).iter().sum();
         let built_in = [
             ("kv", self.stored_len(Part::Values)),
-            ("tumen.messages", letters + self.resident.items_len),
+            ("tumen.messages", messages + self.resident.items_len),
             ("tumen.keys", self.stored_len(Part::Runtime)),
         ];
         lens.into_iter()

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::Suspension;
 use tumen_core::entities::effects::{AttemptId, Effect, id_of};
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::projections::{Cursor, Delivered};
 
 use super::queue::Turn;
@@ -153,13 +153,13 @@ impl Attempt {
             batch,
         });
 
-        let letter = self.effect.letter();
+        let message = self.effect.letter();
         let callers =
-            letter.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
+            message.trace_context().map_or(CallChain::EMPTY, |trace| CallChain::EMPTY.with_trace(trace));
         // The effect has its own label in the call chain, because a call from the effect to its entity is not a cycle.
-        let label = format!("effect {}", letter.name);
+        let label = format!("effect {}", message.name);
         let scoped =
-            call_chain::scope(label.into(), callers, self.run_watched(letter, watched, Arc::clone(&info)));
+            call_chain::scope(label.into(), callers, self.run_watched(message, watched, Arc::clone(&info)));
         let span = scoped.span().clone();
         // The watchdog catches panics during polls. This catches panics in the destructors of a dropped attempt.
         let result = AssertUnwindSafe(scoped).catch_unwind().await.ok().flatten();
@@ -173,14 +173,14 @@ impl Attempt {
 
     async fn run_watched(
         &self,
-        letter: Letter<'_>,
+        message: DurableMessage<'_>,
         watched: Watched,
         info: Arc<AttemptInfo>,
     ) -> Option<Result<Option<Bytes>, EffectError>> {
         let Turn { entity, kind, permits } = &self.turn;
         let crashes = watched.overseer().crashes();
         let noting = crashes.is_alert().then_some(Noting::Always);
-        let work = work_of(&letter);
+        let work = work_of(&message);
         match noting.and_then(|_| crashes.check(&work).err()) {
             Some(why @ Suspension::Culprit(_)) => return Some(Err(EffectError::Fatal(why.to_string()))),
             Some(why) => return Some(Err(EffectError::Refused(why.to_string()))),
@@ -189,7 +189,7 @@ impl Attempt {
 
         kind.attempts.fetch_add(1, Ordering::Relaxed);
         #[cfg(not(feature = "testing"))]
-        let mut code = kind.code.run(letter, info);
+        let mut code = kind.code.run(message, info);
         #[cfg(feature = "testing")]
         let mut code = super::explored::code_of(kind, &self.effect, info, watched.overseer());
         let activity = work.activity;
@@ -204,7 +204,7 @@ impl Attempt {
         let oversight = Oversight {
             watched: watched.clone(),
             kind: Arc::clone(entity),
-            id: letter.from.into(),
+            id: message.from.into(),
             arrived_at: None,
             gate: None,
             noting,

@@ -48,8 +48,8 @@ pub(super) struct Detachable {
 impl Detachable {
     pub(crate) fn new(attempt: Attempt, partition: &Partition) -> Self {
         let per_node = Arc::clone(&partition.records.kinds().per_node);
-        let letter = attempt.effect.letter();
-        let part = Part::Task { name: letter.name.into(), entity: Some(letter.from.into()) };
+        let message = attempt.effect.letter();
+        let part = Part::Task { name: message.name.into(), entity: Some(message.from.into()) };
         let watched = partition.watched.watch_part(part, StopSignal::default());
 
         let id = attempt.id();

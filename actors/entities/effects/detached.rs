@@ -141,8 +141,8 @@ impl Detached {
                     return true;
                 }
 
-                let letter = effect.letter();
-                tracing::warn!(entity = ?letter.from, effect = letter.name, "attempt of an effect abandoned, its node is gone or silent");
+                let message = effect.letter();
+                tracing::warn!(entity = ?message.from, effect = message.name, "attempt of an effect abandoned, its node is gone or silent");
                 steps.push_back(outcome::of_interruption(effect));
                 false
             });

@@ -9,7 +9,7 @@ use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress, id_of};
 use tumen_core::entities::messages::RESULT_SUFFIX;
-use tumen_core::entities::messages::{Letter, Moves, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, Moves, Number, MessageLocation};
 use tumen_core::entities::projections::{Delivered, is_projection, short_name};
 use tumen_core::partitions::failure::with_details;
 use tumen_core::partitions::request::MessageId;
@@ -124,8 +124,8 @@ fn advancing_together(
 }
 
 fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
-    let letter = Letter { cause: &progress.encode(), ..effect.letter() }.encode();
-    Moves { rewritten: vec![(MessageLocation::Inbox, effect.number, letter)], ..Moves::default() }
+    let message = DurableMessage { cause: &progress.encode(), ..effect.letter() }.encode();
+    Moves { rewritten: vec![(MessageLocation::Inbox, effect.number, message)], ..Moves::default() }
 }
 
 /// Counts an attempt before it runs. The retry delay that is stored here applies if no outcome is ever logged.
@@ -207,7 +207,7 @@ fn record_work(partition: &Partition, effect: &Effect, end: &End) {
         }
     };
 
-    let Letter { from: entity, name, .. } = effect.letter();
+    let DurableMessage { from: entity, name, .. } = effect.letter();
     let run = if is_projection(name) {
         WorkRun::of_entity(Work::Projection, entity, short_name(name))
     } else {
@@ -228,7 +228,7 @@ fn of_failure(
     let now = partition.unix();
     let since = effect.progress.failing_since.unwrap_or(now);
     let attempts = effect.progress.attempts;
-    let Letter { from: entity, name, .. } = effect.letter();
+    let DurableMessage { from: entity, name, .. } = effect.letter();
     let error = with_details(text, details);
     let Some(pause) = kind.policy.pause(attempts, between(since, now), named_pause, random_u64()) else {
         tracing::warn!(?entity, effect = name, attempts, error, "effect failed, no further attempt follows");
@@ -296,7 +296,7 @@ fn of_refusal(partition: &Partition, messages: &MessageStore, effect: &Effect, e
         return burying(partition, effect, error);
     }
 
-    let Letter { from: entity, name, .. } = effect.letter();
+    let DurableMessage { from: entity, name, .. } = effect.letter();
     tracing::warn!(?entity, effect = name, error, "effect cannot run, it waits for a deploy");
     // This delay is not stored, because the next primary may already run the new version.
     let pause = waited.clamp(EffectPolicy::DEFAULT.first_pause, EffectPolicy::DEFAULT.longest_pause);
@@ -332,13 +332,13 @@ fn answering(partition: &Partition, effect: &Effect, answer: Option<&Bytes>) -> 
     if !effect.drops_result
         && let Some(body) = answer
     {
-        let letter = effect.letter();
-        let name = &format!("{}{RESULT_SUFFIX}", letter.name);
+        let durable_message = effect.letter();
+        let name = &format!("{}{RESULT_SUFFIX}", durable_message.name);
         let message = MessageId::of(name).in_encoding(Encoding::Named);
         // The result has no sender, so it becomes a dead letter if the entity rejects it.
-        let id = id_of(letter.to);
+        let id = id_of(durable_message.to);
         let result =
-            Letter { to: letter.from, from: "", message, name, since: partition.unix(), body, id, ..letter };
+            DurableMessage { to: durable_message.from, from: "", message, name, since: partition.unix(), body, id, ..durable_message };
         moves.added.push((MessageLocation::Inbox, result.encode()));
     }
     Step::ending(effect.number, moves)

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tumen_core::entities::effects::{Effect, EffectPolicy, Ledger, Rank};
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::split_id;
 use tumen_core::overload::{Request, Size, Sort, Tenant, Work};
 
@@ -58,7 +58,7 @@ impl Queue {
     }
 
     /// Creates the queue for the kind of this effect.
-    pub(crate) fn of(kinds: &EntityKinds, effect: &Letter<'_>) -> Self {
+    pub(crate) fn of(kinds: &EntityKinds, effect: &DurableMessage<'_>) -> Self {
         Self::new(kinds, split_id(effect.from).unwrap_or_default().0, effect.name)
     }
 

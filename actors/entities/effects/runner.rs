@@ -148,7 +148,7 @@ impl Effects {
             // An attempt that finishes in place would prolong the node's shutdown, or be aborted by it.
             let is_too_late =
                 queue.policy().finishes_in_place && partition.records.kinds().per_node.in_place.is_stopping();
-            if is_too_late || effect.is_claimed() || suspects.holds_letter(&effect.letter()) {
+            if is_too_late || effect.is_claimed() || suspects.holds_message(&effect.letter()) {
                 messages.shared.effects().pause(effect.number, after(partition.unix(), HELD_CHECK_EVERY));
                 continue;
             }

@@ -26,7 +26,7 @@ use super::timers::TimerCheckpoint;
 use crate::calls::delivery::Delivery;
 use crate::calls::delivery::turns::TurnEntity;
 use crate::entities::kind::EntityKind;
-use crate::entities::messages::store::InboxLetter;
+use crate::entities::messages::store::InboxMessage;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::per_node::PerNode;
 use crate::overload::backlog::Backlog;
@@ -100,7 +100,7 @@ pub(crate) enum Cause {
     /// The result is about to be logged, for a call whose handler has finished or for any abandoned handler.
     Logging,
     /// A sent message from the entity's inbox.
-    Letter(Box<InboxLetter>),
+    Letter(Box<InboxMessage>),
     Reminder,
     Timer,
     /// The entity is being activated again after one of its tasks failed.
@@ -203,7 +203,7 @@ impl Activations {
         self.get(id).is_some_and(|activation| activation.running.is_some())
     }
 
-    pub(crate) fn is_handling_letter(&self, id: &str) -> bool {
+    pub(crate) fn is_handling_durable_message(&self, id: &str) -> bool {
         self.get(id).is_some_and(|activation| matches!(activation.running, Some(Cause::Letter(_))))
     }
 

@@ -179,13 +179,13 @@ impl HandlerBatch {
 
                     let entry = MessageEntry { answer, changes, moves: *moves, receiver: id, keys: None };
                     let logged = messages.log(&mut log, entry);
-                    if let (Err(why), Some(Cause::Letter(letter))) = (&logged, running) {
+                    if let (Err(why), Some(Cause::Letter(message))) = (&logged, running) {
                         // Without this delay, the message would start again immediately, and the log would reject it
                         // again.
                         messages.inboxes.handle_failed(
                             partition.now.messages,
                             id,
-                            letter.number,
+                            message.number,
                             why.to_string(),
                             false,
                             |_| None,

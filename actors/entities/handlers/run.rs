@@ -286,7 +286,7 @@ fn next_update(
     appended: Option<ItemChanges>,
 ) -> Result<Option<Update>, CallError> {
     let unchanged = |why: &str| format!("{why}; the entity is unchanged");
-    let Produced { mut letters, events, awaits_result, origins, .. } =
+    let Produced { letters: mut messages, events, awaits_result, origins, .. } =
         entity.scope().outgoing.produced.take().map(|it| *it).unwrap_or_default();
 
     if entity.scope().is_deleted {
@@ -302,12 +302,12 @@ fn next_update(
             )));
         }
 
-        drop_cancelled_results(&mut letters);
+        drop_cancelled_results(&mut messages);
         let record = EntityRecord::deletion(&entity.scope().id);
-        return Ok((stored.is_some() || !letters.is_empty()).then_some(Update {
+        return Ok((stored.is_some() || !messages.is_empty()).then_some(Update {
             record,
             items: Vec::new(),
-            letters,
+            letters: messages,
             indexes: None,
         }));
     }
@@ -344,7 +344,7 @@ fn next_update(
 
     let record = EntityRecord::owning(id, kind.state_version, &bytes, reminders, &collections);
     let has_changed = !items.is_empty()
-        || !letters.is_empty()
+        || !messages.is_empty()
         || stored.is_none_or(|stored| stored.as_bytes() != record.as_bytes());
-    Ok(has_changed.then_some(Update { record, items, letters, indexes: None }))
+    Ok(has_changed.then_some(Update { record, items, letters: messages, indexes: None }))
 }

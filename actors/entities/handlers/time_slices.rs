@@ -13,7 +13,7 @@ const CALL_MICROS: i64 = 1000;
 const OTHER_MICROS: i64 = CALL_MICROS / 8;
 /// Longest turn that sent messages get to make up for a slow call, in microseconds. It is limited because the queued
 /// calls have deadlines.
-const LETTERS_TURN_MICROS: i64 = 1_000_000;
+const MESSAGES_TURN_MICROS: i64 = 1_000_000;
 
 pub(crate) struct TimeSlices {
     /// The type of the last handler, whose time is not charged yet.
@@ -55,7 +55,7 @@ impl TimeSlices {
         self.timers_lead = (self.timers_lead - micros).max(0);
         match work {
             // Calls also run out of turn while sent messages are waiting for the log. Such calls don't accumulate debt.
-            Work::Call => self.letters_lead = (self.letters_lead.max(0) - micros).max(-LETTERS_TURN_MICROS),
+            Work::Call => self.letters_lead = (self.letters_lead.max(0) - micros).max(-MESSAGES_TURN_MICROS),
             Work::Letter => self.letters_lead += micros,
             Work::Reminder | Work::Timer => self.timers_lead = micros,
         }

@@ -13,7 +13,7 @@ use bytes::Buf;
 use futures_util::FutureExt;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::handlers::origin::Origin;
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::entities::{EntityRecord, split_id};
 use tumen_core::partitions::request::CallError;
@@ -109,8 +109,8 @@ impl EntityHost {
 
         let noting = if matches!(cause, Cause::Call(_)) { Noting::Sampled } else { Noting::Always };
         let is_message = matches!(cause, Cause::Letter(_) | Cause::Call(_));
-        let letter = if let Cause::Letter(letter) = &cause { Some(&letter.bytes[..]) } else { None };
-        instance.scope().outgoing.begin(letter, || origin_of(&cause, &id, stored.as_ref()));
+        let message = if let Cause::Letter(message) = &cause { Some(&message.bytes[..]) } else { None };
+        instance.scope().outgoing.begin(message, || origin_of(&cause, &id, stored.as_ref()));
 
         let lane = Lane { kind: kind.name, work: cause.work() };
         let activation = &mut self.active[place];
@@ -203,8 +203,8 @@ impl EntityHost {
                 callers = delivery.callers.clone();
                 activation.used_at = self.partition.now.instant;
             }
-            Cause::Letter(letter) => {
-                if let Some(trace) = Letter::decode(&letter.bytes).and_then(|letter| letter.trace_context()) {
+            Cause::Letter(message) => {
+                if let Some(trace) = DurableMessage::decode(&message.bytes).and_then(|message| message.trace_context()) {
                     callers = callers.with_trace(trace);
                 }
                 activation.used_at = self.partition.now.instant;
@@ -271,7 +271,7 @@ impl EntityHost {
 /// Identifies the stored work, a sent message or a reminder, for which a handler runs.
 fn origin_of(cause: &Cause, id: &str, stored: Option<&EntityRecord>) -> Option<Origin> {
     match cause {
-        Cause::Letter(letter) => Some(Origin::of_letter(id, Letter::decode(&letter.bytes)?.id?)),
+        Cause::Letter(message) => Some(Origin::of_durable_message(id, DurableMessage::decode(&message.bytes)?.id?)),
         Cause::Reminder => {
             let reminders = stored?.reminders();
             let fired = reminders.first()?;

@@ -132,12 +132,12 @@ impl EntityHost {
                 // The entity was taken off the list of ready entities. When this delay is over, its sent message can
                 // start again.
                 let id = &self.active[place].id;
-                if let Some(letter) = self.messages.next_of(id) {
+                if let Some(message) = self.messages.next_of(id) {
                     let now = self.partition.now.messages;
                     self.messages.inboxes.handle_failed(
                         now,
                         id,
-                        letter.number,
+                        message.number,
                         error.to_string(),
                         false,
                         |_| None,
@@ -189,7 +189,7 @@ impl EntityHost {
         if self.active[place].tasks.is_some() && self.serve_tasks(place) {
             return;
         }
-        if has_letter && !is_turn_of_calls && self.begin_letter(place) {
+        if has_letter && !is_turn_of_calls && self.begin_durable_message(place) {
             return;
         }
         while let Some(delivery) = self.mailboxes.pop(&mut self.active[place]) {
@@ -202,7 +202,7 @@ impl EntityHost {
                 return;
             }
         }
-        if has_letter && is_turn_of_calls && self.begin_letter(place) {
+        if has_letter && is_turn_of_calls && self.begin_durable_message(place) {
             return;
         }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::messages::{Letter, Moves, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, Moves, MessageLocation};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -19,7 +19,7 @@ use crate::entities::handlers::object::Object;
 use crate::entities::handlers::run::{HandlerResult, Update};
 use crate::entities::messages::retries;
 use crate::entities::messages::retries::Verdict;
-use crate::entities::messages::store::InboxLetter;
+use crate::entities::messages::store::InboxMessage;
 use crate::entities::partition::oversight::Ending;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::projections::writes::Additions;
@@ -57,13 +57,13 @@ impl EntityHost {
             self.record_failure(&ended);
         }
 
-        let letter = match &self.active[place].running {
-            Some(Cause::Letter(letter)) => Some((**letter).clone()),
+        let message = match &self.active[place].running {
+            Some(Cause::Letter(message)) => Some((**message).clone()),
             _ => None,
         };
         // A sent message is removed from the inbox in the same entry as its handler's changes. Otherwise a failover
         // could deliver it twice (O8).
-        let taken = if ended.has_failed { None } else { letter.as_ref() };
+        let taken = if ended.has_failed { None } else { message.as_ref() };
 
         if let Some(update) = update {
             if let Err(why) = self.write_update(&mut ended, update, taken) {
@@ -78,8 +78,8 @@ impl EntityHost {
         if !matches!(self.active[place].running, Some(Cause::Call(_))) {
             self.record_work(place, &reply, ending);
         }
-        match &letter {
-            Some(letter) => self.conclude_letter(&mut ended, letter, &reply, ending),
+        match &message {
+            Some(message) => self.conclude_message(&mut ended, message, &reply, ending),
             None => self.conclude_call_or_timer(&mut ended, reply, ending),
         }
         self.batch.push_ended(ended);
@@ -113,8 +113,8 @@ impl EntityHost {
         // The handler isn't logged yet, so the stored record and the checkpoint still contain the reminder or timer
         // that fired.
         match &activation.running {
-            Some(Cause::Letter(letter)) => {
-                record(Work::Message, Letter::decode(&letter.bytes).map(|it| it.name));
+            Some(Cause::Letter(message)) => {
+                record(Work::Message, DurableMessage::decode(&message.bytes).map(|it| it.name));
             }
             Some(Cause::Reminder) => {
                 let reminders = activation.stored.as_ref().map(EntityRecord::reminders).unwrap_or_default();
@@ -137,12 +137,12 @@ impl EntityHost {
         &mut self,
         ended: &mut Ended,
         update: Update,
-        taken: Option<&InboxLetter>,
+        taken: Option<&InboxMessage>,
     ) -> Result<(), CallError> {
-        let Update { record, mut items, letters, mut indexes } = update;
+        let Update { record, mut items, letters: messages, mut indexes } = update;
         let activation = &self.active[ended.place];
 
-        let mut moves = plan_moves(taken, letters);
+        let mut moves = plan_moves(taken, messages);
         if self.projections.exist() {
             let entry = &mut Additions { items: &mut items, moves: moves.get_or_insert_default() };
             self.projections.handle_update(
@@ -163,8 +163,8 @@ impl EntityHost {
         let mut entry = self.batch.begin_entry(&self.partition.records);
         // Credit the space that the handled message frees. Otherwise a node that is full of messages could handle none
         // of them.
-        if let Some(letter) = taken {
-            entry.take_letter(letter.bytes.len());
+        if let Some(message) = taken {
+            entry.count_deleted_message(message.bytes.len());
         }
         entry.replace_entity(activation.stored.as_ref(), &record)?;
         for items in items {
@@ -190,10 +190,10 @@ impl EntityHost {
     /// If the handler of a sent message failed, decides what happens to the message. Counts the message as delivered if
     /// it was handled or rejected.
     #[inline]
-    fn conclude_letter(&mut self, ended: &mut Ended, letter: &InboxLetter, reply: &Reply, ending: Ending) {
+    fn conclude_message(&mut self, ended: &mut Ended, message: &InboxMessage, reply: &Reply, ending: Ending) {
         if let Err(why) = reply {
             let verdict = Verdict::of(why, ending, self.active[ended.place].kind.retry_messages_for);
-            ended.moves = retries::judge(&self.partition, &mut self.messages, letter, verdict).map(Box::new);
+            ended.moves = retries::judge(&self.partition, &mut self.messages, message, verdict).map(Box::new);
         }
 
         let is_rejected = ending == Ending::Rejected;
@@ -266,10 +266,10 @@ impl EntityHost {
 /// Returns the changes to inboxes and outboxes for a handler that consumed or sent messages, or `None` if it did
 /// neither.
 #[inline]
-fn plan_moves(taken: Option<&InboxLetter>, added: Vec<(MessageLocation, Bytes)>) -> Option<Box<Moves>> {
+fn plan_moves(taken: Option<&InboxMessage>, added: Vec<(MessageLocation, Bytes)>) -> Option<Box<Moves>> {
     if taken.is_none() && added.is_empty() {
         return None;
     }
-    let removed = taken.into_iter().map(|letter| (MessageLocation::Inbox, letter.number)).collect();
+    let removed = taken.into_iter().map(|message| (MessageLocation::Inbox, message.number)).collect();
     Some(Box::new(Moves { removed, added, ..Moves::default() }))
 }

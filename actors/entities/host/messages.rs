@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::UnixMillis;
-use tumen_core::entities::messages::{DelayedShares, Letter};
+use tumen_core::entities::messages::{DelayedShares, DurableMessage};
 use tumen_core::entities::split_id;
 
 use super::EntityHost;
-use super::LETTERS_AT_ONCE;
+use super::MESSAGES_PER_EVENT;
 use super::stopping::Phase;
 use crate::entities::effects::runner::Effects;
 use crate::entities::handlers::activations::Cause;
@@ -20,23 +20,23 @@ use crate::entities::messages::delayed::DelayedCount;
 use crate::entities::messages::outbox::OutboxSender;
 use crate::entities::messages::retries;
 use crate::entities::messages::retries::Verdict;
-use crate::entities::messages::store::InboxLetter;
+use crate::entities::messages::store::InboxMessage;
 use crate::entities::partition::oversight::Ending;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::suspects::HELD_CHECK_EVERY;
 
 /// After this time, no further sent message starts in the same event. CPU-bound handlers would otherwise keep calls
 /// waiting in the mailbox.
-const LETTERS_FOR: Duration = Duration::from_millis(20);
+const MESSAGES_BEGIN_FOR: Duration = Duration::from_millis(20);
 
 impl EntityHost {
     /// Logs the pending changes to inboxes and outboxes at the end of an event.
-    pub(super) fn move_letters(&mut self) {
+    pub(super) fn move_messages(&mut self) {
         // Don't reload while a restore blocks calls, because the restore may still write more messages.
         if self.messages.is_stale() && !self.partition.lease_guard.restore_pause().blocks_calls() {
             self.reload_messages();
         }
-        if !self.may_begin_letters() {
+        if !self.may_begin_messages() {
             // Measure the replication lag explicitly. Otherwise only logging a message would measure it, and the lag
             // may be what prevents that.
             self.messages.measure_lag(&self.partition);
@@ -49,29 +49,29 @@ impl EntityHost {
         self.outbox_sender.delete_confirmed(&self.partition, &mut self.messages);
 
         self.delayed_count.advance(self.partition.records.table(), &mut self.messages, &self.alarm);
-        if self.may_begin_letters()
+        if self.may_begin_messages()
             && let Some(now) = self.messages.fetch_delayed(&self.partition, &self.reads)
         {
             self.release_delayed(now);
         }
-        self.begin_ready_letters();
-        self.letters_left = LETTERS_AT_ONCE;
+        self.begin_ready_messages();
+        self.letters_left = MESSAGES_PER_EVENT;
 
         // An effect that started during a stop would be aborted.
-        let may_begin = self.phase == Phase::Serving && self.may_begin_letters();
+        let may_begin = self.phase == Phase::Serving && self.may_begin_messages();
         self.effects.begin(&self.partition, &mut self.messages, &self.suspects, &mut self.alarm, may_begin);
         // This follows `begin`, because a new attempt neither runs nor wakes the worker before its first poll.
         self.effects.advance(&self.partition, &mut self.messages, &mut self.alarm);
     }
 
     pub(super) fn release_delayed(&mut self, until: UnixMillis) {
-        if self.may_begin_letters() && !self.messages.release_until(&self.partition, until) {
+        if self.may_begin_messages() && !self.messages.release_until(&self.partition, until) {
             self.schedule.pause(self.partition.now.instant);
         }
     }
 
     /// Sends the messages that a write quorum has logged. Returns when the next message may start.
-    pub(super) fn send_letters(&mut self) -> Option<Instant> {
+    pub(super) fn send_durable_messages(&mut self) -> Option<Instant> {
         let now = self.partition.now.instant;
         // This comes before the outbox sender, which starts the wait for the quorum.
         let waits = self.waits.send_answers(&mut self.messages, now);
@@ -102,41 +102,41 @@ impl EntityHost {
         self.effects = Effects::new(&self.messages);
     }
 
-    pub(super) fn may_begin_letters(&self) -> bool {
+    pub(super) fn may_begin_messages(&self) -> bool {
         self.messages.is_ready() && self.may_begin_work()
     }
 
     /// Starts the handler for a free entity's next sent message, if there is one that may start.
-    pub(super) fn begin_letter(&mut self, place: ActivationPlace) -> bool {
+    pub(super) fn begin_durable_message(&mut self, place: ActivationPlace) -> bool {
         let activation = &self.active[place];
-        let Some(InboxLetter { number, bytes }) = self.messages.next_of(&activation.id) else { return false };
-        if self.letters_left == 0 || activation.stop.is_some() || !self.may_begin_letters() {
+        let Some(InboxMessage { number, bytes }) = self.messages.next_of(&activation.id) else { return false };
+        if self.letters_left == 0 || activation.stop.is_some() || !self.may_begin_messages() {
             self.messages.inboxes.defer(&activation.id);
             return false;
         }
-        let Some(letter) = Letter::decode(&bytes) else { return false };
-        if self.suspects.holds_letter(&letter) {
-            self.messages.inboxes.pause(letter.to, self.partition.now.messages + HELD_CHECK_EVERY);
+        let Some(message) = DurableMessage::decode(&bytes) else { return false };
+        if self.suspects.holds_message(&message) {
+            self.messages.inboxes.pause(message.to, self.partition.now.messages + HELD_CHECK_EVERY);
             return false;
         }
-        let trigger = match letter.is_returned() {
+        let trigger = match message.is_returned() {
             true => Trigger::Returned(bytes.clone()),
-            false => Trigger::Message(letter.message, bytes.slice_ref(letter.body)),
+            false => Trigger::Message(message.message, bytes.slice_ref(message.body)),
         };
         self.letters_left -= 1;
-        self.begin(place, Cause::Letter(Box::new(InboxLetter { number, bytes })), trigger);
-        if self.partition.now.instant.elapsed() > LETTERS_FOR {
+        self.begin(place, Cause::Letter(Box::new(InboxMessage { number, bytes })), trigger);
+        if self.partition.now.instant.elapsed() > MESSAGES_BEGIN_FOR {
             self.letters_left = 0;
         }
         true
     }
 
     /// Starts sent messages for idle entities. A busy entity picks up its next message when its handler finishes.
-    pub(super) fn begin_ready_letters(&mut self) {
+    pub(super) fn begin_ready_messages(&mut self) {
         self.messages.inboxes.handle_time(self.partition.now.messages);
         // The loop needs a bound, because a deferred entity is ready again immediately.
         for nth in 1..=self.letters_left {
-            if self.letters_left == 0 || !self.may_begin_letters() {
+            if self.letters_left == 0 || !self.may_begin_messages() {
                 break;
             }
             if nth % BATCH_LEN == 1 {
@@ -144,7 +144,7 @@ impl EntityHost {
             }
 
             let Some(id) = self.messages.inboxes.take_ready() else { break };
-            let Some(letter) = self.messages.next_of(&id) else { continue };
+            let Some(message) = self.messages.next_of(&id) else { continue };
             let (kind, _) = split_id(&id).unwrap_or_default();
             // This comes before the activation, which may read a file.
             let known = self.partition.records.kinds().get(kind);
@@ -156,7 +156,7 @@ impl EntityHost {
                 Ok(place) => self.advance(place, true),
                 Err(why) => {
                     let verdict = Verdict::of(&why, Ending::Refused, Duration::ZERO);
-                    let moves = retries::judge(&self.partition, &mut self.messages, &letter, verdict);
+                    let moves = retries::judge(&self.partition, &mut self.messages, &message, verdict);
                     if moves.is_some_and(|moves| self.messages.log_moves(&self.partition, moves, &id).is_ok())
                     {
                         self.messages.inboxes.defer(&id);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use tumen_core::entities::backup::one_entity::{EntityRestore, Fate, Found, InBackup, Listing, Step};
 use tumen_core::entities::effects::{self, Cancellation};
-use tumen_core::entities::messages::{Letter, Moves, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, Moves, MessageLocation};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::key_rows::{CopiedKey, has_owner, message_of_row};
@@ -122,7 +122,7 @@ impl EntityHost {
         }
 
         // The search comes first, so that its errors leave the entity unchanged.
-        let mut found = self.find_letters(&backup, &step)?;
+        let mut found = self.find_messages(&backup, &step)?;
         match step {
             Step::Search | Step::Release(_) => {}
             Step::Hold { token, within } => {
@@ -216,13 +216,13 @@ impl EntityHost {
             .map(|owner| reader.keys_at_end().filter(|row| has_owner(row, owner)).cloned().collect())
     }
 
-    fn find_letters(&self, backup: &InBackup, step: &Step) -> Result<Vec<Stored>, CallError> {
+    fn find_messages(&self, backup: &InBackup, step: &Step) -> Result<Vec<Stored>, CallError> {
         let table = self.partition.records.table();
         let index = self.partition.slot.fence().partition.index;
         let mut all = Vec::new();
         for (location, number, bytes) in search::letters(table, &backup.entity, step)? {
-            let Some(letter) = Letter::decode(&bytes) else { continue };
-            let Some(mut found) = Found::of(&backup.entity, location, number, &letter) else { continue };
+            let Some(message) = DurableMessage::decode(&bytes) else { continue };
+            let Some(mut found) = Found::of(&backup.entity, location, number, &message) else { continue };
             found.partition = Some(index);
 
             let is_discarded = self.messages.shared.effects().get(number).is_some_and(|it| it.drops_result);
@@ -232,7 +232,7 @@ impl EntityHost {
                 continue;
             }
 
-            let running = self.active.get(letter.to).and_then(|receiver| receiver.running.as_ref());
+            let running = self.active.get(message.to).and_then(|receiver| receiver.running.as_ref());
             let is_taken = matches!(running, Some(Cause::Letter(taken)) if taken.number == number);
             found.fate = backup.judge(&found, is_taken);
             all.push((found, bytes));
@@ -277,7 +277,7 @@ impl EntityHost {
     fn dropping(&self, dropped: &[Stored]) -> Moves {
         let mut moves = Moves::default();
         for (Found { location, number, id, sender, .. }, bytes) in dropped {
-            if *location == MessageLocation::Inbox && Letter::is_effect(bytes) {
+            if *location == MessageLocation::Inbox && DurableMessage::is_effect(bytes) {
                 let target = &format!("{:x}", id.unwrap_or_default());
                 let cancellation = Cancellation { entity: sender, target, drops_results: true };
                 moves.added.push((MessageLocation::Inbox, cancellation.encode(self.partition.unix())));
@@ -293,10 +293,10 @@ impl EntityHost {
         for (Found { location, number, .. }, bytes) in dropped {
             if let MessageLocation::Delayed(_) = location {
                 self.messages.shared.delayed().remove(bytes);
-            } else if let Some(letter) = Letter::decode(bytes).filter(|_| *location == MessageLocation::Inbox) {
-                self.messages.inboxes.remove(letter.to, *number);
+            } else if let Some(message) = DurableMessage::decode(bytes).filter(|_| *location == MessageLocation::Inbox) {
+                self.messages.inboxes.remove(message.to, *number);
                 // No handler finishes here, so nothing else would start the receiver's next message.
-                self.messages.inboxes.defer(letter.to);
+                self.messages.inboxes.defer(message.to);
             }
         }
     }

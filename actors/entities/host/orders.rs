@@ -14,9 +14,9 @@ use crate::entities::replies::malformed;
 use crate::table::Table;
 use bytes::Bytes;
 use tumen_core::entities::messages::requests::Order;
-use tumen_core::entities::messages::{Letter, Moves, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, Moves, Number, MessageLocation};
 use tumen_core::entities::projections::is_projection;
-use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
+use tumen_core::partitions::refusal::{NO_SUCH_MESSAGE, Refusal};
 use tumen_core::partitions::request::CallError;
 
 /// Prefetches the message that an encoded [`Order`] refers to.
@@ -45,7 +45,7 @@ pub(super) fn carry_out(
     };
     let (moves, receiver) = match plan(partition, messages, active, suspects, number, order) {
         Ok(Some(planned)) => planned,
-        Ok(None) => return partition.reject(delivery, Refusal::NoSuchLetter.error(NO_SUCH_LETTER)),
+        Ok(None) => return partition.reject(delivery, Refusal::NoSuchMessage.error(NO_SUCH_MESSAGE)),
         Err(why) => return partition.reject(delivery, why),
     };
     if messages.log_request(
@@ -69,7 +69,7 @@ fn plan(
     order: Order,
 ) -> Result<Option<(Moves, String)>, CallError> {
     let dead = dead_letter(partition.records.table(), number)?;
-    if let Some(letter) = dead.as_deref().and_then(Letter::decode) {
+    if let Some(letter) = dead.as_deref().and_then(DurableMessage::decode) {
         let mut moves = Moves { removed: [(MessageLocation::Dead, number)].into(), ..Moves::default() };
         match order {
             // The projection's position has moved on, so the read model would ignore the skipped change. Start over
@@ -79,7 +79,7 @@ fn plan(
                     .start_over(Vec::new(), &mut moves);
             }
             Order::Retry => {
-                let retried = Letter { cause: "", since: partition.unix(), ..letter };
+                let retried = DurableMessage { cause: "", since: partition.unix(), ..letter };
                 moves.put(MessageLocation::Inbox, number, retried.encode());
             }
             Order::Discard => {}
@@ -92,13 +92,13 @@ fn plan(
     let effect = messages.shared.effects().get(number).cloned();
     let letter = match &effect {
         Some(effect) if effect.is_failing() => {
-            Some(Letter { cause: &effect.progress.error, ..effect.letter() })
+            Some(DurableMessage { cause: &effect.progress.error, ..effect.letter() })
         }
-        Some(effect) => Some(Letter { cause: "an operator has skipped it", ..effect.letter() }),
+        Some(effect) => Some(DurableMessage { cause: "an operator has skipped it", ..effect.letter() }),
         None => {
             let failing = messages.inboxes.failing().find(|((failing, _), _)| *failing == number);
             failing.and_then(|((_, bytes), failure)| {
-                Some(Letter { cause: &failure.why, ..Letter::decode(bytes)? })
+                Some(DurableMessage { cause: &failure.why, ..DurableMessage::decode(bytes)? })
             })
         }
     };
@@ -113,7 +113,7 @@ fn plan(
             return rejected("this message is still being retried; nothing changed; skip it first");
         }
         // The handler's entry also removes the message, so it would end up both handled and dead (O8).
-        Order::Skip if active.is_handling_letter(letter.to) || is_taken => {
+        Order::Skip if active.is_handling_durable_message(letter.to) || is_taken => {
             return rejected(
                 "a handler has this message right now; nothing changed; retry when it has ended",
             );

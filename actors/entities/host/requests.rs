@@ -47,7 +47,7 @@ impl EntityHost {
         let begun_at = self.partition.now.instant;
         let len = batch.len();
         let mut reads = Vec::new();
-        let has_only_letters = batch.iter().all(|delivery| delivery.message == DELIVER);
+        let has_only_durable_messages = batch.iter().all(|delivery| delivery.message == DELIVER);
         let mut for_files = Vec::new();
         let mut rest = batch.into_iter();
         for nth in 1..=rest.len() {
@@ -139,7 +139,7 @@ impl EntityHost {
         self.reads.answer_from_files(&self.partition, for_files);
         self.partition.log.finish_reads(reads);
 
-        if has_only_letters && self.mailboxes.has_waiting() {
+        if has_only_durable_messages && self.mailboxes.has_waiting() {
             // Further batches may follow, and then share one log entry.
             return self.alarm.wake();
         }

@@ -8,7 +8,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects::PREFIX;
 use tumen_core::entities::messages::requests::stamp;
-use tumen_core::entities::messages::{IDS_IN_FILES, Letter, MARKS, Moves, MessageLocation};
+use tumen_core::entities::messages::{IDS_IN_FILES, DurableMessage, MARKS, Moves, MessageLocation};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::keys::owners_of_entity;
@@ -125,7 +125,7 @@ impl EntityHost {
         drop(log);
 
         // Sent messages are reloaded only once, after the restore has written all of them.
-        if has_dropped_letters(&self.partition, &self.messages) {
+        if has_dropped_messages(&self.partition, &self.messages) {
             self.messages.mark_stale();
         }
         if logged.is_err() {
@@ -251,7 +251,7 @@ fn restore_stamp(partition: &Partition) -> Option<u128> {
 
 /// Returns true if the current restore has dropped this partition's messages. A message that the restore writes twice
 /// is then stored only once, because no handler consumes it in between.
-fn has_dropped_letters(partition: &Partition, messages: &MessageStore) -> bool {
+fn has_dropped_messages(partition: &Partition, messages: &MessageStore) -> bool {
     restore_stamp(partition) == Some(messages.marks().restored)
 }
 
@@ -298,11 +298,11 @@ fn restoring(
                 if !partition.log.has_tables() {
                     return Err(CallError::Rejected(needs_upgrade("a backup with messages").into()));
                 }
-                if !has_dropped_letters(partition, messages) {
+                if !has_dropped_messages(partition, messages) {
                     return Err(CallError::Rejected(ONLY_IN_RESTORE.into()));
                 }
                 if !writes::restore_cursor(partition, messages, change, &mut moves) {
-                    write_letters(&mut changes, change)?;
+                    write_messages(&mut changes, change)?;
                 }
             }
             ExportPart::Items { mark, change, .. } => {
@@ -338,15 +338,15 @@ fn restoring(
 }
 
 /// Writes the messages of a part under their numbers.
-fn write_letters(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), CallError> {
-    for (location, number, letter) in ExportPart::letters_in(change) {
-        if let Some(id) = Letter::id_in(&letter) {
+fn write_messages(changes: &mut Transaction<'_>, change: &[u8]) -> Result<(), CallError> {
+    for (location, number, message) in ExportPart::messages_in(change) {
+        if let Some(id) = DurableMessage::id_in(&message) {
             changes.write_items(
                 ItemChanges::of(location.id_collection(), [Row::put(&location.id_key(number), &[id])]).into(),
                 id.len(),
             )?;
         }
-        let row = Row::put(&location.key(number), &[&Letter::without_id(letter)]);
+        let row = Row::put(&location.key(number), &[&DurableMessage::without_id(message)]);
         changes.write_items(ItemChanges::of(location.collection(), [row]).into(), change.len())?;
     }
     Ok(())

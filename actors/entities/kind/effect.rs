@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tumen_core::entities::effects::{AttemptId, EffectPolicy, Rank};
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::overload::Size;
 
 use crate::overload::limits::ConcurrencyLimit;
@@ -63,12 +63,12 @@ pub trait EffectType: Send + Sync + 'static {
     /// Runs one attempt. Returns the message that carries the result to the entity, if the entity expects a result.
     fn run<'a>(
         &'a self,
-        letter: Letter<'a>,
+        message: DurableMessage<'a>,
         info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>>;
 
     /// Returns the message that carries a final error to the entity, if the entity expects a result.
-    fn give_up(&self, letter: Letter<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError>;
+    fn give_up(&self, message: DurableMessage<'_>, error: &EffectError) -> Result<Option<Bytes>, EffectError>;
 }
 
 /// What an attempt shares with the runtime.

@@ -4,7 +4,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use tumen_core::entities::effects::Effect;
 use tumen_core::entities::messages::requests::{List, Listed, Search};
-use tumen_core::entities::messages::{Letter, Number, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, Number, MessageLocation};
 use tumen_core::partitions::request::Reply;
 use tumen_core::sorting::SharedSort;
 
@@ -44,12 +44,12 @@ fn list_failing(messages: &MessageStore, after: Option<Number>, limit: usize) ->
     let ledger = messages.shared.effects();
     let effects = ledger.after(after, None).filter(|effect| effect.is_failing()).take(limit);
     let mut failing: Vec<_> =
-        effects.map(|it| (it.number, Letter { cause: &it.progress.error, ..it.letter() })).collect();
+        effects.map(|it| (it.number, DurableMessage { cause: &it.progress.error, ..it.letter() })).collect();
     for ((number, bytes), failure) in
         messages.inboxes.failing().filter(|((number, _), _)| Some(*number) > after)
     {
         failing
-            .extend(Letter::decode(bytes).map(|letter| (*number, Letter { cause: &failure.why, ..letter })));
+            .extend(DurableMessage::decode(bytes).map(|letter| (*number, DurableMessage { cause: &failure.why, ..letter })));
     }
 
     failing.shared_sort_by_key(|(number, _)| *number);
@@ -60,7 +60,7 @@ fn list_failing(messages: &MessageStore, after: Option<Number>, limit: usize) ->
 pub(crate) fn list_effects(messages: &MessageStore, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
     let listed = |effect: &Effect| {
-        let letter = Letter { cause: &effect.progress.encode(), body: &[], ..effect.letter() }.encode();
+        let letter = DurableMessage { cause: &effect.progress.encode(), body: &[], ..effect.letter() }.encode();
         (Listed { number: effect.number, letter }, effect.is_running())
     };
 
@@ -81,7 +81,7 @@ fn list_dead(table: &Table, after: Option<Number>, limit: usize) -> Reply {
 pub(crate) fn page(all: impl Iterator<Item = Listed>) -> Reply {
     let mut len = 0;
     // Strip the ids, because the requesting node may not support them.
-    let all = all.map(|Listed { number, letter }| Listed { number, letter: Letter::without_id(letter) });
+    let all = all.map(|Listed { number, letter }| Listed { number, letter: DurableMessage::without_id(letter) });
     let fitting = all.take_while(|listed| {
         let fits = len < PAGE_LEN_MAX;
         len += listed.letter.len();

@@ -8,8 +8,8 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tumen_core::UnixMillis;
 use tumen_core::entities::messages::requests::{Listed, Search};
-use tumen_core::entities::messages::{DELAYED_LEN_MAX, DelayedShares, Letter, Moves, Number, MessageLocation};
-use tumen_core::partitions::refusal::{NO_SUCH_LETTER, Refusal};
+use tumen_core::entities::messages::{DELAYED_LEN_MAX, DelayedShares, DurableMessage, Moves, Number, MessageLocation};
+use tumen_core::partitions::refusal::{NO_SUCH_MESSAGE, Refusal};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::dead_letters::page;
@@ -34,11 +34,11 @@ pub(crate) enum DelayedCount {
 
 impl DelayedCount {
     pub(crate) fn new(table: &Table) -> Self {
-        if table.read().letters_len(MessageLocation::DELAYED) == 0 { Self::Done } else { Self::Postponed }
+        if table.read().messages_len(MessageLocation::DELAYED) == 0 { Self::Done } else { Self::Postponed }
     }
 
     pub(crate) fn advance(&mut self, table: &Table, messages: &mut MessageStore, alarm: &Alarm) {
-        if matches!(self, Self::Postponed) && table.read().letters_len(MessageLocation::DELAYED) >= COUNTED_FROM_LEN {
+        if matches!(self, Self::Postponed) && table.read().messages_len(MessageLocation::DELAYED) >= COUNTED_FROM_LEN {
             // From here on, `DelayedShares` tracks only the changes made after this copy of the table.
             *messages.shared.delayed() = DelayedShares::default();
             let copy = table.copy();
@@ -61,7 +61,7 @@ fn count(table: &Table) -> DelayedShares {
     let mut time_slices = DelayedShares::default();
     letters(table, MessageLocation::DELAYED, Unbounded)
         .map_while(Result::ok)
-        .for_each(|(_, _, letter)| time_slices.add(&letter));
+        .for_each(|(_, _, message)| time_slices.add(&message));
     time_slices
 }
 
@@ -70,13 +70,13 @@ pub(crate) fn list(table: &Table, body: &[u8]) -> Reply {
     let Search { entity, after, limit } = codec::decode_body(body).map_err(|_| malformed())?;
     let key = after.map(|(due, number)| MessageLocation::Delayed(due).key(number));
     let is_wanted =
-        |letter: Letter<'_>| entity.as_deref().is_none_or(|id| letter.to == id || letter.from == id);
+        |message: DurableMessage<'_>| entity.as_deref().is_none_or(|id| message.to == id || message.from == id);
 
     let mut failure = None;
     let found = letters(table, MessageLocation::DELAYED, key.as_deref().map_or(Unbounded, Excluded))
-        .map_while(|letter| letter.map_err(|error| failure = Some(error)).ok())
-        .filter(|(_, _, letter)| Letter::decode(letter).is_some_and(is_wanted))
-        .map(|(_, number, letter)| Listed { number, letter });
+        .map_while(|message| message.map_err(|error| failure = Some(error)).ok())
+        .filter(|(_, _, message)| DurableMessage::decode(message).is_some_and(is_wanted))
+        .map(|(_, number, message)| Listed { number, letter: message });
     let reply = page(found.take(limit as usize));
     failure.map_or(reply, |error| Err(error.into()))
 }
@@ -87,12 +87,12 @@ pub(crate) fn prefetch(table: &Table, body: &[u8]) {
 }
 
 pub(crate) fn handle_drop(partition: &Partition, messages: &mut MessageStore, mut delivery: Delivery) {
-    let (moves, letter) = match find(partition.records.table(), &delivery.take_body()) {
+    let (moves, message) = match find(partition.records.table(), &delivery.take_body()) {
         Ok(found) => found,
         Err(why) => return partition.reject(delivery, why),
     };
     if messages.log_request(partition, delivery, MessageEntry { moves, ..MessageEntry::default() }) {
-        messages.shared.delayed().remove(&letter);
+        messages.shared.delayed().remove(&message);
     }
 }
 
@@ -102,7 +102,7 @@ fn find(table: &Table, body: &[u8]) -> Result<(Moves, Bytes), CallError> {
     let location = MessageLocation::Delayed(due);
     let row = table
         .item(MessageLocation::DELAYED, &location.key(number))?
-        .ok_or_else(|| Refusal::NoSuchLetter.error(NO_SUCH_LETTER))?;
-    let letter = with_id(table, location, number, Bytes::copy_from_slice(row.value()));
-    Ok((Moves { removed: [(location, number)].into(), ..Moves::default() }, letter))
+        .ok_or_else(|| Refusal::NoSuchMessage.error(NO_SUCH_MESSAGE))?;
+    let message = with_id(table, location, number, Bytes::copy_from_slice(row.value()));
+    Ok((Moves { removed: [(location, number)].into(), ..Moves::default() }, message))
 }

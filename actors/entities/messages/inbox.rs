@@ -7,7 +7,7 @@
 use tumen_core::PartitionId;
 use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::messages::requests::{Batch, Posted, Receipt};
-use tumen_core::entities::messages::{Letter, Moves, Received, Tally, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, Moves, Received, Tally, MessageLocation};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, Reply};
@@ -95,7 +95,7 @@ fn add_batch(
     }
 
     // An inbox ignores a message that it can't decode, so the message's row would stay in the table forever.
-    if batch.letters.iter().any(|(_, letter)| Letter::decode(letter).is_none()) {
+    if batch.letters.iter().any(|(_, message)| DurableMessage::decode(message).is_none()) {
         return Err(malformed());
     }
     let Some((last, _)) = batch.letters.last() else { return Ok(()) };
@@ -110,7 +110,7 @@ fn add_batch(
         earlier.map(|earlier| Tally::after_batch(former, earlier.saturating_add(offered as u64 - new), new));
 
     moves.marks.accept(batch.source, *last, tally);
-    moves.added.extend(batch.letters.into_iter().map(|(_, letter)| (MessageLocation::Inbox, letter)));
+    moves.added.extend(batch.letters.into_iter().map(|(_, message)| (MessageLocation::Inbox, message)));
     Ok(())
 }
 
@@ -185,13 +185,13 @@ fn posting(
         return Err(backlog_full(posted.to));
     }
     let id = random_u128();
-    let (due, letter) = seal(&posted, Some(id), "", partition.unix(), delivery.callers.trace(), "")?;
+    let (due, message) = seal(&posted, Some(id), "", partition.unix(), delivery.callers.trace(), "")?;
     if due.is_some() {
-        messages.shared.check_delayed(partition.records.table(), posted.to, letter.len())?;
+        messages.shared.check_delayed(partition.records.table(), posted.to, message.len())?;
     } else {
         messages.shared.check_budget("", posted.name, false)?;
     }
-    let moves = Moves { added: vec![(due.map_or(MessageLocation::Inbox, MessageLocation::Delayed), letter)], ..Moves::default() };
+    let moves = Moves { added: vec![(due.map_or(MessageLocation::Inbox, MessageLocation::Delayed), message)], ..Moves::default() };
     partition.log.check_room()?;
     partition.records.begin_entry(&mut partition.records.room()).reserve(moves.growth())?;
 

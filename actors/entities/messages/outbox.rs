@@ -24,7 +24,7 @@ use crate::entities::partition::Partition;
 use crate::entities::replies::{encode_reply, malformed};
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 
 /// The rows of confirmed messages may remain for this long, so that one entry can delete many of them.
 const DELETE_WITHIN: Duration = Duration::from_millis(100);
@@ -76,17 +76,17 @@ impl OutboxSender {
         if let Some(reached) = reached {
             outbox.handle_replicated(Number::first_at(LogPosition::new(fence.epoch, reached + 1)));
         }
-        for (target, mut letters) in
+        for (target, mut durable_messages) in
             if may_send { outbox.take_batches(partition.now.messages) } else { Vec::new() }
         {
-            if !partition.router.routing_table().all_read_letter_ids() {
-                letters = letters
+            if !partition.router.routing_table().all_read_message_ids() {
+                durable_messages = durable_messages
                     .into_iter()
-                    .map(|(number, letter)| (number, Letter::without_id(letter)))
+                    .map(|(number, message)| (number, DurableMessage::without_id(message)))
                     .collect();
             }
-            let batch = Batch { source: fence.partition.index, stamp, letters };
-            let earlier = partition.log.counts_letters().then(|| self.count_of(target, messages.marks()));
+            let batch = Batch { source: fence.partition.index, stamp, letters: durable_messages };
+            let earlier = partition.log.counts_messages().then(|| self.count_of(target, messages.marks()));
             self.under_way.push(Box::pin(carry(partition.router.clone(), target, batch, earlier)));
         }
         let (unsent, _) = outbox.size();

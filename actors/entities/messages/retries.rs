@@ -11,13 +11,13 @@
 use std::time::Duration;
 
 use tumen_core::compat::failure::spell;
-use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, Moves, Number, MessageLocation};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, Moves, Number, MessageLocation};
 use tumen_core::partitions::failure::{Cause, Failure, with_details};
 use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Supervision;
 
-use super::store::InboxLetter;
+use super::store::InboxMessage;
 use super::store::MessageStore;
 use crate::clock;
 use crate::entities::partition::Partition;
@@ -66,27 +66,27 @@ impl Verdict {
 pub(crate) fn judge(
     partition: &Partition,
     messages: &mut MessageStore,
-    failed: &InboxLetter,
+    failed: &InboxMessage,
     verdict: Verdict,
 ) -> Option<Moves> {
-    let letter = Letter::decode(&failed.bytes)?;
+    let message = DurableMessage::decode(&failed.bytes)?;
     let dropped = || Moves { removed: [(MessageLocation::Inbox, failed.number)].into(), ..Moves::default() };
     let lacks_room = matches!(verdict, Verdict::LacksRoom(_));
     let (why, retry_for) = match verdict {
         // Returning the message would create the very entity that it must not create.
-        Verdict::NoReceiver if letter.from == letter.to => return Some(dropped()),
+        Verdict::NoReceiver if message.from == message.to => return Some(dropped()),
         Verdict::NoReceiver => {
             return Some(
-                returning(partition, failed.number, &letter, NO_SUCH_ENTITY).unwrap_or_else(dropped),
+                returning(partition, failed.number, &message, NO_SUCH_ENTITY).unwrap_or_else(dropped),
             );
         }
         // The sender expected that the receiver may be missing, so no operator is needed.
-        Verdict::Rejected(_) if letter.read_rejection().refusal() == Some(Refusal::NoSuchEntity) => {
+        Verdict::Rejected(_) if message.read_rejection().refusal() == Some(Refusal::NoSuchEntity) => {
             return Some(dropped());
         }
         Verdict::Rejected(why) => {
-            let moves = returning(partition, failed.number, &letter, &why)
-                .or_else(|| burying(partition, failed.number, &letter, &why));
+            let moves = returning(partition, failed.number, &message, &why)
+                .or_else(|| burying(partition, failed.number, &message, &why));
             if moves.is_some() {
                 return moves;
             }
@@ -98,21 +98,21 @@ pub(crate) fn judge(
 
     messages.mark_changed();
     let pause =
-        |failures| Some(own_pauses(partition, letter.receiver().0)?.pause(failures, clock::random_u64()));
+        |failures| Some(own_pauses(partition, message.receiver().0)?.pause(failures, clock::random_u64()));
     let failure = messages.inboxes.handle_failed(
         partition.now.messages,
-        letter.to,
+        message.to,
         failed.number,
         why.clone(),
         lacks_room,
         pause,
     )?;
     if partition.now.messages.since(failure.since) >= retry_for {
-        return burying(partition, failed.number, &letter, &why);
+        return burying(partition, failed.number, &message, &why);
     }
 
-    let entity = letter.to;
-    let name = letter.name;
+    let entity = message.to;
+    let name = message.name;
     let failures = failure.count;
     tracing::warn!(?entity, name, failures, error = why, "sent message failed, it is delivered again later");
     None
@@ -127,8 +127,8 @@ fn own_pauses(partition: &Partition, kind: &str) -> Option<Supervision> {
         .then_some(policy)
 }
 
-fn returning(partition: &Partition, number: Number, letter: &Letter<'_>, why: &str) -> Option<Moves> {
-    let returned = letter.returned(partition.unix(), why)?;
+fn returning(partition: &Partition, number: Number, message: &DurableMessage<'_>, why: &str) -> Option<Moves> {
+    let returned = message.returned(partition.unix(), why)?;
     let added = vec![(partition.outbox_for(&returned).ok()?, returned.encode())];
     Some(Moves { removed: [(MessageLocation::Inbox, number)].into(), added, ..Moves::default() })
 }
@@ -137,13 +137,13 @@ fn returning(partition: &Partition, number: Number, letter: &Letter<'_>, why: &s
 pub(crate) fn burying(
     partition: &Partition,
     number: Number,
-    letter: &Letter<'_>,
+    message: &DurableMessage<'_>,
     cause: &str,
 ) -> Option<Moves> {
     // Dead letters stay until an operator acts, so only this limit bounds them.
-    (partition.records.read().letters_len(MessageLocation::DEAD) < DEAD_LEN_MAX).then(|| {
-        let entity = letter.to;
-        let name = letter.name;
+    (partition.records.read().messages_len(MessageLocation::DEAD) < DEAD_LEN_MAX).then(|| {
+        let entity = message.to;
+        let name = message.name;
         tracing::error!(
             ?entity,
             name,
@@ -151,7 +151,7 @@ pub(crate) fn burying(
             "sent message is a dead letter, see `tumen messages dead`"
         );
         let mut moves = Moves { removed: [(MessageLocation::Inbox, number)].into(), ..Moves::default() };
-        moves.put(MessageLocation::Dead, number, Letter { cause, since: partition.unix(), ..*letter }.encode());
+        moves.put(MessageLocation::Dead, number, DurableMessage { cause, since: partition.unix(), ..*message }.encode());
         moves
     })
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tumen_core::UnixMillis;
 use tumen_core::entities::effects::{Ledger, is_effect};
 use tumen_core::entities::messages::requests::Backlog;
-use tumen_core::entities::messages::{ID_PREFIX, Inboxes, Letter, MARKS, Marks, Moves, Number, Outbox, MessageLocation};
+use tumen_core::entities::messages::{ID_PREFIX, Inboxes, DurableMessage, MARKS, Marks, Moves, Number, Outbox, MessageLocation};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
@@ -79,7 +79,7 @@ impl MessageStore {
     pub(crate) fn new(table: &Table, kinds: &EntityKinds) -> Self {
         let per_node = &kinds.per_node;
         let mut messages = Self {
-            shared: SharedMessages::new(&per_node.letter_budget),
+            shared: SharedMessages::new(&per_node.message_budget),
             inboxes: Inboxes::default(),
             marks: Marks::default(),
             next_delayed: None,
@@ -137,8 +137,8 @@ impl MessageStore {
     }
 
     /// Returns the message that an entity handles next, unless it is waiting for a retry.
-    pub(crate) fn next_of(&self, id: &str) -> Option<InboxLetter> {
-        self.inboxes.next_of(id).map(|(number, bytes)| InboxLetter { number: *number, bytes: bytes.clone() })
+    pub(crate) fn next_of(&self, id: &str) -> Option<InboxMessage> {
+        self.inboxes.next_of(id).map(|(number, bytes)| InboxMessage { number: *number, bytes: bytes.clone() })
     }
 
     /// When the next message may start, or a delayed message is due.
@@ -167,20 +167,20 @@ impl MessageStore {
 
     fn load(&mut self, table: &Table) {
         let mut outbox = Outbox::default();
-        for (location, number, letter) in letters(table, MessageLocation::OUTBOX, Unbounded).flatten() {
+        for (location, number, message) in letters(table, MessageLocation::OUTBOX, Unbounded).flatten() {
             if let MessageLocation::Outbox(target) = location {
-                outbox.push(target, number, self.shared.charge(letter));
+                outbox.push(target, number, self.shared.charge(message));
             }
         }
         *self.shared.outbox() = outbox;
         self.inboxes = Inboxes::default();
         *self.shared.effects() = Ledger::default();
-        for (_, number, letter) in letters(table, MessageLocation::INBOX, Unbounded).flatten() {
-            let letter = self.shared.charge(letter);
-            if Letter::is_effect(&letter) {
-                self.shared.effects().push(number, &letter, true);
+        for (_, number, message) in letters(table, MessageLocation::INBOX, Unbounded).flatten() {
+            let message = self.shared.charge(message);
+            if DurableMessage::is_effect(&message) {
+                self.shared.effects().push(number, &message, true);
             } else {
-                self.inboxes.push(number, &letter);
+                self.inboxes.push(number, &message);
             }
         }
         self.marks = Marks::of(table.all_items(MARKS).flatten().collect::<Vec<_>>().iter());
@@ -237,8 +237,8 @@ impl MessageStore {
         let mut moves = Moves::default();
         let mut released = Vec::new();
         let mut len = 0;
-        for letter in self.delayed(partition.records.table()).take(MOVED_AT_ONCE) {
-            let Ok((location, number, bytes)) = letter else {
+        for message in self.delayed(partition.records.table()).take(MOVED_AT_ONCE) {
+            let Ok((location, number, bytes)) = message else {
                 has_failed = true;
                 break;
             };
@@ -247,10 +247,10 @@ impl MessageStore {
             }
             len += bytes.len();
             moves.removed.push((location, number));
-            moves.added.extend(Letter::decode(&bytes).map(|letter| match partition.outbox_for(&letter) {
+            moves.added.extend(DurableMessage::decode(&bytes).map(|message| match partition.outbox_for(&message) {
                 Ok(outbox) => (outbox, bytes.clone()),
                 // A backup was restored into a cluster whose partitioner doesn't accept the key.
-                Err(cause) => (MessageLocation::Dead, Letter { cause: &cause.to_string(), ..letter }.encode()),
+                Err(cause) => (MessageLocation::Dead, DurableMessage { cause: &cause.to_string(), ..message }.encode()),
             }));
             released.push(bytes);
         }
@@ -258,7 +258,7 @@ impl MessageStore {
         if !moves.removed.is_empty() && self.log_moves(partition, moves, "").is_err() {
             has_failed = true;
         } else {
-            released.iter().for_each(|letter| self.shared.delayed().remove(letter));
+            released.iter().for_each(|message| self.shared.delayed().remove(message));
         }
         self.find_next_delayed(partition.records.table());
         !has_failed
@@ -336,22 +336,22 @@ impl MessageStore {
                 self.inboxes.remove(receiver, *number);
             }
         }
-        for (_, number, letter) in moves.rewritten.iter().filter(|(location, ..)| *location == MessageLocation::Inbox) {
-            self.shared.effects().rewrite(*number, &self.shared.charge(letter.clone()));
+        for (_, number, message) in moves.rewritten.iter().filter(|(location, ..)| *location == MessageLocation::Inbox) {
+            self.shared.effects().rewrite(*number, &self.shared.charge(message.clone()));
         }
-        for (nth, (location, letter)) in moves.added.into_iter().enumerate() {
-            let letter = self.shared.charge(letter);
+        for (nth, (location, message)) in moves.added.into_iter().enumerate() {
+            let message = self.shared.charge(message);
             match location {
                 MessageLocation::Outbox(target) => {
-                    self.shared.outbox().push(target, first.plus(nth), letter);
+                    self.shared.outbox().push(target, first.plus(nth), message);
                     self.quorum.want();
                 }
-                MessageLocation::Inbox if Letter::is_effect(&letter) => {
-                    self.shared.effects().push(first.plus(nth), &letter, false);
+                MessageLocation::Inbox if DurableMessage::is_effect(&message) => {
+                    self.shared.effects().push(first.plus(nth), &message, false);
                 }
-                MessageLocation::Inbox => self.inboxes.push(first.plus(nth), &letter),
+                MessageLocation::Inbox => self.inboxes.push(first.plus(nth), &message),
                 MessageLocation::Delayed(due) => {
-                    self.shared.delayed().add(&letter);
+                    self.shared.delayed().add(&message);
                     self.next_delayed = Some(self.next_delayed.map_or(due, |next| next.min(due)));
                 }
                 MessageLocation::Dead => {}
@@ -371,8 +371,8 @@ impl MessageStore {
         let (sent, sent_len) = outbox.size();
         let (accepted, accepted_len) = inboxes.size();
         let reader = table.read();
-        let [delayed, dead] = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| reader.letter_count(location) as u64);
-        let full_delays = self.shared.delayed().full_count(reader.letters_len(MessageLocation::DELAYED));
+        let [delayed, dead] = [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| reader.message_count(location) as u64);
+        let full_delays = self.shared.delayed().full_count(reader.messages_len(MessageLocation::DELAYED));
         // The reader holds the table's lock, which `all_items` takes again.
         drop(reader);
         let has_any = |location| table.all_items(location).next().is_some();
@@ -426,17 +426,17 @@ pub(crate) fn letters(
     start: Bound<&[u8]>,
 ) -> impl Iterator<Item = Result<(MessageLocation, Number, Bytes), TableError>> + Send + use<> {
     let ids = table.clone();
-    let letter = move |row: Row| {
+    let message = move |row: Row| {
         let (location, number) = MessageLocation::of_key(collection, row.key())?;
         let value_at = row.as_bytes().len() - row.value().len();
         Some((location, number, with_id(&ids, location, number, Bytes::from_owner(row).slice(value_at..))))
     };
-    table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(&letter).transpose())
+    table.items(collection, (start, Unbounded), false).filter_map(move |row| row.map(&message).transpose())
 }
 
 /// An encoded message, and its number in the inbox.
 #[derive(Clone)]
-pub(crate) struct InboxLetter {
+pub(crate) struct InboxMessage {
     pub(crate) number: Number,
     pub(crate) bytes: Bytes,
 }

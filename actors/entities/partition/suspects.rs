@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::effects::is_effect;
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::{EntityRecord, Reminders};
 use tumen_core::supervision::Activity;
 use tumen_core::{MonotonicTime, UnixMillis};
@@ -40,8 +40,8 @@ impl Suspects {
         self.watched.overseer().crashes()
     }
 
-    pub(crate) fn holds_letter(&self, letter: &Letter<'_>) -> bool {
-        self.crashes().is_alert() && self.holds(&work_of(letter), letter.since)
+    pub(crate) fn holds_message(&self, message: &DurableMessage<'_>) -> bool {
+        self.crashes().is_alert() && self.holds(&work_of(message), message.since)
     }
 
     /// Returns whether an entity's first reminder is deferred.
@@ -74,8 +74,8 @@ impl Suspects {
     }
 
     /// Forgets the crashes that this dead letter has caused, because an operator has retried or dropped it.
-    pub(crate) fn forget_crashes_of(&self, letter: &Letter<'_>) {
-        let work = work_of(letter);
+    pub(crate) fn forget_crashes_of(&self, message: &DurableMessage<'_>) {
+        let work = work_of(message);
         self.crashes().forget(|found| *found == work);
     }
 
@@ -87,7 +87,7 @@ impl Suspects {
     }
 }
 
-pub(crate) fn work_of<'a>(letter: &Letter<'a>) -> Work<'a> {
-    let entity = if is_effect(letter.to) { letter.from } else { letter.to };
-    Work::of_entity(entity, Activity::Message(letter.message), fingerprint(letter.body))
+pub(crate) fn work_of<'a>(message: &DurableMessage<'a>) -> Work<'a> {
+    let entity = if is_effect(message.to) { message.from } else { message.to };
+    Work::of_entity(entity, Activity::Message(message.message), fingerprint(message.body))
 }

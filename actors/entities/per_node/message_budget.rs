@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tumen_core::entities::messages::{BudgetUse, LETTER_OVERHEAD, Letter};
+use tumen_core::entities::messages::{BudgetUse, MESSAGE_OVERHEAD, DurableMessage};
 use tumen_core::wire::stable_hash;
 
 /// While less than `limit / ANONYMOUS_PART` is used, a message is counted only in the total, which takes no lock.
@@ -14,7 +14,7 @@ const ANONYMOUS_PART: usize = 16;
 
 /// The bytes of the waiting messages and effects, and their limit.
 #[derive(Debug)]
-pub struct LetterBudget {
+pub struct MessageBudget {
     limit: AtomicUsize,
     total: AtomicUsize,
     /// The bytes used by each sender, and by each message name.
@@ -31,11 +31,11 @@ enum Share {
 /// A message that is charged to the budget until its last copy is dropped.
 struct Charged {
     letter: Bytes,
-    budget: Arc<LetterBudget>,
+    budget: Arc<MessageBudget>,
     time_slices: Option<[Share; 2]>,
 }
 
-impl Default for LetterBudget {
+impl Default for MessageBudget {
     fn default() -> Self {
         Self {
             limit: AtomicUsize::new(usize::MAX),
@@ -45,7 +45,7 @@ impl Default for LetterBudget {
     }
 }
 
-impl LetterBudget {
+impl MessageBudget {
     pub(crate) fn set_limit(&self, limit: usize) {
         self.limit.store(limit, Ordering::Relaxed);
     }
@@ -72,23 +72,23 @@ impl LetterBudget {
     }
 
     /// Returns the same message, wrapped so that it is charged to the budget for as long as it exists.
-    pub(crate) fn charge(self: &Arc<Self>, letter: Bytes) -> Bytes {
-        let size = letter.len() + LETTER_OVERHEAD;
+    pub(crate) fn charge(self: &Arc<Self>, message: Bytes) -> Bytes {
+        let size = message.len() + MESSAGE_OVERHEAD;
         let mut time_slices = None;
         if self.total.fetch_add(size, Ordering::Relaxed)
             >= self.limit.load(Ordering::Relaxed) / ANONYMOUS_PART
         {
             // An entity's messages to itself aren't charged to it as a sender, so that they can't keep its handlers
             // from sending.
-            time_slices = Letter::decode(&letter)
-                .map(|Letter { from, to, name, .. }| shares_of(if from == to { "" } else { from }, name));
+            time_slices = DurableMessage::decode(&message)
+                .map(|DurableMessage { from, to, name, .. }| shares_of(if from == to { "" } else { from }, name));
         }
 
         if let Some(time_slices) = time_slices {
             let mut all = self.time_slices.lock();
             time_slices.into_iter().for_each(|share| *all.entry(share).or_default() += size);
         }
-        Bytes::from_owner(Charged { letter, budget: Arc::clone(self), time_slices })
+        Bytes::from_owner(Charged { letter: message, budget: Arc::clone(self), time_slices })
     }
 
     /// Returns the current usage that applies to a new message with this sender and name. The sender is empty outside a
@@ -122,7 +122,7 @@ impl AsRef<[u8]> for Charged {
 
 impl Drop for Charged {
     fn drop(&mut self) {
-        let size = self.letter.len() + LETTER_OVERHEAD;
+        let size = self.letter.len() + MESSAGE_OVERHEAD;
         self.budget.total.fetch_sub(size, Ordering::Relaxed);
 
         let Some(time_slices) = self.time_slices else { return };

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::{Effect, History, PREFIX, Progress, receiver};
-use tumen_core::entities::messages::{DEAD_LEN_MAX, Letter, MARKS, Moves, MessageLocation};
+use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, MARKS, Moves, MessageLocation};
 use tumen_core::entities::projections::{
     CHANGES_LEN_MAX, Change, Cursor, Delivered, ProjectionInfo, Registration, Unread, is_projection,
     next_position, owed_collection,
@@ -63,7 +63,7 @@ impl<'a> Follower<'a> {
             && let Some(mut cursor) = self.cursor()
         {
             cursor.is_rebuild = false;
-            self.put(self.letter_with(&cursor), moves);
+            self.put(self.message_with(&cursor), moves);
         }
     }
 
@@ -74,7 +74,7 @@ impl<'a> Follower<'a> {
         }
         let mut cursor = self.new_start();
         cursor.is_rebuild = true;
-        self.put(self.letter_with(&cursor), moves);
+        self.put(self.message_with(&cursor), moves);
     }
 
     /// Makes the projection start over with the entity. If there is no cursor, the new cursor gets `held`: the unread
@@ -87,7 +87,7 @@ impl<'a> Follower<'a> {
             cursor
         });
         cursor.rewind(self.unused_position().max(above_held), true);
-        self.put(self.letter_with(&cursor), moves);
+        self.put(self.message_with(&cursor), moves);
     }
 
     /// Copies the unread events into the cursor, because the entity is being deleted together with its events. Backups
@@ -156,17 +156,17 @@ impl<'a> Follower<'a> {
 
     /// After an error, `moves` is unchanged.
     fn write_within_share(&self, cursor: &Cursor, moves: &mut Moves) -> Result<(), CallError> {
-        let letter = self.letter_with(cursor);
+        let message = self.message_with(cursor);
         let count = usize::from(self.effect.is_none());
         let former_len = self.effect.as_ref().map_or(0, |effect| effect.letter().body.len());
-        let growth = letter.len().saturating_sub(former_len);
+        let growth = message.len().saturating_sub(former_len);
         if !self.messages.shared.effects().has_room(self.id, self.name, count, growth) {
             return Err(self.refuse());
         }
 
         let takes_letter = !moves.removed.is_empty();
         self.messages.shared.check_budget(self.id, self.name, takes_letter)?;
-        self.put(letter, moves);
+        self.put(message, moves);
         Ok(())
     }
 
@@ -175,21 +175,21 @@ impl<'a> Follower<'a> {
         too_much_unread(self.id, self.name)
     }
 
-    fn put(&self, letter: Bytes, moves: &mut Moves) {
+    fn put(&self, message: Bytes, moves: &mut Moves) {
         match &self.effect {
-            Some(effect) => moves.put(MessageLocation::Inbox, effect.number, letter),
-            None => moves.added.push((MessageLocation::Inbox, letter)),
+            Some(effect) => moves.put(MessageLocation::Inbox, effect.number, message),
+            None => moves.added.push((MessageLocation::Inbox, message)),
         }
     }
 
     /// Encodes the effect that stores `cursor`. An existing effect keeps its count of attempts.
-    fn letter_with(&self, cursor: &Cursor) -> Bytes {
+    fn message_with(&self, cursor: &Cursor) -> Bytes {
         let body = &cursor.encode();
         if let Some(effect) = &self.effect {
-            return Letter { cause: &effect.progress.encode(), body, ..effect.letter() }.encode();
+            return DurableMessage { cause: &effect.progress.encode(), body, ..effect.letter() }.encode();
         }
 
-        let letter = Letter {
+        let message = DurableMessage {
             id: None,
             to: &receiver(self.name, random_u128(), split_id(self.id).unwrap_or_default().1),
             from: self.id,
@@ -201,7 +201,7 @@ impl<'a> Follower<'a> {
             cause: &no_attempts(),
             body,
         };
-        letter.encode()
+        message.encode()
     }
 }
 
@@ -228,13 +228,13 @@ pub(crate) fn advancing(
     effect: &Effect,
     delivered: Delivered,
 ) -> Moves {
-    let letter = effect.letter();
-    let mut cursor = Cursor::of(&letter);
+    let message = effect.letter();
+    let mut cursor = Cursor::of(&message);
     cursor.advance(delivered);
 
     let table = partition.records.table();
     let read_last =
-        || -> Result<u64, TableError> { Ok(last_id(table, table.entity(letter.from)?.as_ref())?.number()) };
+        || -> Result<u64, TableError> { Ok(last_id(table, table.entity(message.from)?.as_ref())?.number()) };
     // After an error the effect stays, and its next attempt reports it.
     let last = read_last().ok();
 
@@ -244,9 +244,9 @@ pub(crate) fn advancing(
         return moves;
     }
     let since = last.and_then(|last| cursor.renew_since(last, partition.unix()));
-    let since = since.unwrap_or(letter.since);
-    let letter = Letter { cause: &no_attempts(), body: &cursor.encode(), since, ..letter };
-    moves.put(MessageLocation::Inbox, effect.number, letter.encode());
+    let since = since.unwrap_or(message.since);
+    let message = DurableMessage { cause: &no_attempts(), body: &cursor.encode(), since, ..message };
+    moves.put(MessageLocation::Inbox, effect.number, message.encode());
     moves
 }
 
@@ -257,7 +257,7 @@ pub(crate) fn skipping(
     messages: &MessageStore,
     effect: &Effect,
 ) -> Result<Option<Moves>, CallError> {
-    let letter = effect.letter();
+    let message = effect.letter();
     let attempts = effect.progress.attempts;
     // Only a retry has a batch with a single change, which identifies the culprit.
     let reader =
@@ -266,7 +266,7 @@ pub(crate) fn skipping(
                 "a projection skips only a change that has failed twice; nothing changed; retry later".into(),
             )
         })?;
-    if partition.records.read().letters_len(MessageLocation::DEAD) >= DEAD_LEN_MAX {
+    if partition.records.read().messages_len(MessageLocation::DEAD) >= DEAD_LEN_MAX {
         return Ok(None);
     }
 
@@ -275,7 +275,7 @@ pub(crate) fn skipping(
         Some(Unread { change: Change::Event(event), .. }) => event.clone(),
         _ => Bytes::new(),
     };
-    let dead = Letter { cause: &effect.progress.error, since: partition.unix(), body: &body, ..letter };
+    let dead = DurableMessage { cause: &effect.progress.error, since: partition.unix(), body: &body, ..message };
     let mut moves = advancing(partition, messages, effect, batch.delivered(1));
     moves.added.push((MessageLocation::Dead, dead.encode()));
     Ok(Some(moves))
@@ -291,10 +291,10 @@ pub(crate) fn needs_count(effect: &Effect, cursor: &Cursor) -> bool {
 
 /// Returns `None` if the effect is not one of this program's projections.
 pub(crate) fn reader_of(partition: &Partition, effect: &Effect) -> Option<Reader> {
-    let letter = effect.letter();
-    let kind = partition.records.kinds().get(split_id(letter.from)?.0).ok()?;
-    let info = *kind.projections.iter().find(|info| info.name == letter.name)?;
-    Some(Reader { id: letter.from.to_owned(), info, cursor: Cursor::of(&letter) })
+    let message = effect.letter();
+    let kind = partition.records.kinds().get(split_id(message.from)?.0).ok()?;
+    let info = *kind.projections.iter().find(|info| info.name == message.name)?;
+    Some(Reader { id: message.from.to_owned(), info, cursor: Cursor::of(&message) })
 }
 
 /// Returns the change that marks these entities as owed, so that the projection will start over with them.
@@ -312,7 +312,7 @@ pub(crate) fn log_abandoned(
     let mut room = usize::MAX;
     let mut entry = partition.records.begin_entry(&mut room);
     for effect in effects {
-        let Letter { name, from, .. } = effect.letter();
+        let DurableMessage { name, from, .. } = effect.letter();
         remove(messages, effect, ceiling_of(effect), &mut moves);
         if partition.records.table().item(MARKS, &Registration::key_of(name))?.is_some() {
             entry.write_items(owing(name, [from]).into(), 0)?;
@@ -326,12 +326,12 @@ pub(crate) fn log_abandoned(
 /// effects that were removed in the meantime.
 pub(crate) fn refresh(messages: &MessageStore, moves: &mut Moves) {
     moves.rewritten.retain_mut(|(_, number, bytes)| {
-        let Some(planned) = Letter::decode(bytes).filter(|letter| is_projection(letter.name)) else {
+        let Some(planned) = DurableMessage::decode(bytes).filter(|message| is_projection(message.name)) else {
             return true;
         };
         let ledger = messages.shared.effects();
         let Some(present) = ledger.get(*number) else { return false };
-        *bytes = Letter { cause: planned.cause, ..present.letter() }.encode();
+        *bytes = DurableMessage { cause: planned.cause, ..present.letter() }.encode();
         true
     });
 }

@@ -96,7 +96,7 @@ fn has_room(
     messages: &MessageStore,
     Registration { kind, name, .. }: &Registration,
 ) -> bool {
-    let used = partition.records.kinds().per_node.letter_budget.use_by("", name);
+    let used = partition.records.kinds().per_node.message_budget.use_by("", name);
     messages.shared.effects().rebuilds_of(kind, name) < CURSORS_MAX
         && used.of_name <= used.limit / BUDGET_PART
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::effects::Effect;
-use tumen_core::entities::messages::{Letter, MARKS, Moves, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MARKS, Moves, MessageLocation};
 use tumen_core::entities::projections::{
     Cursor, Lag, ProjectionInfo, REGISTRATIONS, REMOVED_KEPT_FOR, Registration, is_projection,
     owed_collection,
@@ -313,13 +313,13 @@ pub(crate) fn restore_cursor(
 ) -> bool {
     let mut found = None;
     collections::decode_items(change, |collection, row| found = (collection == MessageLocation::INBOX).then_some(row));
-    let letter = found.as_ref().and_then(|row| Letter::decode(row.value()));
-    let Some(letter) = letter.filter(|it| is_projection(it.name) && !it.from.is_empty()) else {
+    let message = found.as_ref().and_then(|row| DurableMessage::decode(row.value()));
+    let Some(message) = message.filter(|it| is_projection(it.name) && !it.from.is_empty()) else {
         return false;
     };
 
-    let held = Cursor::of(&letter).held;
-    let follower = Follower::find(partition, messages, letter.name, letter.from);
+    let held = Cursor::of(&message).held;
+    let follower = Follower::find(partition, messages, message.name, message.from);
     if !held.is_empty() && follower.effect.is_none() {
         follower.start_over(held, moves);
     }

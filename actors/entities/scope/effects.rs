@@ -4,7 +4,7 @@ use bytes::Bytes;
 use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::effects::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
 use tumen_core::entities::messages::requests::Posted;
-use tumen_core::entities::messages::{Letter, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
@@ -52,10 +52,10 @@ impl EntityScope {
         self.check_format()?;
         let progress = Progress { history, ..Progress::default() }.encode();
         let trace = call_chain::current_trace();
-        let (_, letter) = seal(posted, None, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
+        let (_, message) = seal(posted, None, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
 
         let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
-        let len = self.outgoing.produced_len() + letter.len();
+        let len = self.outgoing.produced_len() + message.len();
         if !self.outgoing.messages.effects().has_room(&self.id, posted.name, count, len) {
             return Err(Refusal::BacklogFull.error(format!(
                 "{BACKLOG_FULL}: {:?} has used up its share of the effects {}; nothing changed; retry later, and see `tumen effects list`",
@@ -63,7 +63,7 @@ impl EntityScope {
             )));
         }
         self.outgoing.check_budget(&self.id, posted.name)?;
-        self.outgoing.add_letter(MessageLocation::Inbox, letter)
+        self.outgoing.add_durable_message(MessageLocation::Inbox, message)
     }
 
     /// Records that the handler has started an effect whose result goes to the entity. The handler may then not delete
@@ -89,7 +89,7 @@ impl EntityScope {
             .collect();
 
         if !cancelled.is_empty() {
-            self.outgoing.add_letter(MessageLocation::Inbox, cancellation.encode(self.clock.unix()))?;
+            self.outgoing.add_durable_message(MessageLocation::Inbox, cancellation.encode(self.clock.unix()))?;
         }
         Ok(cancelled)
     }
@@ -115,11 +115,11 @@ impl EntityScope {
         id_of(self.new_effects().next_back()?.to)
     }
 
-    fn new_effects(&self) -> impl DoubleEndedIterator<Item = Letter<'_>> {
-        let letters = self.outgoing.produced.iter().flat_map(|produced| &produced.letters);
+    fn new_effects(&self) -> impl DoubleEndedIterator<Item = DurableMessage<'_>> {
+        let messages = self.outgoing.produced.iter().flat_map(|produced| &produced.letters);
         let effects =
-            letters.filter(|(location, _)| *location == MessageLocation::Inbox).filter_map(|(_, bytes)| Letter::decode(bytes));
-        effects.filter(|letter| Cancellation::of(letter).is_none())
+            messages.filter(|(location, _)| *location == MessageLocation::Inbox).filter_map(|(_, bytes)| DurableMessage::decode(bytes));
+        effects.filter(|message| Cancellation::of(message).is_none())
     }
 
     fn check_format(&self) -> Result<(), CallError> {
@@ -129,12 +129,12 @@ impl EntityScope {
 
 /// Marks the cancellations of a handler that deletes its entity, so that the effects' results are dropped. Each result
 /// would otherwise become a dead letter.
-pub(crate) fn drop_cancelled_results(letters: &mut [(MessageLocation, Bytes)]) {
-    for (_, bytes) in letters.iter_mut().filter(|(location, _)| *location == MessageLocation::Inbox) {
-        if let Some(letter) = Letter::decode(bytes)
-            && let Some(cancellation) = Cancellation::of(&letter)
+pub(crate) fn drop_cancelled_results(messages: &mut [(MessageLocation, Bytes)]) {
+    for (_, bytes) in messages.iter_mut().filter(|(location, _)| *location == MessageLocation::Inbox) {
+        if let Some(message) = DurableMessage::decode(bytes)
+            && let Some(cancellation) = Cancellation::of(&message)
         {
-            *bytes = Cancellation { drops_results: true, ..cancellation }.encode(letter.since);
+            *bytes = Cancellation { drops_results: true, ..cancellation }.encode(message.since);
         }
     }
 }

@@ -12,7 +12,7 @@ use tumen_core::entities::effects::Ledger;
 use tumen_core::entities::handlers::origin::Origin;
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{
-    DelayedShares, Fill, Letter, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, MessageLocation,
+    DelayedShares, Fill, DurableMessage, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, MessageLocation,
 };
 use tumen_core::entities::watches::events::{EVENT_LEN_MAX, new_collection};
 use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
@@ -26,7 +26,7 @@ pub use super::effects::CancelledEffect;
 pub(crate) use super::effects::drop_cancelled_results;
 use crate::call_chain;
 use crate::clock::random_u128;
-use crate::entities::per_node::message_budget::LetterBudget;
+use crate::entities::per_node::message_budget::MessageBudget;
 use crate::table::Table;
 
 /// Maximum length of one handler's messages and events together, in bytes. They share one log entry with its state.
@@ -38,7 +38,7 @@ pub(crate) struct SharedMessages(Arc<OutgoingMessages>);
 
 #[derive(Debug, Default)]
 struct OutgoingMessages {
-    budget: Arc<LetterBudget>,
+    budget: Arc<MessageBudget>,
     outbox: Mutex<Outbox>,
     effects: Mutex<Ledger>,
     delayed: Mutex<DelayedShares>,
@@ -47,13 +47,13 @@ struct OutgoingMessages {
 }
 
 impl SharedMessages {
-    pub(crate) fn new(budget: &Arc<LetterBudget>) -> Self {
+    pub(crate) fn new(budget: &Arc<MessageBudget>) -> Self {
         Self(Arc::new(OutgoingMessages { budget: Arc::clone(budget), ..OutgoingMessages::default() }))
     }
 
     /// Returns the same message, wrapped so that it is charged to the node's budget for as long as it exists.
-    pub(crate) fn charge(&self, letter: Bytes) -> Bytes {
-        self.0.budget.charge(letter)
+    pub(crate) fn charge(&self, message: Bytes) -> Bytes {
+        self.0.budget.charge(message)
     }
 
     /// Checks that the node has memory for another message with this sender and name.
@@ -86,7 +86,7 @@ impl SharedMessages {
 
     /// Checks that an entity may have `len` more bytes of delayed messages.
     pub(crate) fn check_delayed(&self, table: &Table, entity: &str, len: usize) -> Result<(), CallError> {
-        let used = table.read().letters_len(MessageLocation::DELAYED);
+        let used = table.read().messages_len(MessageLocation::DELAYED);
         if self.delayed().has_room(entity, len, used) {
             return Ok(());
         }
@@ -152,16 +152,16 @@ impl Outgoing {
     }
 
     /// Prepares for a handler, which may be consuming a sent message. `origin` is called only if it is needed.
-    pub(crate) fn begin(&mut self, letter: Option<&[u8]>, origin: impl FnOnce() -> Option<Origin>) {
+    pub(crate) fn begin(&mut self, message: Option<&[u8]>, origin: impl FnOnce() -> Option<Origin>) {
         self.origin = if self.derives_ids { origin().map(Box::new) } else { None };
-        self.taken = letter.and_then(Letter::decode).map(|letter| stable_hash(letter.name.as_bytes()));
+        self.taken = message.and_then(DurableMessage::decode).map(|message| stable_hash(message.name.as_bytes()));
     }
 
     /// Returns the id for a message that the current handler sends.
     fn next_id(&mut self, posted: &Posted<'_>, parameters: &dyn Fn() -> Option<u64>) -> u128 {
         let origin = self.origin.as_mut();
         let derived =
-            origin.and_then(|origin| Some(origin.next_letter(posted.name, posted.to, parameters()?)));
+            origin.and_then(|origin| Some(origin.next_message_id(posted.name, posted.to, parameters()?)));
         derived.unwrap_or_else(random_u128)
     }
 
@@ -196,11 +196,11 @@ impl Outgoing {
         Ok(produced)
     }
 
-    pub(super) fn add_letter(&mut self, location: MessageLocation, letter: Bytes) -> Result<(), CallError> {
+    pub(super) fn add_durable_message(&mut self, location: MessageLocation, message: Bytes) -> Result<(), CallError> {
         if self.produced.as_ref().is_some_and(|produced| produced.letters.len() >= SENT_AT_ONCE_MAX) {
             return Err(too_much());
         }
-        self.reserve(letter.len())?.letters.push((location, letter));
+        self.reserve(message.len())?.letters.push((location, message));
         Ok(())
     }
 }
@@ -235,17 +235,17 @@ impl EntityScope {
 
         let trace = call_chain::current_trace();
         let id = self.outgoing.next_id(posted, parameters);
-        let (due, letter) = seal(posted, Some(id), &self.id, self.clock.unix(), trace.as_ref(), "")?;
+        let (due, message) = seal(posted, Some(id), &self.id, self.clock.unix(), trace.as_ref(), "")?;
         if due.is_some() {
             self.outgoing.messages.check_delayed(
                 &self.table,
                 &self.id,
-                self.outgoing.produced_len() + letter.len(),
+                self.outgoing.produced_len() + message.len(),
             )?;
         } else {
             self.outgoing.check_budget(&self.id, posted.name)?;
         }
-        self.outgoing.add_letter(due.map_or(MessageLocation::Outbox(target), MessageLocation::Delayed), letter)
+        self.outgoing.add_durable_message(due.map_or(MessageLocation::Outbox(target), MessageLocation::Delayed), message)
     }
 
     /// Returns the id for an effect of the current handler. If the handler has an [`Origin`], `parameters` is called to
@@ -310,8 +310,8 @@ pub(crate) fn seal(
     }
     let due = (!delay.is_zero()).then(|| after(now, delay));
     let since = due.unwrap_or(now);
-    let trace = &Letter::trace_text(trace);
-    Ok((due, Letter { to, from, message, name, since, trace, rejection: "", cause, body, id }.encode()))
+    let trace = &DurableMessage::trace_text(trace);
+    Ok((due, DurableMessage { to, from, message, name, since, trace, rejection: "", cause, body, id }.encode()))
 }
 
 /// Rounds up, because `now` is rounded down and a message must not come early.

@@ -67,7 +67,7 @@ impl LongPolls {
         let Ok(Watch { id, after, waits }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
-        // Otherwise the host may skip `send_letters`, which sends the withheld replies and expires the waits.
+        // Otherwise the host may skip `send_durable_messages`, which sends the withheld replies and expires the waits.
         messages.activate();
         let page = match events::page(partition.records.table(), &id, after) {
             Ok(page) => page,

@@ -97,7 +97,7 @@ impl Waits {
 
         let body = delivery.take_body();
         let accepted = self.accept(partition, &delivery.callers, &body);
-        // Otherwise the host may skip `send_letters`, which sends the held replies.
+        // Otherwise the host may skip `send_durable_messages`, which sends the held replies.
         messages.activate();
         messages.quorum.hold(delivery, accepted.and_then(|accepted| encode_reply(&accepted)));
     }
@@ -160,7 +160,7 @@ impl Waits {
         let Ok(Collect { line, round, dropped }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
-        // Otherwise the host may skip `send_letters`, which sends the results and closes idle subscriptions.
+        // Otherwise the host may skip `send_durable_messages`, which sends the results and closes idle subscriptions.
         messages.activate();
         let now = partition.now.instant;
 

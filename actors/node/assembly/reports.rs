@@ -70,7 +70,7 @@ pub(super) fn capacity(parts: &NodeParts) -> CapacityReports {
         &parts.hub,
         Arc::clone(&parts.view),
         parts.runtime.replication.clone(),
-        Arc::clone(&parts.runtime.entities.per_node.letter_budget),
+        Arc::clone(&parts.runtime.entities.per_node.message_budget),
         parts.runtime.ports.coordinator.clone(),
     )
 }

@@ -12,7 +12,7 @@ use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
 use crate::restore_pause::RestorePause;
 
-pub(crate) struct LetterReports {
+pub(crate) struct MessageReports {
     kinds: EntityKinds,
     pause: RestorePause,
     retained: RetainedReport<Backlog>,
@@ -21,7 +21,7 @@ pub(crate) struct LetterReports {
     projections: ProjectionReports,
 }
 
-impl LetterReports {
+impl MessageReports {
     pub(crate) fn new(kinds: EntityKinds, pause: RestorePause, hub: &Hub) -> Self {
         let projections = ProjectionReports::new(kinds.clone(), hub);
         Self {
@@ -48,7 +48,7 @@ impl LetterReports {
             // Count only sent messages, because effects that an operator has paused are not stuck.
             all.oldest = per_node.backlogs.oldest_message();
         }
-        all.full += per_node.letter_budget.full_count() as u64;
+        all.full += per_node.message_budget.full_count() as u64;
         let is_stuck = all.full > 0 || all.age(now) >= STUCK_AFTER;
         let own = if is_stuck { all } else { Backlog { dead: all.dead, ..Backlog::default() } };
         if let Err(error) = self.retained.publish(own) {

@@ -37,7 +37,7 @@ use tumen_core::sorting::SharedSort;
 pub(crate) use self::directories::UnservedDirectories;
 use super::entity_reports::EntityReports;
 use super::events::Event;
-use super::message_reports::LetterReports;
+use super::message_reports::MessageReports;
 use super::retained_report::RetainedReport;
 use crate::actor_port::ActorPort;
 use crate::clock::Clock;
@@ -92,7 +92,7 @@ pub(crate) struct PartitionReports {
     departure: OwnDeparture,
     directories: UnservedDirectories,
     entities: EntityReports,
-    letters: LetterReports,
+    letters: MessageReports,
     health: RetainedReport<HealthReport>,
     lost: RetainedReport<LossReport>,
     unreadable: RetainedReport<UnreadableReport>,
@@ -112,7 +112,7 @@ impl PartitionReports {
         entity_kinds: EntityKinds,
     ) -> Self {
         let restore_pause = lease_guard.restore_pause().clone();
-        let letters = LetterReports::new(entity_kinds.clone(), restore_pause.clone(), hub);
+        let letters = MessageReports::new(entity_kinds.clone(), restore_pause.clone(), hub);
         let entities = EntityReports::new(entity_kinds, hub);
         Self {
             departure: OwnDeparture::new(id.clone()),

@@ -17,7 +17,7 @@ use tumen_core::sorting::{CollectOrdered, SharedSort};
 use crate::actor_port::ActorPort;
 use crate::cluster::assignment_coordinator::AssignmentCoordinatorMsg;
 use crate::cluster::pubsub::Hub;
-use crate::entities::LetterBudget;
+use crate::entities::MessageBudget;
 use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::overload::capacity::{Meter, Usage};
@@ -41,7 +41,7 @@ const HANDOVER_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct CapacityReports {
     view: Arc<ClusterView>,
     replication: Replication,
-    letter_budget: Arc<LetterBudget>,
+    message_budget: Arc<MessageBudget>,
     coordinator: ActorPort<AssignmentCoordinatorMsg>,
     shortages: RetainedReport<Vec<Report>>,
     tables: RetainedReport<TableLens>,
@@ -61,12 +61,12 @@ impl CapacityReports {
         hub: &Hub,
         view: Arc<ClusterView>,
         replication: Replication,
-        letter_budget: Arc<LetterBudget>,
+        message_budget: Arc<MessageBudget>,
         coordinator: ActorPort<AssignmentCoordinatorMsg>,
     ) -> Self {
         let shortages = RetainedReport::with_len_max(hub, "capacity", REPORTS_LEN_MAX);
         let tables = RetainedReport::with_len_max(hub, "capacity-tables", TABLES_LEN_MAX);
-        Self { view, replication, letter_budget, coordinator, shortages, tables }
+        Self { view, replication, message_budget, coordinator, shortages, tables }
     }
 
     /// Measures until the node stops.
@@ -101,7 +101,7 @@ impl CapacityReports {
                 self.publish_tables(&usage);
             }
 
-            self.limit_letters(&usage);
+            self.limit_messages(&usage);
             let is_ample = usage.budgets.iter().all(|budget| budget.slack > AMPLE);
             self.replication.handle_usage(usage);
 
@@ -111,11 +111,11 @@ impl CapacityReports {
         }
     }
 
-    fn limit_letters(&self, usage: &Usage) {
+    fn limit_messages(&self, usage: &Usage) {
         let Some(memory) = usage.budgets.iter().find(|it| it.resource == Resource::Memory) else { return };
         let Some(snapshot) = self.view.snapshots.newest() else { return };
         let replicas = snapshot.users().spec.replication.min(snapshot.servers().count() as u32);
-        self.letter_budget.set_limit(BudgetUse::limit_for(memory.limit, replicas));
+        self.message_budget.set_limit(BudgetUse::limit_for(memory.limit, replicas));
     }
 
     /// Follows the reports until the node stops. This is separate from [`Self::measure`], which a stalled disk can

@@ -29,7 +29,7 @@ impl Runtime {
         let fullest =
             |used: &dyn Fn(&Table) -> usize, limit| ratio(tables.iter().map(used).max().unwrap_or(0), limit);
         let part = |part, limit| fullest(&|table| limit - table.read().room(part, limit), limit);
-        let location = |location, limit| fullest(&|table| table.read().letters_len(location), limit);
+        let location = |location, limit| fullest(&|table| table.read().messages_len(location), limit);
 
         let mut all = vec![
             (
@@ -51,7 +51,7 @@ impl Runtime {
                 "client_sessions",
                 ratio(runtime.replication.most_sessions(), SessionLimits::default().sessions_max),
             ),
-            ("waiting_messages", per_node.letter_budget.used_ratio()),
+            ("waiting_messages", per_node.message_budget.used_ratio()),
             ("waiting_effects", per_node.backlogs.effects_ratio()),
             ("waits", per_node.waits_ratio()),
             ("delayed_messages", location(MessageLocation::DELAYED, DELAYED_LEN_MAX)),

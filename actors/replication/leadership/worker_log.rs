@@ -164,8 +164,8 @@ impl WorkerLog {
     }
 
     /// Returns whether every member can read the count that follows a batch of sent messages.
-    pub(crate) fn counts_letters(&self) -> bool {
-        self.services.replicas.kinds().common_encoding().counts_letters()
+    pub(crate) fn counts_messages(&self) -> bool {
+        self.services.replicas.kinds().common_encoding().counts_messages()
     }
 
     /// Sends what was logged, and waits until nodes with little capacity allow further writes.
@@ -334,7 +334,7 @@ impl WorkerLog {
 
         let in_sessions = self.replica.lock_primary().map_or(0, |primary| primary.keys_in_sessions());
         let messages: usize =
-            [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| table.read().letter_count(location)).iter().sum();
+            [MessageLocation::DELAYED, MessageLocation::DEAD].map(|location| table.read().message_count(location)).iter().sum();
         Ok(Erased { end, kept_replies: kept + in_sessions as u64, kept_messages: messages as u64 })
     }
 

@@ -56,7 +56,7 @@ const EDGES: [(&str, &str); 4] = [
         "core",
         "cluster/consensus/lease/setting.rs cluster/deploys/format.rs cluster/deploys/kinds.rs \
          cluster/membership/member.rs cluster/placement/coordinator.rs \
-         cluster/placement/coordinator/members.rs entities/effects.rs entities/messages/letter.rs names.rs \
+         cluster/placement/coordinator/members.rs entities/effects.rs entities/messages/durable_message.rs names.rs \
          names/arbiter/kept.rs names/children/shards.rs names/children/shards/orders.rs \
          partitions/public_error.rs partitions/session/keys.rs",
     ),

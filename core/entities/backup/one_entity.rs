@@ -20,7 +20,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::entities::effects;
-use crate::entities::messages::{Letter, Number, MessageLocation};
+use crate::entities::messages::{DurableMessage, Number, MessageLocation};
 use crate::entities::projections::is_projection;
 use crate::partitions::request::MessageId;
 use crate::partitions::session::key_rows::CopiedKey;
@@ -150,31 +150,31 @@ pub enum Fate {
 impl Found {
     /// Describes a message in a backup. `None` if it doesn't concern this entity, or it is only tumen's own
     /// bookkeeping.
-    pub fn of(entity: &str, location: MessageLocation, number: Number, letter: &Letter<'_>) -> Option<Self> {
-        let Letter { from, to, name, body, .. } = *letter;
+    pub fn of(entity: &str, location: MessageLocation, number: Number, message: &DurableMessage<'_>) -> Option<Self> {
+        let DurableMessage { from, to, name, body, .. } = *message;
         let is_effect = effects::is_effect(to);
         let is_internal = is_effect && (effects::name_of(to).is_none() || is_projection(name));
         if is_internal || (from != entity && to != entity) {
             return None;
         }
 
-        let (sender, receiver) = match letter {
+        let (sender, receiver) = match message {
             _ if is_effect => (from, ""),
-            _ if letter.is_result() => (to, ""),
-            _ if letter.is_returned() => (to, from),
+            _ if message.is_result() => (to, ""),
+            _ if message.is_returned() => (to, from),
             _ => (from, to),
         };
         let body = if body.len() > LISTED_BODY_LEN_MAX { &[] } else { body };
-        let rejection = if letter.is_returned() { "rejected" } else { "" };
+        let rejection = if message.is_returned() { "rejected" } else { "" };
         Some(Self {
             partition: None,
             location,
             number,
             fate: Fate::NotSentAgain,
-            id: if is_effect { effects::id_of(to) } else { letter.id },
+            id: if is_effect { effects::id_of(to) } else { message.id },
             sender: sender.to_owned(),
             receiver: receiver.to_owned(),
-            letter: Letter { trace: "", cause: "", rejection, body, ..*letter }.encode(),
+            letter: DurableMessage { trace: "", cause: "", rejection, body, ..*message }.encode(),
         })
     }
 
@@ -196,13 +196,13 @@ impl Found {
 
 impl InBackup {
     /// Summarises the entity's messages in a backup.
-    pub fn of(entity: &str, letters: &[Found], is_complete: bool) -> Self {
-        let without_id = letters.iter().filter(|it| it.id.is_none() && it.sender == entity);
+    pub fn of(entity: &str, messages: &[Found], is_complete: bool) -> Self {
+        let without_id = messages.iter().filter(|it| it.id.is_none() && it.sender == entity);
         Self {
             entity: entity.to_owned(),
-            ids: letters.iter().filter_map(|it| it.id).collect(),
+            ids: messages.iter().filter_map(|it| it.id).collect(),
             receivers_without_id: without_id.map(|it| it.receiver.clone()).collect(),
-            has_posted: letters.iter().any(|it| it.sender.is_empty()),
+            has_posted: messages.iter().any(|it| it.sender.is_empty()),
             is_complete,
         }
     }
@@ -219,20 +219,20 @@ impl InBackup {
         if is_taken || matches!(found.location, MessageLocation::Outbox(_)) { Fate::InFlight } else { Fate::RolledBack }
     }
 
-    /// Returns those of the backup's `letters` that are not among the `waiting` ones. `has_all` is true if no other
+    /// Returns those of the backup's `messages` that are not among the `waiting` ones. `has_all` is true if no other
     /// messages wait.
-    pub fn missing_from(&self, letters: &[Found], waiting: &[Found], has_all: bool) -> Vec<Found> {
+    pub fn missing_from(&self, messages: &[Found], waiting: &[Found], has_all: bool) -> Vec<Found> {
         let ids: BTreeSet<u128> = waiting.iter().filter_map(|it| it.id).collect();
         let unmatched: BTreeSet<_> =
             waiting.iter().filter(|it| !self.has(it)).map(|it| (it.route(), it.id.is_some())).collect();
 
         let mut missing = Vec::new();
-        for letter in letters.iter().filter(|it| !it.id.is_some_and(|id| ids.contains(&id))) {
+        for message in messages.iter().filter(|it| !it.id.is_some_and(|id| ids.contains(&id))) {
             // Two messages between the same entities may be the same message, unless both have an id.
-            let may_wait = unmatched.contains(&(letter.route(), false))
-                || (letter.id.is_none() && unmatched.contains(&(letter.route(), true)));
+            let may_wait = unmatched.contains(&(message.route(), false))
+                || (message.id.is_none() && unmatched.contains(&(message.route(), true)));
             let fate = if may_wait || !has_all { Fate::Unknown } else { Fate::NotSentAgain };
-            missing.push(Found { fate, ..letter.clone() });
+            missing.push(Found { fate, ..message.clone() });
         }
         missing
     }

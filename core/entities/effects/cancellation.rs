@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{id_of, receiver};
 use crate::UnixMillis;
-use crate::entities::messages::Letter;
+use crate::entities::messages::DurableMessage;
 use crate::entities::projections::is_projection;
 use crate::entities::split_id;
 use crate::partitions::request::MessageId;
@@ -26,12 +26,12 @@ pub struct Cancellation<'a> {
 
 impl<'a> Cancellation<'a> {
     /// Reads the message of an effect. `None` if it is not a cancellation.
-    pub fn of(letter: &Letter<'a>) -> Option<Self> {
-        if letter.name != CANCEL && letter.name != DISCARD {
+    pub fn of(message: &DurableMessage<'a>) -> Option<Self> {
+        if message.name != CANCEL && message.name != DISCARD {
             return None;
         }
-        let target = std::str::from_utf8(letter.body).ok()?;
-        Some(Self { entity: letter.from, target, drops_results: letter.name == DISCARD })
+        let target = std::str::from_utf8(message.body).ok()?;
+        Some(Self { entity: message.from, target, drops_results: message.name == DISCARD })
     }
 
     /// Encodes its message.
@@ -40,7 +40,7 @@ impl<'a> Cancellation<'a> {
         let to = &receiver(name, 0, split_id(self.entity).unwrap_or_default().1);
         let message = MessageId::of(name);
         let body = self.target.as_bytes();
-        Letter {
+        DurableMessage {
             to,
             from: self.entity,
             message,
@@ -56,7 +56,7 @@ impl<'a> Cancellation<'a> {
     }
 
     /// Returns whether it applies to this effect of its entity. No entity can cancel a projection.
-    pub fn covers(&self, effect: &Letter<'_>) -> bool {
+    pub fn covers(&self, effect: &DurableMessage<'_>) -> bool {
         if is_projection(effect.name) {
             return false;
         }

@@ -15,7 +15,7 @@ use super::fairness::{Demand, Turns};
 use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, Tenants, id_of};
 use crate::UnixMillis;
 use crate::entities::messages::requests::Backlog;
-use crate::entities::messages::{Letter, Number};
+use crate::entities::messages::{DurableMessage, Number};
 use crate::entities::projections::{Cursor, Lag, is_projection};
 use crate::entities::split_id;
 use crate::overload::Tenant;
@@ -88,8 +88,8 @@ enum State {
 
 impl Effect {
     /// Its message, without the progress.
-    pub fn letter(&self) -> Letter<'_> {
-        Letter { cause: "", ..Letter::decode(&self.bytes).expect("the ledger holds only readable letters") }
+    pub fn letter(&self) -> DurableMessage<'_> {
+        DurableMessage { cause: "", ..DurableMessage::decode(&self.bytes).expect("the ledger holds only readable letters") }
     }
 
     /// True from the beginning of an attempt until its outcome is logged.
@@ -116,33 +116,33 @@ impl Effect {
 impl Ledger {
     /// Adds an effect, or a cancellation of the effects that it already has. `is_inherited`: another worker has logged it.
     pub fn push(&mut self, number: Number, bytes: &Bytes, is_inherited: bool) {
-        let Some(letter) = Letter::decode(bytes) else { return };
-        if let Some(cancellation) = Cancellation::of(&letter) {
+        let Some(message) = DurableMessage::decode(bytes) else { return };
+        if let Some(cancellation) = Cancellation::of(&message) {
             return self.cancel(number, &cancellation);
         }
 
-        let mut progress = Progress::decode(letter.cause);
+        let mut progress = Progress::decode(message.cause);
         if number.is_restored() || (is_inherited && progress.history == History::Local) {
             progress.history = History::Unknown;
         }
 
-        let kind = self.find_kind(letter.from, letter.name).unwrap_or_else(|| {
-            let entity_kind = split_id(letter.from).unwrap_or_default().0.to_owned();
+        let kind = self.find_kind(message.from, message.name).unwrap_or_else(|| {
+            let entity_kind = split_id(message.from).unwrap_or_default().0.to_owned();
             self.kinds.push(Kind {
                 entity_kind,
-                name: letter.name.to_owned(),
+                name: message.name.to_owned(),
                 turns: Turns::default(),
                 rebuilds: 0,
                 has_long_turns: false,
             });
             self.kinds.len() - 1
         });
-        let entity: Arc<str> = letter.from.into();
+        let entity: Arc<str> = message.from.into();
         self.kinds[kind].turns.add(&entity, number, bytes.len());
         if progress.failing_since.is_some() {
             self.kinds[kind].turns.set_failing(&entity, true);
         }
-        let is_rebuild = is_projection(letter.name) && Cursor::of(&letter).is_rebuild;
+        let is_rebuild = is_projection(message.name) && Cursor::of(&message).is_rebuild;
         if is_rebuild {
             self.kinds[kind].turns.set_rebuild(&entity, true);
             self.kinds[kind].rebuilds += 1;
@@ -161,7 +161,7 @@ impl Ledger {
             bytes: bytes.clone(),
             len: bytes.len(),
             is_full: false,
-            since: letter.since,
+            since: message.since,
             entity,
             state,
             cancelled_by: None,
@@ -223,17 +223,17 @@ impl Ledger {
     /// Takes over an effect's message that was logged with further progress, or that an operator has retried.
     pub fn rewrite(&mut self, number: Number, bytes: &Bytes) {
         let Some(effect) = self.effects.get_mut(&number) else { return self.push(number, bytes, false) };
-        let Some(letter) = Letter::decode(bytes) else { return };
+        let Some(message) = DurableMessage::decode(bytes) else { return };
 
         // Only a projection changes its body and its time.
-        let len = effect.len + letter.body.len() - effect.letter().body.len();
+        let len = effect.len + message.body.len() - effect.letter().body.len();
         self.kinds[effect.kind].turns.resize(&effect.entity, effect.len, len);
         effect.len = len;
-        effect.since = letter.since;
-        effect.progress = Progress::decode(letter.cause);
+        effect.since = message.since;
+        effect.progress = Progress::decode(message.cause);
         effect.bytes = bytes.clone();
 
-        if effect.is_rebuild && !Cursor::of(&letter).is_rebuild {
+        if effect.is_rebuild && !Cursor::of(&message).is_rebuild {
             effect.is_rebuild = false;
             self.kinds[effect.kind].turns.set_rebuild(&effect.entity, false);
             self.kinds[effect.kind].rebuilds -= 1;

@@ -56,7 +56,7 @@ impl Origin {
     }
 
     /// The origin of a message for this entity.
-    pub fn of_letter(entity: &str, id: u128) -> Self {
+    pub fn of_durable_message(entity: &str, id: u128) -> Self {
         Self::of(&[b"letter", entity.as_bytes(), &id.to_le_bytes()])
     }
 
@@ -70,7 +70,7 @@ impl Origin {
     }
 
     /// Returns the id of the next message with this name and this fingerprint of its parameters, for this entity.
-    pub fn next_letter(&mut self, name: &str, to: &str, parameters: u64) -> u128 {
+    pub fn next_message_id(&mut self, name: &str, to: &str, parameters: u64) -> u128 {
         self.next(hash(&[b"letter", name.as_bytes(), to.as_bytes(), &parameters.to_le_bytes()]))
     }
 
@@ -169,12 +169,12 @@ mod tests {
             first.next_effect("charge", 1),
             first.next_effect("charge", 2),
             first.next_effect("mail", 1),
-            first.next_letter("charge", "payer/7", 1),
-            noon().next_letter("charge", "payer/7", 2),
+            first.next_message_id("charge", "payer/7", 1),
+            noon().next_message_id("charge", "payer/7", 2),
             Origin::of_reminder("customer/8", "bill", UnixMillis(12)).next_effect("charge", 1),
             Origin::of_reminder("customer/7", "fee", UnixMillis(12)).next_effect("charge", 1),
             Origin::of_reminder("customer/7", "bill", UnixMillis(13)).next_effect("charge", 1),
-            Origin::of_letter("customer/7", 12).next_effect("charge", 1),
+            Origin::of_durable_message("customer/7", 12).next_effect("charge", 1),
         ];
         assert_eq!(BTreeSet::from(ids).len(), ids.len());
     }

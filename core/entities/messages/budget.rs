@@ -6,7 +6,7 @@
 //! ```
 
 /// Bytes that each message counts besides its length, for its row and its place in an inbox.
-pub const LETTER_OVERHEAD: usize = 512;
+pub const MESSAGE_OVERHEAD: usize = 512;
 
 /// The bytes of the messages that wait in the partitions which a node leads.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DELAYED_LEN_MAX, Letter, MESSAGE_LEN_MAX, is_within_share};
+use super::{DELAYED_LEN_MAX, DurableMessage, MESSAGE_LEN_MAX, is_within_share};
 use crate::wire::stable_hash;
 
 /// Lengths in bytes, by the hashes of the entities' ids.
@@ -16,13 +16,13 @@ pub struct DelayedShares {
 
 impl DelayedShares {
     /// Counts an encoded message.
-    pub fn add(&mut self, letter: &[u8]) {
-        self.change(owner_of(letter), letter.len().cast_signed());
+    pub fn add(&mut self, message: &[u8]) {
+        self.change(owner_of(message), message.len().cast_signed());
     }
 
     /// Stops counting an encoded message.
-    pub fn remove(&mut self, letter: &[u8]) {
-        self.change(owner_of(letter), -letter.len().cast_signed());
+    pub fn remove(&mut self, message: &[u8]) {
+        self.change(owner_of(message), -message.len().cast_signed());
     }
 
     /// Adds the changes in another count.
@@ -65,7 +65,7 @@ impl DelayedShares {
     }
 }
 
-fn owner_of(letter: &[u8]) -> u64 {
-    let owner = Letter::decode(letter).map_or("", |it| if it.from.is_empty() { it.to } else { it.from });
+fn owner_of(message: &[u8]) -> u64 {
+    let owner = DurableMessage::decode(message).map_or("", |it| if it.from.is_empty() { it.to } else { it.from });
     stable_hash(owner.as_bytes())
 }

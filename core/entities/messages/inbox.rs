@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Fill, Letter, Number};
+use super::{Fill, DurableMessage, Number};
 use crate::backoff::Backoff;
 use crate::{MonotonicTime, UnixMillis};
 
@@ -74,18 +74,18 @@ pub struct Failure {
 
 impl Inboxes {
     /// Adds a message that was logged. Numbers must rise.
-    pub fn push(&mut self, number: Number, letter: &Bytes) {
-        let Some(Letter { to, .. }) = Letter::decode(letter) else { return };
+    pub fn push(&mut self, number: Number, message: &Bytes) {
+        let Some(DurableMessage { to, .. }) = DurableMessage::decode(message) else { return };
         if !self.by_id.contains_key(to) {
             let id: Arc<str> = to.into();
             self.by_id.insert(Arc::clone(&id), Inbox { id, ..Inbox::default() });
         }
 
         let Some(inbox) = self.by_id.get_mut(to) else { return };
-        inbox.letters.push_back((number, letter.clone()));
+        inbox.letters.push_back((number, message.clone()));
         inbox.count += 1;
-        inbox.len += letter.len();
-        self.len += letter.len();
+        inbox.len += message.len();
+        self.len += message.len();
         self.count += 1;
         record_fill(&mut self.full, to, Fill::of(inbox.count, inbox.len));
 
@@ -99,10 +99,10 @@ impl Inboxes {
     /// it.
     pub fn remove(&mut self, id: &str, number: Number) {
         let Some(inbox) = self.by_id.get_mut(id) else { return };
-        let Some(letter) = inbox.take(number) else { return };
+        let Some(message) = inbox.take(number) else { return };
         if !inbox.failing.is_empty()
-            && inbox.failing.get(&Sender::of(&letter)).is_some_and(|failing| failing.letter.0 == number)
-            && let Some((sender, failing)) = inbox.failing.remove_entry(&Sender::of(&letter))
+            && inbox.failing.get(&Sender::of(&message)).is_some_and(|failing| failing.letter.0 == number)
+            && let Some((sender, failing)) = inbox.failing.remove_entry(&Sender::of(&message))
         {
             if let Some(until) = failing.paused_until {
                 self.pauses.remove(&(until, Arc::clone(&inbox.id), Some(sender)));
@@ -112,8 +112,8 @@ impl Inboxes {
         inbox.step_aside();
 
         inbox.count -= 1;
-        inbox.len -= letter.1.len();
-        self.len -= letter.1.len();
+        inbox.len -= message.1.len();
+        self.len -= message.1.len();
         self.count -= 1;
         record_fill(&mut self.full, id, Fill::of(inbox.count, inbox.len));
         if inbox.count == 0 {
@@ -154,10 +154,10 @@ impl Inboxes {
         // The messages of other senders continue.
         self.defer(id);
         let inbox = self.by_id.get_mut(id)?;
-        let letter = inbox.take(number)?;
-        let sender = Sender::of(&letter);
+        let message = inbox.take(number)?;
+        let sender = Sender::of(&message);
         let failure = Failure { since: now, count: 0, why: String::new(), lacks_room };
-        let first = Failing { letter, failure, paused_until: None, behind: Vec::new() };
+        let first = Failing { letter: message, failure, paused_until: None, behind: Vec::new() };
         let Failing { failure, paused_until, .. } = inbox.failing.entry(sender.clone()).or_insert(first);
 
         // Time in which the message waited for free capacity doesn't count against it.
@@ -253,8 +253,8 @@ impl Inboxes {
     /// Time since which a first or failing message has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
         let first = self.by_id.values().filter_map(|inbox| inbox.letters.front());
-        let failing = self.failing().map(|(letter, _)| letter);
-        first.chain(failing).filter_map(|(_, bytes)| Some(Letter::decode(bytes)?.since)).min()
+        let failing = self.failing().map(|(message, _)| message);
+        first.chain(failing).filter_map(|(_, bytes)| Some(DurableMessage::decode(bytes)?.since)).min()
     }
 }
 
@@ -292,8 +292,8 @@ impl Failing {
 
 impl Sender {
     fn of((number, bytes): &(Number, Bytes)) -> Self {
-        match Letter::decode(bytes) {
-            Some(letter) if !letter.is_result() => Self::Entity(letter.from.to_owned()),
+        match DurableMessage::decode(bytes) {
+            Some(message) if !message.is_result() => Self::Entity(message.from.to_owned()),
             Some(_) | None => Self::Effect(*number),
         }
     }

@@ -5,7 +5,7 @@
 //! | outbox | number, target partition | message |
 //! | inbox, dead | number | message |
 //! | delayed | due time, number | message |
-//! | marks, or ids of delayed messages and dead letters | `id:`, the message's key | [`Letter::id`] |
+//! | marks, or ids of delayed messages and dead letters | `id:`, the message's key | [`DurableMessage::id`] |
 //! | marks | source partition | number, and its [`Tally`] if the messages were counted |
 //! | marks | `>`, target partition | [`Marks::confirmed`] |
 //! | marks | `restore` | [`Marks::restored`] |
@@ -18,7 +18,7 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use super::{Gap, Letter, Number, Tally};
+use super::{Gap, DurableMessage, Number, Tally};
 use crate::UnixMillis;
 use crate::sorting::CollectOrdered;
 use crate::table::collections::ItemChanges;
@@ -240,19 +240,19 @@ pub struct Moves {
 
 impl Moves {
     /// Puts the message that had this number into the inbox or among the dead letters. Only an effect keeps the number.
-    pub fn put(&mut self, location: MessageLocation, number: Number, letter: Bytes) {
-        if Letter::is_effect(&letter) {
-            self.rewritten.push((location, number, letter));
+    pub fn put(&mut self, location: MessageLocation, number: Number, message: Bytes) {
+        if DurableMessage::is_effect(&message) {
+            self.rewritten.push((location, number, message));
         } else {
-            self.added.push((location, letter));
+            self.added.push((location, message));
         }
     }
 
     /// Upper bound of the length of the written messages in a table, in bytes.
     pub fn growth(&self) -> usize {
-        let added = self.added.iter().map(|(_, letter)| letter);
-        let rewritten = self.rewritten.iter().map(|(_, _, letter)| letter);
-        added.chain(rewritten).map(|letter| letter.len() + ROW_OVERHEAD).sum()
+        let added = self.added.iter().map(|(_, message)| message);
+        let rewritten = self.rewritten.iter().map(|(_, _, message)| message);
+        added.chain(rewritten).map(|message| message.len() + ROW_OVERHEAD).sum()
     }
 
     /// Returns the changes of the entry whose messages are numbered from `first` on. There are at most seven.
@@ -262,14 +262,14 @@ impl Moves {
             for (location, number) in self.removed.iter().filter(|(location, _)| location.collection() == collection) {
                 change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&location.key(*number));
             }
-            for (nth, (location, letter)) in self.added.iter().enumerate() {
+            for (nth, (location, message)) in self.added.iter().enumerate() {
                 if location.collection() == collection {
                     let change = change.get_or_insert_with(|| ItemChanges::new(collection));
-                    change.put(&location.key(first.plus(nth)), &Letter::without_id(letter.clone()));
+                    change.put(&location.key(first.plus(nth)), &DurableMessage::without_id(message.clone()));
                 }
             }
-            for (location, number, letter) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
-                change.get_or_insert_with(|| ItemChanges::new(collection)).put(&location.key(*number), letter);
+            for (location, number, message) in self.rewritten.iter().filter(|it| it.0.collection() == collection) {
+                change.get_or_insert_with(|| ItemChanges::new(collection)).put(&location.key(*number), message);
             }
             change
         };
@@ -289,8 +289,8 @@ impl Moves {
         for (location, number) in self.removed.iter().filter(|(location, _)| location.id_collection() == collection) {
             change.get_or_insert_with(|| ItemChanges::new(collection)).delete(&location.id_key(*number));
         }
-        for (nth, (location, letter)) in self.added.iter().enumerate() {
-            if let Some(id) = Letter::id_in(letter)
+        for (nth, (location, message)) in self.added.iter().enumerate() {
+            if let Some(id) = DurableMessage::id_in(message)
                 && location.id_collection() == collection
             {
                 change

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::requests::Receipt;
-use super::{Fill, Letter, Number, MessageLocation};
+use super::{Fill, DurableMessage, Number, MessageLocation};
 use crate::backoff::Backoff;
 use crate::{MonotonicTime, SortedMap, UnixMillis};
 
@@ -55,10 +55,10 @@ struct Lane {
 
 impl Outbox {
     /// Adds a message that was logged. Numbers must rise.
-    pub fn push(&mut self, target: u32, number: Number, letter: Bytes) {
+    pub fn push(&mut self, target: u32, number: Number, message: Bytes) {
         let lane = self.lanes.entry(target).or_default();
-        lane.len += letter.len();
-        lane.letters.push_back((number, letter));
+        lane.len += message.len();
+        lane.letters.push_back((number, message));
         if lane.sent.is_none() {
             self.idle.insert(target);
         }
@@ -81,20 +81,20 @@ impl Outbox {
             }
 
             let mut len = 0;
-            let letters = lane.letters.iter().take(BATCH_COUNT_MAX).take_while(|(number, letter)| {
+            let messages = lane.letters.iter().take(BATCH_COUNT_MAX).take_while(|(number, message)| {
                 // A message that left before a write quorum has it could survive a failover that loses the change which
                 // sent it (O2).
                 let fits = number < replicated && len < BATCH_LEN;
-                len += letter.len();
+                len += message.len();
                 fits
             });
-            let letters: Vec<_> = letters.cloned().collect();
-            if letters.is_empty() && (!is_due || lane.full.is_empty()) {
+            let messages: Vec<_> = messages.cloned().collect();
+            if messages.is_empty() && (!is_due || lane.full.is_empty()) {
                 return true;
             }
 
-            lane.sent = Some(letters.len());
-            batches.push((*target, letters));
+            lane.sent = Some(messages.len());
+            batches.push((*target, messages));
             false
         });
         batches
@@ -111,8 +111,8 @@ impl Outbox {
         let sent = lane.sent.take().unwrap_or(0);
         let mut confirmed = Vec::new();
         if let Some(Receipt { full }) = receipt {
-            for (number, letter) in lane.letters.drain(..sent) {
-                lane.len -= letter.len();
+            for (number, message) in lane.letters.drain(..sent) {
+                lane.len -= message.len();
                 confirmed.push((MessageLocation::Outbox(target), number));
             }
             lane.full = full;
@@ -163,6 +163,6 @@ impl Outbox {
 
     /// Time since which the first message of a lane has waited longest.
     pub fn oldest(&self) -> Option<UnixMillis> {
-        self.lanes.values().filter_map(|lane| Some(Letter::decode(&lane.letters.front()?.1)?.since)).min()
+        self.lanes.values().filter_map(|lane| Some(DurableMessage::decode(&lane.letters.front()?.1)?.since)).min()
     }
 }

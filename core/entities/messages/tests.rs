@@ -9,10 +9,10 @@ use crate::partitions::request::MessageId;
 use crate::table::collections::decode_items;
 use crate::{MonotonicTime, UnixMillis};
 
-const fn letter<'a>(to: &'a str, body: &'a [u8]) -> Letter<'a> {
+const fn letter<'a>(to: &'a str, body: &'a [u8]) -> DurableMessage<'a> {
     let message = MessageId(7);
     let since = UnixMillis(5);
-    Letter {
+    DurableMessage {
         to,
         from: "a/1",
         message,
@@ -35,7 +35,7 @@ fn a_letter_returns_once_and_only_to_an_entity() {
     let back = letter("b/2", b"x").returned(UnixMillis(9), "").unwrap();
     assert_eq!((back.to, back.from, back.is_returned()), ("a/1", "b/2", true));
     assert_eq!(back.returned(UnixMillis(9), "no"), None);
-    assert_eq!(Letter { from: "", ..letter("b/2", b"") }.returned(UnixMillis(9), "no"), None);
+    assert_eq!(DurableMessage { from: "", ..letter("b/2", b"") }.returned(UnixMillis(9), "no"), None);
 }
 
 #[test]
@@ -136,7 +136,7 @@ proptest! {
             match (step, inboxes.next_of("b/2").map(|(number, _)| *number)) {
                 (0..3, _) => {
                     let from = ["", "a/1", "a/2"][step];
-                    inboxes.push(Number(nth), &Letter { from, ..letter("b/2", b"") }.encode());
+                    inboxes.push(Number(nth), &DurableMessage { from, ..letter("b/2", b"") }.encode());
                     sent[step].push(Number(nth));
                 }
                 (3, _) => {
@@ -159,10 +159,10 @@ proptest! {
     #[test]
     fn a_letter_reads_back_and_no_part_of_one_panics(key in ".{1,20}", why in ".{0,20}", body: Vec<u8>, cut: usize) {
         let to = format!("b/{key}");
-        let letter = Letter { rejection: &why, cause: &why, ..letter(&to, &body) };
+        let letter = DurableMessage { rejection: &why, cause: &why, ..letter(&to, &body) };
         let bytes = letter.encode();
-        prop_assert_eq!(Letter::decode(&bytes), Some(letter));
+        prop_assert_eq!(DurableMessage::decode(&bytes), Some(letter));
         let end = cut % bytes.len();
-        prop_assert_eq!(Letter::decode(&bytes[..end]).is_some(), end >= bytes.len() - body.len());
+        prop_assert_eq!(DurableMessage::decode(&bytes[..end]).is_some(), end >= bytes.len() - body.len());
     }
 }

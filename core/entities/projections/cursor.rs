@@ -12,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::BATCH_MAX;
-use crate::entities::messages::Letter;
+use crate::entities::messages::DurableMessage;
 use crate::{UnixMillis, encoding};
 
 /// Number of positions that one attempt can offer.
@@ -105,10 +105,10 @@ impl Cursor {
     }
 
     /// Reads the body of an effect. One that a later version has made unreadable starts over.
-    pub fn of(letter: &Letter<'_>) -> Self {
-        encoding::decode(letter.body).unwrap_or_else(|_| Self {
+    pub fn of(message: &DurableMessage<'_>) -> Self {
+        encoding::decode(message.body).unwrap_or_else(|_| Self {
             starts_over: true,
-            ..Self::new(next_position(0, letter.since), 0, letter.since)
+            ..Self::new(next_position(0, message.since), 0, message.since)
         })
     }
 

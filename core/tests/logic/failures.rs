@@ -29,7 +29,7 @@ const RELEASED: &[(&str, Refusal)] = &[
                  fingerprint 00000000000000ff",
         Refusal::KeyUndecided(Fingerprint(255)),
     ),
-    ("there is no such message, or this order doesn't apply to it; nothing changed", Refusal::NoSuchLetter),
+    ("there is no such message, or this order doesn't apply to it; nothing changed", Refusal::NoSuchMessage),
     (
         "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` \
                  of version 0.1.2 or later",

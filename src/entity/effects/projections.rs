@@ -11,7 +11,7 @@ use tumen_actors::entities::{AttemptInfo, Batch, EffectError, EffectKind, Effect
 use tumen_actors::supervision::catch_panic;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::EffectPolicy;
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::projections::{self, ProjectionInfo, Unread};
 
 use super::{EffectContext, EffectId, classify};
@@ -142,11 +142,11 @@ struct TypedProjection<P> {
 impl<P: Projection> EffectType for TypedProjection<P> {
     fn run<'a>(
         &'a self,
-        letter: Letter<'a>,
+        message: DurableMessage<'a>,
         info: Arc<AttemptInfo>,
     ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
         Box::pin(async move {
-            let cx = context(&self.node, letter, info).await;
+            let cx = context(&self.node, message, info).await;
             let batch = &cx.info.batch;
             let changes = batch.changes.iter().map(|unread| read(batch, unread)).collect::<Result<_>>();
             let changes = changes.map_err(|error| failure(error, &cx.info))?;
@@ -155,12 +155,12 @@ impl<P: Projection> EffectType for TypedProjection<P> {
         })
     }
 
-    fn give_up(&self, _: Letter<'_>, _: &EffectError) -> Result<Option<Bytes>, EffectError> {
+    fn give_up(&self, _: DurableMessage<'_>, _: &EffectError) -> Result<Option<Bytes>, EffectError> {
         Ok(None)
     }
 }
 
-async fn context(node: &NodeCell, letter: Letter<'_>, info: Arc<AttemptInfo>) -> EffectContext {
+async fn context(node: &NodeCell, message: DurableMessage<'_>, info: Arc<AttemptInfo>) -> EffectContext {
     // One effect delivers many batches. As an idempotency key, a common id would make the other system ignore all but the first.
     let changes = &info.batch.changes;
     let [first, last] =
@@ -168,7 +168,7 @@ async fn context(node: &NodeCell, letter: Letter<'_>, info: Arc<AttemptInfo>) ->
     let id = EffectId(info.id.effect ^ (first << 64 | last));
     EffectContext {
         id,
-        key: letter.receiver().1.to_owned(),
+        key: message.receiver().1.to_owned(),
         incarnation: None,
         node: node.wait().await,
         info,

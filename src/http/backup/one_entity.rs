@@ -10,7 +10,7 @@ use tumen_core::cluster::backup::restore::Stage;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::backup::one_entity::{Fate, Found, InBackup};
 use tumen_core::entities::effects::is_effect;
-use tumen_core::entities::messages::{Letter, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::session::keys::owners_of_entity;
 
@@ -119,12 +119,12 @@ fn read_upload(
 
     let mut record = None;
     let mut items = Vec::new();
-    let mut letters = Vec::new();
+    let mut messages = Vec::new();
     for PartRecord { change, .. } in records {
         match ExportPart::decode(&change.0).ok_or_else(|| invalid("a record is damaged"))? {
             ExportPart::Letter { change, .. } => {
-                for (location, number, bytes) in ExportPart::letters_in(change) {
-                    letters.extend(Letter::decode(&bytes).and_then(|it| Found::of(&id, location, number, &it)));
+                for (location, number, bytes) in ExportPart::messages_in(change) {
+                    messages.extend(DurableMessage::decode(&bytes).and_then(|it| Found::of(&id, location, number, &it)));
                 }
             }
             part if part.id() != id => {}
@@ -137,7 +137,7 @@ fn read_upload(
         record: record.ok_or_else(|| invalid(&format!("the records have no entity {id:?}")))?,
         items,
         keys,
-        letters,
+        letters: messages,
         is_check: query::flag(uri, "check")?,
         drops: query::flag(uri, "drop_messages")?,
         runs_overdue: query::flag(uri, "run_overdue")?,
@@ -146,8 +146,8 @@ fn read_upload(
 }
 
 impl Report {
-    fn of(Outcome { letters, schedules, unanswered, has_unknown_keys }: Outcome) -> Self {
-        let all = letters.iter().filter_map(Pending::of);
+    fn of(Outcome { letters: messages, schedules, unanswered, has_unknown_keys }: Outcome) -> Self {
+        let all = messages.iter().filter_map(Pending::of);
         let (unknown, pending) = all.partition(|it| matches!(it.fate, Fate::Unknown | Fate::MaybeDropped));
         Self {
             overdue: schedules.iter().map(|it| it.name.clone()).collect(),
@@ -162,24 +162,24 @@ impl Report {
 
 impl Pending {
     fn of(found: &Found) -> Option<Self> {
-        let letter = Letter::decode(&found.letter)?;
+        let message = DurableMessage::decode(&found.letter)?;
         let what = match found.location {
             MessageLocation::Dead => "dead letter",
-            _ if is_effect(letter.to) => "effect",
+            _ if is_effect(message.to) => "effect",
             MessageLocation::Delayed(_) => "delayed message",
             MessageLocation::Inbox | MessageLocation::Outbox(_) => "message",
         };
         Some(Self {
             what,
-            name: letter.name.to_owned(),
-            from: letter.from.to_owned(),
-            to: if is_effect(letter.to) { "" } else { letter.to }.to_owned(),
+            name: message.name.to_owned(),
+            from: message.from.to_owned(),
+            to: if is_effect(message.to) { "" } else { message.to }.to_owned(),
             fate: found.fate,
             id: found.id.map(|id| format!("{id:032x}")),
             fingerprint: found.id.unwrap_or_default() as u64,
             found_in: if found.partition.is_some() { "cluster" } else { "backup" },
-            is_returned: letter.is_returned(),
-            message: parameters_of(&letter),
+            is_returned: message.is_returned(),
+            message: parameters_of(&message),
         })
     }
 }

@@ -32,7 +32,7 @@ impl Admin<'_> {
     /// # Errors
     /// `after` is not a valid id. Otherwise, the errors are the same as for [`Self::message_backlog`].
     pub async fn failing_messages(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.message_client().list_letters(false, after, limit).await
+        self.node.message_client().list_stored_messages(false, after, limit).await
     }
 
     /// Like [`Self::failing_messages`], but lists the dead letters, which are the messages that no handler
@@ -41,7 +41,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::failing_messages`].
     pub async fn dead_letters(&self, after: &str, limit: usize) -> Result<Vec<UndeliveredMessage>> {
-        self.node.message_client().list_letters(true, after, limit).await
+        self.node.message_client().list_stored_messages(true, after, limit).await
     }
 
     /// Like [`Self::failing_messages`], for delayed messages that are not due yet. With `entity`, such as `cart/7`, it
@@ -65,7 +65,7 @@ impl Admin<'_> {
     /// # Errors
     /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
     pub async fn retry_message(&self, id: &str) -> Result<()> {
-        self.node.message_client().order_letter(id, Order::Retry).await
+        self.node.message_client().send_message_command(id, Order::Retry).await
     }
 
     /// Turns a failing message or a pending effect into a dead letter, so that the next one in the queue can proceed.
@@ -73,7 +73,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn skip_message(&self, id: &str) -> Result<()> {
-        self.node.message_client().order_letter(id, Order::Skip).await
+        self.node.message_client().send_message_command(id, Order::Skip).await
     }
 
     /// Permanently deletes a dead letter or a delayed message.
@@ -81,7 +81,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn drop_message(&self, id: &str) -> Result<()> {
-        self.node.message_client().order_letter(id, Order::Discard).await
+        self.node.message_client().send_message_command(id, Order::Discard).await
     }
 
     /// Lists up to `limit` unfinished effects. Paging works as in [`Self::failing_messages`]. If you pass

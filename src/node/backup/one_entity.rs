@@ -132,12 +132,12 @@ impl Restorer {
             listings.extend(listing.map(|listing| (partition.index, listing)));
         }
 
-        let mut letters = merge(&listings);
+        let mut messages = merge(&listings);
         if request.drops && !request.is_check {
-            self.drop_rolled_back(&mut letters).await;
+            self.drop_rolled_back(&mut messages).await;
         }
-        letters.extend(self.backup.missing_from(&request.letters, &letters, unanswered.is_empty()));
-        Ok(Some(Outcome { letters, schedules, unanswered, has_unknown_keys }))
+        messages.extend(self.backup.missing_from(&request.letters, &messages, unanswered.is_empty()));
+        Ok(Some(Outcome { letters: messages, schedules, unanswered, has_unknown_keys }))
     }
 
     /// Returns the parts that replace the entity, and what becomes of the overdue schedules in them.
@@ -176,22 +176,22 @@ impl Restorer {
         (parts, schedules)
     }
 
-    async fn drop_rolled_back(&self, letters: &mut [Found]) {
+    async fn drop_rolled_back(&self, messages: &mut [Found]) {
         let mut unwanted = BTreeMap::<u32, Vec<&mut Found>>::new();
-        for letter in letters.iter_mut().filter(|it| it.fate == Fate::RolledBack) {
-            unwanted.entry(letter.partition.unwrap_or_default()).or_default().push(letter);
+        for message in messages.iter_mut().filter(|it| it.fate == Fate::RolledBack) {
+            unwanted.entry(message.partition.unwrap_or_default()).or_default().push(message);
         }
         let drops: Vec<_> = unwanted.into_iter().map(|(index, all)| self.drop_in(index, all)).collect();
         task::join_all(drops).await;
     }
 
-    async fn drop_in(&self, index: u32, mut letters: Vec<&mut Found>) {
-        for chunk in letters.chunks_mut(DROPPED_AT_ONCE) {
+    async fn drop_in(&self, index: u32, mut messages: Vec<&mut Found>) {
+        for chunk in messages.chunks_mut(DROPPED_AT_ONCE) {
             let places = chunk.iter().map(|it| (it.location, it.number)).collect();
             let dropped = self.drop_once(PartitionId::user(index), places).await;
-            for letter in chunk {
-                letter.fate = match &dropped {
-                    Some(dropped) => dropped.get(&letter.number).copied().unwrap_or(Fate::InFlight),
+            for message in chunk {
+                message.fate = match &dropped {
+                    Some(dropped) => dropped.get(&message.number).copied().unwrap_or(Fate::InFlight),
                     None => Fate::MaybeDropped,
                 };
             }

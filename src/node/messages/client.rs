@@ -17,7 +17,7 @@ use tumen_core::entities::handlers::condition;
 use tumen_core::entities::messages::requests::{
     BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, Order, Posted, SEND, Search,
 };
-use tumen_core::entities::messages::{Letter, Number};
+use tumen_core::entities::messages::{DurableMessage, Number};
 use tumen_core::entities::split_id;
 use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::MessageId;
@@ -140,7 +140,7 @@ impl MessageClient {
 
     /// Number of messages that wait in an entity's inbox.
     pub(crate) async fn backlog_of(&self, kind: &str, key: &str) -> Result<u64> {
-        let count = self.ask_about_letters(
+        let count = self.ask_about_messages(
             self.partitions.partition_of(key.as_bytes())?,
             BACKLOG,
             format!("{kind}/{key}").into(),
@@ -151,7 +151,7 @@ impl MessageClient {
     /// The backlog of each partition.
     pub(crate) async fn backlogs(&self) -> Result<Vec<Backlog>> {
         let ask = |partition| async move {
-            Ok(self.ask_about_letters::<Backlog>(partition, BACKLOG, Bytes::new()).await?.unwrap_or_default())
+            Ok(self.ask_about_messages::<Backlog>(partition, BACKLOG, Bytes::new()).await?.unwrap_or_default())
         };
         stream::iter(self.entities.partitions_with_entities()?)
             .map(ask)
@@ -168,7 +168,7 @@ impl MessageClient {
     ) -> BTreeMap<u32, R> {
         let ask = |(index, body)| async move {
             let partition = PartitionId::user(index);
-            let reply = self.ask_about_letters::<R>(partition, request, body).await;
+            let reply = self.ask_about_messages::<R>(partition, request, body).await;
             let reply =
                 reply.inspect_err(|error| tracing::debug!(%partition, %error, "messages not counted"));
             Some((index, reply.ok()??))
@@ -178,7 +178,7 @@ impl MessageClient {
     }
 
     /// `None`: the primary has an older version, which has no letters.
-    async fn ask_about_letters<R: DeserializeOwned>(
+    async fn ask_about_messages<R: DeserializeOwned>(
         &self,
         partition: PartitionId,
         request: MessageId,
@@ -197,7 +197,7 @@ impl MessageClient {
         }
     }
 
-    pub(crate) async fn list_letters(
+    pub(crate) async fn list_stored_messages(
         &self,
         are_dead: bool,
         after: &str,
@@ -219,7 +219,7 @@ impl MessageClient {
                     List { are_dead, after, limit: u32::try_from(limit - found.len()).unwrap_or(u32::MAX) };
                 let body = encode(&list, Encoding::Positional).map_err(Error::refused)?;
                 let page: Vec<Listed> =
-                    self.ask_about_letters(PartitionId::user(index), LIST, body).await?.unwrap_or_default();
+                    self.ask_about_messages(PartitionId::user(index), LIST, body).await?.unwrap_or_default();
 
                 let Some(last) = page.last() else { break };
                 after = Some(last.number);
@@ -279,10 +279,10 @@ impl MessageClient {
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
         let body = encode(&search, Encoding::Positional).map_err(Error::refused)?;
-        self.ask_about_letters(PartitionId::user(index), request, body).await?.ok_or_else(needs_release)
+        self.ask_about_messages(PartitionId::user(index), request, body).await?.ok_or_else(needs_release)
     }
 
-    pub(crate) async fn order_letter(&self, id: &str, order: Order) -> Result<()> {
+    pub(crate) async fn send_message_command(&self, id: &str, order: Order) -> Result<()> {
         let (index, request, body) = match parse_delayed_id(id) {
             Ok((index, place)) if order == Order::Discard => {
                 (index, DROP_DELAYED, encode(&place, Encoding::Positional))
@@ -298,7 +298,7 @@ impl MessageClient {
             .entities
             .partitions_with_entities()?
             .get(index as usize)
-            .ok_or_else(|| no_such_letter(id))?;
+            .ok_or_else(|| no_such_message(id))?;
         self.partitions.check_served(|| Ok(partition))?;
         match self
             .partitions
@@ -307,31 +307,31 @@ impl MessageClient {
             .call_partition(partition, request, body, self.partitions.call_options())
             .await
         {
-            Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchLetter) => Err(no_such_letter(id)),
+            Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchMessage) => Err(no_such_message(id)),
             Err(why) if is_unknown_type(&why) => Err(needs_release()),
             reply => Ok(reply.map(drop)?),
         }
     }
 }
 
-fn undelivered(partition: u32, Listed { number, letter }: &Listed) -> Option<UndeliveredMessage> {
-    let letter = Letter::decode(letter)?;
+fn undelivered(partition: u32, Listed { number, letter: message }: &Listed) -> Option<UndeliveredMessage> {
+    let message = DurableMessage::decode(message)?;
     let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     Some(UndeliveredMessage {
         id: format!("{partition}-{number}"),
-        to: letter.to.to_owned(),
-        from: text(letter.from),
-        name: letter.name.to_owned(),
-        since_unix_ms: letter.since.0,
-        error: TypedError::readable(&letter.read_cause()),
-        returned: text(&TypedError::readable(&letter.read_rejection())),
-        message: parameters_of(&letter),
+        to: message.to.to_owned(),
+        from: text(message.from),
+        name: message.name.to_owned(),
+        since_unix_ms: message.since.0,
+        error: TypedError::readable(&message.read_cause()),
+        returned: text(&TypedError::readable(&message.read_rejection())),
+        message: parameters_of(&message),
     })
 }
 
 /// The fields of a letter's message. `null` if they can't be represented as JSON.
-pub(crate) fn parameters_of(letter: &Letter<'_>) -> serde_json::Value {
-    let json = untyped::to_json(condition::strip(letter.body));
+pub(crate) fn parameters_of(message: &DurableMessage<'_>) -> serde_json::Value {
+    let json = untyped::to_json(condition::strip(message.body));
     json.ok().filter(|json| depth(json) <= DEPTH_MAX).unwrap_or_default()
 }
 
@@ -347,7 +347,7 @@ fn parse_id(id: &str) -> Result<(u32, Number)> {
     let parse = |(partition, number): (&str, &str)| {
         Some((partition.parse().ok()?, Number(u128::from_str_radix(number, 16).ok()?)))
     };
-    id.split_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
+    id.split_once('-').and_then(parse).ok_or_else(|| no_such_message(id))
 }
 
 /// The last part of a delayed message's id is its due time, by which it is stored.
@@ -356,7 +356,7 @@ fn parse_delayed_id(id: &str) -> Result<(u32, (UnixMillis, Number))> {
         let (index, number) = parse_id(plain).ok()?;
         Some((index, (UnixMillis(u64::from_str_radix(due, 16).ok()?), number)))
     };
-    id.rsplit_once('-').and_then(parse).ok_or_else(|| no_such_letter(id))
+    id.rsplit_once('-').and_then(parse).ok_or_else(|| no_such_message(id))
 }
 
 fn key_of(entity: &str) -> Result<&str> {
@@ -369,7 +369,7 @@ pub(crate) fn needs_release() -> Error {
     Error::refused("this needs tumen 0.1.7 or later on all nodes; nothing changed; retry after the upgrade")
 }
 
-fn no_such_letter(id: &str) -> Error {
+fn no_such_message(id: &str) -> Error {
     Error::NotFound(format!(
         "there is no message with the id {id:?}, or this command does not apply to it; nothing was changed; list the messages again"
     ))

@@ -8,7 +8,7 @@ use std::ops::Bound::{Included, Unbounded};
 
 use bytes::Bytes;
 use tumen_core::entities::backup::one_entity::Step;
-use tumen_core::entities::messages::{ID_PREFIX, Letter, Number, MessageLocation};
+use tumen_core::entities::messages::{ID_PREFIX, DurableMessage, Number, MessageLocation};
 use tumen_core::table::CollectionId;
 
 use crate::calls::export_parts::with_id;
@@ -43,7 +43,7 @@ fn search(table: &Table, entity: &str, collection: CollectionId) -> Result<Vec<P
     for row in table.items(collection, (Unbounded, Unbounded), false) {
         let row = row?;
         let Some((location, number)) = MessageLocation::of_key(collection, row.key()) else { continue };
-        if Letter::decode(row.value()).is_some_and(|letter| letter.from == entity || letter.to == entity) {
+        if DurableMessage::decode(row.value()).is_some_and(|message| message.from == entity || message.to == entity) {
             by_id_key.insert(location.id_key(number), (location, number, Bytes::copy_from_slice(row.value())));
             id_collection = Some(location.id_collection());
         }
@@ -53,8 +53,8 @@ fn search(table: &Table, entity: &str, collection: CollectionId) -> Result<Vec<P
     // A message whose id can't be read is listed as unknown.
     let ids = table.items(id_collection, (Included(ID_PREFIX), Unbounded), false).map_while(Result::ok);
     for id in ids {
-        if let Some((_, _, letter)) = by_id_key.get_mut(id.key()) {
-            *letter = Letter::with_id(std::mem::take(letter), id.value());
+        if let Some((_, _, message)) = by_id_key.get_mut(id.key()) {
+            *message = DurableMessage::with_id(std::mem::take(message), id.value());
         }
     }
     Ok(by_id_key.into_values().collect())

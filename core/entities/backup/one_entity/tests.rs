@@ -3,8 +3,8 @@ use crate::UnixMillis;
 
 const ANN: &str = "account/ann";
 
-fn transfer(to: &str, id: Option<u128>) -> Letter<'_> {
-    Letter {
+fn transfer(to: &str, id: Option<u128>) -> DurableMessage<'_> {
+    DurableMessage {
         to,
         from: ANN,
         message: MessageId(1),
@@ -18,8 +18,8 @@ fn transfer(to: &str, id: Option<u128>) -> Letter<'_> {
     }
 }
 
-fn found(location: MessageLocation, letter: &Letter<'_>) -> Found {
-    Found::of(ANN, location, Number(5), letter).unwrap()
+fn found(location: MessageLocation, message: &DurableMessage<'_>) -> Found {
+    Found::of(ANN, location, Number(5), message).unwrap()
 }
 
 fn waiting(to: &str, id: Option<u128>) -> Found {
@@ -38,22 +38,22 @@ fn a_refund_shares_the_fate_of_its_transfer() {
 
 #[test]
 fn nothing_is_rolled_back_without_proof() {
-    let letters = [waiting("account/bob", None)];
-    let backup = InBackup::of(ANN, &letters, true);
+    let messages = [waiting("account/bob", None)];
+    let backup = InBackup::of(ANN, &messages, true);
     assert_eq!(backup.judge(&waiting("account/carl", None), false), Fate::Unknown);
     assert_eq!(backup.judge(&waiting("account/bob", Some(1)), false), Fate::Unknown);
     assert_eq!(backup.judge(&waiting("account/carl", Some(1)), false), Fate::RolledBack);
 
-    let incomplete = InBackup::of(ANN, &letters, false);
+    let incomplete = InBackup::of(ANN, &messages, false);
     assert_eq!(incomplete.judge(&waiting("account/carl", Some(1)), false), Fate::Unknown);
 }
 
 #[test]
 fn nothing_is_left_out_without_proof() {
     let fate = |in_backup, to, in_cluster, has_all| {
-        let letters = [waiting("account/bob", in_backup)];
-        let backup = InBackup::of(ANN, &letters, true);
-        backup.missing_from(&letters, &[waiting(to, in_cluster)], has_all).first().map(|it| it.fate)
+        let messages = [waiting("account/bob", in_backup)];
+        let backup = InBackup::of(ANN, &messages, true);
+        backup.missing_from(&messages, &[waiting(to, in_cluster)], has_all).first().map(|it| it.fate)
     };
 
     assert_eq!(fate(Some(1), "account/bob", Some(1), true), None);

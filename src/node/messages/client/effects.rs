@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use tumen_core::UnixMillis;
 use tumen_core::entities::effects::{Progress, id_of};
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::messages::requests::{LIST_EFFECTS, Listed};
 
 use super::effect_id::EffectId;
@@ -74,14 +74,14 @@ impl MessageClient {
 }
 
 fn pending(now: UnixMillis, partition: u32, listed: &Listed, is_running: bool) -> Option<PendingEffect> {
-    let letter = Letter::decode(&listed.letter)?;
-    let progress = Progress::decode(letter.cause);
+    let message = DurableMessage::decode(&listed.letter)?;
+    let progress = Progress::decode(message.cause);
     Some(PendingEffect {
         id: format!("{partition}-{}", listed.number),
-        effect_id: EffectId(id_of(letter.to)?),
-        entity: letter.from.to_owned(),
-        name: letter.name.to_owned(),
-        since_unix_ms: letter.since.0,
+        effect_id: EffectId(id_of(message.to)?),
+        entity: message.from.to_owned(),
+        name: message.name.to_owned(),
+        since_unix_ms: message.since.0,
         attempts: progress.attempts,
         is_running,
         may_have_run: progress.may_have_run(),

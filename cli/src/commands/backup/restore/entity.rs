@@ -8,7 +8,7 @@ use serde::Deserialize;
 use tumen::http::salvage::message_of_key;
 use tumen::http::shapes::{BeginRestore, RestoreStage, RestoreSupport, UnfinishedRestore};
 use tumen_core::entities::backup::ExportPart;
-use tumen_core::entities::messages::Letter;
+use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::{WORKER_KIND, split_id};
 use tumen_core::partitions::session::keys::owners_of_entity;
 
@@ -145,12 +145,12 @@ impl Found {
     fn add_if_own(&mut self, id: &str, line: &[u8]) -> Result<(), CliError> {
         match ExportPart::decode(&read_part(line)?) {
             Some(ExportPart::Letter { change, .. }) => {
-                let stored = ExportPart::letters_in(change);
-                let letters = stored.iter().filter_map(|(.., bytes)| Letter::decode(bytes));
-                let own: Vec<_> = letters.filter(|letter| letter.from == id || letter.to == id).collect();
+                let stored = ExportPart::messages_in(change);
+                let messages = stored.iter().filter_map(|(.., bytes)| DurableMessage::decode(bytes));
+                let own: Vec<_> = messages.filter(|message| message.from == id || message.to == id).collect();
                 if !own.is_empty() {
                     self.letters.push(String::from_utf8_lossy(line).into());
-                    self.letter_ids.extend(own.iter().filter_map(|letter| letter.id));
+                    self.letter_ids.extend(own.iter().filter_map(|message| message.id));
                 }
             }
             Some(part) if part.id() == id => self.state.push(String::from_utf8_lossy(line).into()),

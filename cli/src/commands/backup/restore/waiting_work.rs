@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use tumen::http::salvage::part_in;
 use tumen_core::entities::backup::ExportPart;
 use tumen_core::entities::effects;
-use tumen_core::entities::messages::{Letter, MessageLocation};
+use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::reserved::MetaKey;
 
 use super::has_entities;
@@ -66,8 +66,8 @@ impl WaitingWork {
                     record.reminders().iter().filter(|it| it.due.0 <= now_ms).count() as u64;
             }
             Some(ExportPart::Letter { change, .. }) => {
-                for (location, _, letter) in ExportPart::letters_in(change) {
-                    if let Some(name) = Letter::decode(&letter).and_then(|letter| effects::name_of(letter.to))
+                for (location, _, message) in ExportPart::messages_in(change) {
+                    if let Some(name) = DurableMessage::decode(&message).and_then(|message| effects::name_of(message.to))
                         && location == MessageLocation::Inbox
                     {
                         *self.effects.entry(name.to_owned()).or_default() += 1;

@@ -6,7 +6,7 @@
 //!
 //! Numbers are little-endian. Each text follows its length (u16).
 //!
-//! A message with an [id](Letter::id) has format 2, and the id (u128) follows its body. That form exists in memory, in
+//! A message with an [id](DurableMessage::id) has format 2, and the id (u128) follows its body. That form exists in memory, in
 //! backups, and between nodes that all know it. A table has format 1, and the id in a [row of its
 //! own](super::MessageLocation::id_key), so a version that knows no ids still delivers the message.
 
@@ -30,7 +30,7 @@ const TEXT_LEN_MAX: usize = u16::MAX as usize;
 
 /// A message with its addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Letter<'a> {
+pub struct DurableMessage<'a> {
     /// Id of the receiving entity.
     pub to: &'a str,
     /// Id of the sending entity. Empty if no entity sent it.
@@ -56,7 +56,7 @@ pub struct Letter<'a> {
     pub id: Option<u128>,
 }
 
-impl<'a> Letter<'a> {
+impl<'a> DurableMessage<'a> {
     /// Encodes the message. Reasons that are too long are truncated.
     pub fn encode(&self) -> Bytes {
         let texts = [self.to, self.from, self.name, self.trace, self.rejection, self.cause]
