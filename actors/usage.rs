@@ -22,7 +22,7 @@ use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::{Activity, ActorName, Role};
 
 use self::sampler::Sampler;
-pub use self::table::{Rates, Row, Tally};
+pub use self::table::{Rates, UsageRow, Tally};
 use self::table::{Subject, Table};
 pub(crate) use self::threads::ThreadMeter;
 pub use self::windows::View;
@@ -152,7 +152,7 @@ impl Usage {
     }
 
     /// The totals of each method since the node's start.
-    pub fn totals(&self) -> Vec<Row<Tally>> {
+    pub fn totals(&self) -> Vec<UsageRow<Tally>> {
         let totals = self.records.lock().totals.clone();
         totals.into_sorted()
     }
@@ -169,7 +169,7 @@ impl Usage {
         let methods = self.records.lock().recent.read(View::Methods, now);
 
         let mut fullness = self.threads_busy();
-        for Row { actor, figures, .. } in methods.table.into_sorted() {
+        for UsageRow { actor, figures, .. } in methods.table.into_sorted() {
             let is_widespread = figures.refused > 0 && self.refusing_actors(&actor) >= MANY_FROM;
             let refused =
                 figures.share_of(if is_widespread { figures.refused } else { figures.refused_by_node });
@@ -190,7 +190,7 @@ impl Usage {
     /// As [`Self::is_full`], for one method.
     #[cold]
     pub(crate) fn is_full_for(&self, kind: &str, method: MessageId) -> bool {
-        let matches = |row: &Row<Tally>| {
+        let matches = |row: &UsageRow<Tally>| {
             row.method == Activity::Message(method) && row.actor.kind == kind && is_refused_by_node(row)
         };
         self.records.lock().recent.count(View::Methods, &matches) > 0
@@ -199,7 +199,7 @@ impl Usage {
     /// Returns the number of actors with this role and kind that shed messages.
     fn refusing_actors(&self, like: &ActorName) -> usize {
         let view = if like.role == Role::Entity { View::Entities } else { View::Placed };
-        let matches = |row: &Row<Tally>| {
+        let matches = |row: &UsageRow<Tally>| {
             // A sender also counts its rejected casts to actors on other nodes.
             let runs_here = row.figures.messages > 0;
             runs_here && row.figures.refused > 0 && row.actor.role == like.role && row.actor.kind == like.kind
@@ -208,7 +208,7 @@ impl Usage {
     }
 
     /// The rates for one view. `running` has the handlers that have not finished, with their ages.
-    pub(crate) fn rates(&self, view: View, running: &[(Receiver<'_>, Duration)]) -> Vec<Row<Rates>> {
+    pub(crate) fn rates(&self, view: View, running: &[(Receiver<'_>, Duration)]) -> Vec<UsageRow<Rates>> {
         let now = Instant::now();
         let mut recent = self.records.lock().recent.read(view, now);
         for (receiver, age) in running {
@@ -270,6 +270,6 @@ impl<'a> Receiver<'a> {
     }
 }
 
-fn is_refused_by_node(row: &Row<Tally>) -> bool {
+fn is_refused_by_node(row: &UsageRow<Tally>) -> bool {
     row.figures.share_of(row.figures.refused_by_node) >= FULL_FROM
 }

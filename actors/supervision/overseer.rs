@@ -36,7 +36,7 @@ use crate::overload::limits::Limits;
 use crate::overload::queue_budget::QueueBudget;
 use crate::overload::threads::Threads;
 use crate::restore_pause::RestorePause;
-use crate::usage::{Limit, Rates, Receiver, Row, Usage, View};
+use crate::usage::{Limit, Rates, Receiver, UsageRow, Usage, View};
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
 pub type Injector = Arc<dyn Fn(&ActorName, Activity) -> Option<Fault> + Send + Sync>;
@@ -159,7 +159,7 @@ impl Overseer {
     }
 
     /// The rates of the last 5 to 10 s, with the time of the handlers that still run.
-    pub fn rates(&self, view: View) -> Vec<Row<Rates>> {
+    pub fn rates(&self, view: View) -> Vec<UsageRow<Rates>> {
         let now = Instant::now();
         let busy = self.instances(|it| view != View::Keys && it.link.is_none() && it.is_busy());
         let mut waiters = Vec::new();

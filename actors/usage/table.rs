@@ -16,7 +16,7 @@ const ROWS_KEPT: usize = ROWS_MAX / 4;
 
 /// The rows by the hash of their subject, so that a lookup allocates nothing.
 #[derive(Clone, Default)]
-pub(super) struct Table(HashMap<u64, Box<Row<Tally>>, FixedState>);
+pub(super) struct Table(HashMap<u64, Box<UsageRow<Tally>>, FixedState>);
 
 /// What a row is about.
 #[derive(Clone, Copy, Hash)]
@@ -31,7 +31,7 @@ pub(super) struct Subject<'a> {
 
 /// The figures of an actor, a key or a method.
 #[derive(Clone, Debug)]
-pub struct Row<T> {
+pub struct UsageRow<T> {
     /// The actor. In the row of a method its name is empty.
     pub actor: ActorName,
     /// The method, or [`Activity::Other`] for all.
@@ -83,7 +83,7 @@ impl Table {
         if self.len() >= ROWS_MAX {
             self.keep_busiest();
         }
-        let row = Row {
+        let row = UsageRow {
             actor: ActorName::new(subject.role, subject.kind, subject.name),
             method: Activity::from_bits(subject.method),
             key: subject.key.to_vec(),
@@ -108,11 +108,11 @@ impl Table {
     }
 
     /// Returns the number of rows that match.
-    pub(super) fn count(&self, matches: &dyn Fn(&Row<Tally>) -> bool) -> usize {
+    pub(super) fn count(&self, matches: &dyn Fn(&UsageRow<Tally>) -> bool) -> usize {
         self.0.values().filter(|row| matches(row)).count()
     }
 
-    pub(super) fn into_sorted(self) -> Vec<Row<Tally>> {
+    pub(super) fn into_sorted(self) -> Vec<UsageRow<Tally>> {
         let mut rows: Vec<_> = self.0.into_values().map(|row| *row).collect();
         rows.shared_sort_by(|one, other| one.order().cmp(&other.order()));
         rows
@@ -142,9 +142,9 @@ impl<'a> Subject<'a> {
     }
 }
 
-impl Row<Tally> {
+impl UsageRow<Tally> {
     /// Returns the rates, if the sums cover this time.
-    pub(super) fn over(self, span: Duration) -> Row<Rates> {
+    pub(super) fn over(self, span: Duration) -> UsageRow<Rates> {
         let Tally { messages, busy, waits, waited, refused, .. } = self.figures;
         let figures = Rates {
             per_second: messages as f64 / span.as_secs_f64(),
@@ -152,7 +152,7 @@ impl Row<Tally> {
             busy: busy.div_duration_f64(span),
             wait: (waits > 0).then(|| waited.div_f64(waits as f64)),
         };
-        Row { actor: self.actor, method: self.method, key: self.key, figures }
+        UsageRow { actor: self.actor, method: self.method, key: self.key, figures }
     }
 
     fn order(&self) -> (&ActorName, u64, &[u8]) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Sample;
-use super::table::{Row, Subject, Table, Tally};
+use super::table::{UsageRow, Subject, Table, Tally};
 
 const WINDOW: Duration = Duration::from_secs(5);
 /// A shorter time would turn the first message into a high rate.
@@ -77,7 +77,7 @@ impl Windows {
     }
 
     /// Returns the number of rows that match, in the window that has more of them.
-    pub(super) fn count(&self, view: View, matches: &dyn Fn(&Row<Tally>) -> bool) -> usize {
+    pub(super) fn count(&self, view: View, matches: &dyn Fn(&UsageRow<Tally>) -> bool) -> usize {
         let windows = self.present.iter().chain(&self.former);
         windows.map(|window| window.tables[view as usize].count(matches)).max().unwrap_or(0)
     }

@@ -11,7 +11,7 @@ use crate::cluster::replication::replica_set::{Record, ReplicaId};
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId};
 
 /// The nodes with a replica of one partition, the primary first.
-pub type Row = Vec<NodeName>;
+pub type ReplicaList = Vec<NodeName>;
 
 /// One partition whose primary changes between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ struct PromotionRank<'a> {
 }
 
 /// Moves a name to the front, or inserts it there.
-pub(crate) fn put_first(row: &mut Row, name: NodeName) {
+pub(crate) fn put_first(row: &mut ReplicaList, name: NodeName) {
     match row.iter().position(|there| *there == name) {
         Some(at) => row[..=at].rotate_right(1),
         None => row.insert(0, name),
@@ -59,7 +59,7 @@ pub struct Draft {
     /// The members, sorted by name.
     pub members: Vec<Member>,
     /// For each group of the previous snapshot, in the same order, one row per partition.
-    pub rows: Vec<Vec<Row>>,
+    pub rows: Vec<Vec<ReplicaList>>,
     /// Settings of each group of the previous snapshot, in the same order.
     pub specs: Vec<GroupSpec>,
     /// The groups whose partitions all get a new epoch, even if the primary stays.
@@ -218,7 +218,7 @@ impl Draft {
     /// stays. Otherwise no node would ever serve them again.
     pub fn groups(&self, previous: &Snapshot, released: &BTreeSet<PartitionId>) -> Vec<GroupPlan> {
         let index: SortedMap<&NodeName, u32> = self.members.iter().map(Member::name).zip(0..).collect();
-        let next_group = |group: &GroupPlan, rows: &Vec<Row>, spec: &GroupSpec| GroupPlan {
+        let next_group = |group: &GroupPlan, rows: &Vec<ReplicaList>, spec: &GroupSpec| GroupPlan {
             id: group.id,
             spec: spec.clone(),
             assignments: (0..)
@@ -251,7 +251,7 @@ impl Draft {
         if !self.renewed_groups.is_empty() || !specs.eq(&self.specs) {
             return false;
         }
-        let same = |(group, rows): (&GroupPlan, &Vec<Row>)| {
+        let same = |(group, rows): (&GroupPlan, &Vec<ReplicaList>)| {
             group.assignments.len() == rows.len()
                 && group.assignments.iter().zip(rows).all(|(assignment, row)| {
                     let names = assignment.copies.iter().map(|at| snapshot.members[*at as usize].name());
@@ -290,7 +290,7 @@ impl Draft {
         let at = previous.groups.iter().position(|group| group.id == partition.group);
         let Some((group, old)) = at.zip(previous.assignment(partition)) else { return };
         let names = old.copies.iter().map(|at| previous.members[*at as usize].name());
-        let kept: Row = names.filter(|name| self.member(name.as_str()).is_some()).cloned().collect();
+        let kept: ReplicaList = names.filter(|name| self.member(name.as_str()).is_some()).cloned().collect();
         if kept.first().is_some_and(|primary| self.may_serve(primary)) {
             self.rows[group][partition.index as usize] = kept;
         }

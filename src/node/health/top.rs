@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tumen_actors::task;
-use tumen_actors::usage::{Rates, Row, View};
+use tumen_actors::usage::{Rates, UsageRow, View};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, Role};
@@ -161,7 +161,7 @@ impl Tops {
         rows.into_iter().filter(|row| !row.actor.is_built_in()).map(|row| self.entry(view, row)).collect()
     }
 
-    fn entry(&self, view: View, Row { actor, method, key, figures }: Row<Rates>) -> TopEntry {
+    fn entry(&self, view: View, UsageRow { actor, method, key, figures }: UsageRow<Rates>) -> TopEntry {
         let has_run_here = figures.per_second > 0.0 || figures.busy > 0.0;
         let mut entry = TopEntry {
             role: actor.role,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tumen_actors::task;
-use tumen_actors::usage::{Rates, Row, View};
+use tumen_actors::usage::{Rates, UsageRow, View};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
@@ -79,7 +79,7 @@ impl LoadSurveys {
             .collect();
 
         let mut actors = Vec::new();
-        for Row { actor, figures: rates, .. } in overseer.rates(View::Placed) {
+        for UsageRow { actor, figures: rates, .. } in overseer.rates(View::Placed) {
             let Some(subject) = subject_of(&actor) else { continue };
             actors.push(Work {
                 reported: reported.remove(&subject),
@@ -117,7 +117,7 @@ impl LoadSurveys {
         rows.shared_sort_by(|one, other| calls(&other.figures).total_cmp(&calls(&one.figures)));
 
         let mut busiest = Vec::new();
-        for Row { actor, key, figures, .. } in rows.into_iter().take(KEYS_MAX) {
+        for UsageRow { actor, key, figures, .. } in rows.into_iter().take(KEYS_MAX) {
             let (subject, key) = if actor.role == Role::Entity {
                 (
                     index_of_key(snapshot, actor.name.as_bytes()).ok().map(Subject::Partition),

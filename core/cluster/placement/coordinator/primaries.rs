@@ -28,7 +28,7 @@ use self::unreadable::{UnreadableReplicas, without_unreadable};
 use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::silent_members::Presence;
-use crate::cluster::placement::draft::{Draft, Handover, Row};
+use crate::cluster::placement::draft::{Draft, Handover, ReplicaList};
 use crate::cluster::placement::failed_starts::{Report, Reports};
 use crate::cluster::placement::pins::Pins;
 use crate::cluster::placement::snapshot::Snapshot;
@@ -259,7 +259,7 @@ impl Primaries {
     }
 
     /// Corrects the rows of the users' partitions to what they become once all their replicas are in sync.
-    pub(super) fn steer(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
+    pub(super) fn steer(&self, rows: &mut [ReplicaList], snapshot: &Snapshot, members: &[Member]) {
         if let Some(steering) = self.steering(snapshot, members) {
             steering.place_replicas(rows, |_, _| true);
             steering.choose_primaries(rows, |_, _| true);
@@ -268,7 +268,7 @@ impl Primaries {
 
     /// Corrects the balanced rows of the users' partitions, so that the partitions that a failover has displaced are
     /// the ones that move.
-    pub(super) fn move_displaced_first(&self, rows: &mut [Row], promotable: &Snapshot, members: &[Member]) {
+    pub(super) fn move_displaced_first(&self, rows: &mut [ReplicaList], promotable: &Snapshot, members: &[Member]) {
         // Otherwise it matters which node gets which partition.
         if promotable.users().spec.strategy == "balanced"
             && self.steering(promotable, members).is_none()

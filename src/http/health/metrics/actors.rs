@@ -3,7 +3,7 @@
 use tumen_actors::overload::limits::LimitReport;
 use tumen_actors::overload::queue_budget::QueueBudget;
 use tumen_actors::supervision::{Count, KindCount, KindMailboxes, Overseer};
-use tumen_actors::usage::{Row, Tally};
+use tumen_actors::usage::{UsageRow, Tally};
 use tumen_core::SortedMap;
 use tumen_core::cluster::health::outcomes::{Receiver, Verdict};
 use tumen_core::supervision::{ActorName, Case, Trouble, TroubleReport};
@@ -72,7 +72,7 @@ fn put_usage(page: &mut Page, overseer: &Overseer) {
 
     // A method can have several ids.
     let mut methods: SortedMap<_, Tally> = SortedMap::new();
-    for Row { actor, method, figures, .. } in overseer.usage().totals() {
+    for UsageRow { actor, method, figures, .. } in overseer.usage().totals() {
         *methods.entry((actor.role, actor.kind, overseer.method_name(method))).or_default() += figures;
     }
 

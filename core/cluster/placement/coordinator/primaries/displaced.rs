@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use crate::SortedMap;
 use crate::cluster::membership::member::Member;
-use crate::cluster::placement::draft::{Row, put_first};
+use crate::cluster::placement::draft::{ReplicaList, put_first};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 use crate::time::MonotonicTime;
@@ -58,7 +58,7 @@ impl Displaced {
     }
 
     /// Changes `rows` so that displaced partitions move, where possible, and all other partitions keep their primaries.
-    pub(crate) fn move_first(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
+    pub(crate) fn move_first(&self, rows: &mut [ReplicaList], snapshot: &Snapshot, members: &[Member]) {
         if self.partitions.is_empty() || rows.iter().any(Vec::is_empty) {
             return;
         }
@@ -75,7 +75,7 @@ impl Displaced {
 
 /// The rows of a draft, while their primaries are exchanged.
 struct Exchange<'a> {
-    rows: &'a mut [Row],
+    rows: &'a mut [ReplicaList],
     snapshot: &'a Snapshot,
     /// The current primary of each partition that is not displaced.
     homes: Vec<Option<&'a NodeName>>,

@@ -9,7 +9,7 @@
 
 use crate::assignment::Layout;
 use crate::cluster::membership::member::Member;
-use crate::cluster::placement::draft::{Row, put_first};
+use crate::cluster::placement::draft::{ReplicaList, put_first};
 use crate::cluster::placement::pins::Pins;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
@@ -69,7 +69,7 @@ impl PinnedPrimaries {
     }
 
     /// Puts each pinned node first in its row of the users' partitions.
-    pub(crate) fn apply(&self, rows: &mut [Row], snapshot: &Snapshot, members: &[Member]) {
+    pub(crate) fn apply(&self, rows: &mut [ReplicaList], snapshot: &Snapshot, members: &[Member]) {
         let zone_of = |node: &NodeName| members.iter().find(|it| it.name() == node)?.info.zone.as_ref();
         for Pinned { index, node, origin } in &self.0 {
             let row = &mut rows[*index];

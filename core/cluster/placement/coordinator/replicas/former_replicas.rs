@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use crate::assignment::Layout;
 use crate::cluster::membership::member::Member;
 use crate::cluster::membership::start_marks::Mark;
-use crate::cluster::placement::draft::Row;
+use crate::cluster::placement::draft::ReplicaList;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 
@@ -48,10 +48,10 @@ impl FormerReplicas {
 
     /// Returns the previous replicas of the returning nodes among `members`, or `None` if no node returns.
     pub(crate) fn of_returning(&self, snapshot: &Snapshot, members: &[Member]) -> Option<Layout> {
-        let mut rows: Vec<Row> = Vec::new();
+        let mut rows: Vec<ReplicaList> = Vec::new();
         for (node, partitions) in self.0.iter().filter(|(node, _)| members.iter().any(|it| it.name() == node))
         {
-            rows.resize(snapshot.users().assignments.len(), Row::new());
+            rows.resize(snapshot.users().assignments.len(), ReplicaList::new());
             for index in partitions {
                 rows.get_mut(*index)?.push(node.clone());
             }

@@ -14,7 +14,7 @@ use crate::SortedMap;
 use crate::assignment::{Candidate, Layout};
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::placement::directory_replicas;
-use crate::cluster::placement::draft::{Draft, Row};
+use crate::cluster::placement::draft::{Draft, ReplicaList};
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::ids::{GroupId, NodeName};
 use crate::sorting::SharedSort;
@@ -127,11 +127,11 @@ pub(crate) fn with_drained_replicas(
         return layout;
     }
     let rows = (0..).zip(&group.assignments).map(|(partition, old)| {
-        let mut row: Row = layout.names(partition).cloned().collect();
+        let mut row: ReplicaList = layout.names(partition).cloned().collect();
         keep_drained_replicas(&mut row, wanted, snapshot, old, &drained);
         row
     });
-    Layout::from_names(&rows.collect::<Vec<Row>>())
+    Layout::from_names(&rows.collect::<Vec<ReplicaList>>())
 }
 
 /// Replaces replicas that were lost and those that have to move, and moves nothing else. A partition gets as many
@@ -188,7 +188,7 @@ pub(crate) struct Receivers<'a> {
 }
 
 impl<'a> Receivers<'a> {
-    pub(crate) fn new(members: &'a [Member], receivers: Vec<&'a Member>, rows: &[Row]) -> Self {
+    pub(crate) fn new(members: &'a [Member], receivers: Vec<&'a Member>, rows: &[ReplicaList]) -> Self {
         let mut load: SortedMap<&NodeName, u64> = receivers.iter().map(|it| (it.name(), 0)).collect();
         for name in rows.iter().flatten() {
             if let Some(load) = load.get_mut(name) {
@@ -200,7 +200,7 @@ impl<'a> Receivers<'a> {
 
     /// Adds the receiver with the lowest `rank` to a row, if any receiver has a rank. Ties are broken by zone and then
     /// by load.
-    pub(crate) fn add_to<R: Ord>(&mut self, row: &mut Row, rank: impl Fn(&Member) -> Option<R>) {
+    pub(crate) fn add_to<R: Ord>(&mut self, row: &mut ReplicaList, rank: impl Fn(&Member) -> Option<R>) {
         let zone_of = |name: &NodeName| {
             let member = self.members.binary_search_by(|member| member.name().cmp(name)).ok()?;
             self.members[member].info.zone.as_ref()
@@ -224,7 +224,7 @@ impl<'a> Receivers<'a> {
 
 /// Adds replicas that drained nodes already have, until there are enough. In-sync replicas on present nodes come first.
 fn keep_drained_replicas(
-    row: &mut Row,
+    row: &mut ReplicaList,
     enough: usize,
     snapshot: &Snapshot,
     old: &Assignment,

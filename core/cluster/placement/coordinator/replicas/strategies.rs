@@ -16,7 +16,7 @@ use crate::cluster::consensus::control::Founding;
 use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, NodeInfo, Status};
 use crate::cluster::membership::silent_members::Presence;
-use crate::cluster::placement::draft::{Draft, Row};
+use crate::cluster::placement::draft::{Draft, ReplicaList};
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Snapshot};
 use crate::cluster::replication::replica_set::ReplicaId;
 use crate::ids::{Epoch, GroupId, NodeBoot, NodeName, PartitionId, Revision};
@@ -279,7 +279,7 @@ fn in_sync_of(snapshot: &Snapshot, group: &GroupPlan) -> Layout {
     layout
 }
 
-fn rows_of(layout: &Layout) -> Vec<Row> {
+fn rows_of(layout: &Layout) -> Vec<ReplicaList> {
     let names = layout.nodes();
     layout.rows().map(|row| row.iter().map(|at| names[*at as usize].clone()).collect()).collect()
 }
