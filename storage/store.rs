@@ -62,7 +62,7 @@ pub use self::simulated::{SimulatedDisk, TableWork};
 use boot_marks::BootMarks;
 use disk::CommitMode;
 pub use error::StoreError;
-pub use record::{Batch, ScannedRecord, Space};
+pub use record::{Batch, ScannedRecord, Keyspace};
 
 /// A submitted batch that may not be on disk yet.
 #[derive(Debug)]
@@ -175,7 +175,7 @@ enum Backing {
 }
 
 impl Backing {
-    fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    fn read(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         match self {
             Self::Memory(memory) => memory.read(space, key),
             Self::Disk(disk) => disk.read(space, key),
@@ -272,7 +272,7 @@ impl Store {
         clock: &Clock,
     ) -> Result<Inner, StoreError> {
         let was_rolled_back = matches!(&disk, Backing::Disk(disk) if disk.was_rolled_back());
-        let last_record = match disk.read(Space::Node, NODE_KEY)? {
+        let last_record = match disk.read(Keyspace::Node, NODE_KEY)? {
             Some(bytes) => Some(read_node(path, &bytes, node)?),
             None => None,
         };
@@ -293,13 +293,13 @@ impl Store {
         };
         let record = NodeRecord { format, node: node.clone(), store_id, boot, clean: false };
 
-        let journal_position = disk.read(Space::Node, JOURNAL_KEY)?;
+        let journal_position = disk.read(Keyspace::Node, JOURNAL_KEY)?;
         let journal_position =
             journal_position.and_then(|bytes| codec::decode::<JournalRecord>(&bytes, 256).ok());
         let journal_position =
             journal_position.filter(|known| last_boot == Some(known.opened)).map(|known| known.position);
 
-        let written = disk.read(Space::Node, WRITTEN_KEY)?;
+        let written = disk.read(Keyspace::Node, WRITTEN_KEY)?;
         let written =
             written.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok()).map_or(0, u64::from_le_bytes);
         let boot_marks = match last_boot {
@@ -311,7 +311,7 @@ impl Store {
 
         // The marks and the journal's position count only with the boot that stored them, so one batch writes all.
         let batch =
-            boot_marks.put(node_batch(&record)).put(Space::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
+            boot_marks.put(node_batch(&record)).put(Keyspace::Node, WRITTEN_KEY, Bytes::from_static(&[0; 8]));
         if let Backing::Disk(disk) = &disk {
             disk.begin_marks(&record);
         }
@@ -394,14 +394,14 @@ impl Store {
     /// Adds to a batch that the replicas' logs are in segments. Versions without segments reject the file from then on.
     pub fn put_segments_format(&self, batch: Batch) -> Batch {
         self.inner.format.store(SEGMENTS_FORMAT, Ordering::SeqCst);
-        batch.put(Space::Node, NODE_KEY, codec::encode(&self.node_record(false)))
+        batch.put(Keyspace::Node, NODE_KEY, codec::encode(&self.node_record(false)))
     }
 
     /// Adds to a batch that states may refer to the files of tables. Versions without those reject the file from then
     /// on.
     pub fn put_table_files_format(&self, batch: Batch) -> Batch {
         self.inner.format.store(TABLE_FILES_FORMAT, Ordering::SeqCst);
-        batch.put(Space::Node, NODE_KEY, codec::encode(&self.node_record(false)))
+        batch.put(Keyspace::Node, NODE_KEY, codec::encode(&self.node_record(false)))
     }
 
     fn node_record(&self, clean: bool) -> NodeRecord {
@@ -474,7 +474,7 @@ impl Store {
     /// progress.
     pub async fn probe(&self) {
         if !self.writes().is_waiting {
-            drop(self.submit(Batch::new().put(Space::Node, PROBE_KEY, Bytes::new())).await);
+            drop(self.submit(Batch::new().put(Keyspace::Node, PROBE_KEY, Bytes::new())).await);
         }
     }
 
@@ -488,7 +488,7 @@ impl Store {
     }
 
     /// Reads one record, as the last batch that took effect left it.
-    pub fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    pub fn read(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.inner.backing.read(space, key)
     }
 
@@ -496,7 +496,7 @@ impl Store {
     /// bytes, but has at least one record.
     pub fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         keys: Range<Vec<u8>>,
         size_max: usize,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, StoreError> {
@@ -509,7 +509,7 @@ impl Store {
     /// As [`Self::scan`], but returns a damaged record without a value instead of an error.
     pub fn scan_damaged(
         &self,
-        space: Space,
+        space: Keyspace,
         keys: Range<Vec<u8>>,
         size_max: usize,
     ) -> Result<Vec<ScannedRecord>, StoreError> {
@@ -526,7 +526,7 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Damaged`] if a record is damaged.
-    pub fn check(&self, space: Space) -> Result<(), StoreError> {
+    pub fn check(&self, space: Keyspace) -> Result<(), StoreError> {
         let mut from = Vec::new();
         loop {
             let found = self.scan(space, from..KEY_MAX.to_vec(), CHECKED_AT_ONCE)?;
@@ -556,7 +556,7 @@ impl Store {
     }
 
     /// Reads the record with the greatest key.
-    pub fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Bytes)>, StoreError> {
+    pub fn last(&self, space: Keyspace) -> Result<Option<(Vec<u8>, Bytes)>, StoreError> {
         match &self.inner.backing {
             Backing::Memory(memory) => memory.last(space),
             Backing::Disk(disk) => disk.last(space),
@@ -586,20 +586,20 @@ impl Store {
 
 /// Batch with the number of writes of the current boot.
 fn written_batch(writes: u64) -> Batch {
-    Batch::new().put(Space::Node, WRITTEN_KEY, Bytes::copy_from_slice(&writes.to_le_bytes()))
+    Batch::new().put(Keyspace::Node, WRITTEN_KEY, Bytes::copy_from_slice(&writes.to_le_bytes()))
 }
 
 fn put_journal_position(opened: Boot, journal_position: Option<JournalPosition>, batch: Batch) -> Batch {
     match journal_position {
         Some(position) => {
-            batch.put(Space::Node, JOURNAL_KEY, codec::encode(&JournalRecord { opened, position }))
+            batch.put(Keyspace::Node, JOURNAL_KEY, codec::encode(&JournalRecord { opened, position }))
         }
-        None => batch.remove(Space::Node, JOURNAL_KEY.to_vec()..successor(JOURNAL_KEY)),
+        None => batch.remove(Keyspace::Node, JOURNAL_KEY.to_vec()..successor(JOURNAL_KEY)),
     }
 }
 
 fn node_batch(record: &NodeRecord) -> Batch {
-    Batch::new().put(Space::Node, NODE_KEY, codec::encode(record))
+    Batch::new().put(Keyspace::Node, NODE_KEY, codec::encode(record))
 }
 
 fn read_node(path: &Path, bytes: &[u8], node: &NodeName) -> Result<NodeRecord, StoreError> {

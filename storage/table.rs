@@ -15,7 +15,7 @@
 //! |---|---|
 //! | `overlay` | the rows that are logged and not yet applied |
 //! | `rows` | the committed rows, and their state snapshots |
-//! | `buffer`, `space`, `collections`, `kind_lens`, `reminders` | the write buffer, its indexes and its counters |
+//! | `buffer`, `row_set`, `collections`, `kind_lens`, `reminders` | the write buffer, its indexes and its counters |
 //! | `stored`, `run`, `cell` | the rows in files |
 //! | `files`, `file`, `engine`, `cache` | a node's files, their format, and the cache of rows |
 //! | `reader`, `layer` | lookups in memory |
@@ -48,7 +48,7 @@ mod rows;
 mod run;
 mod scan;
 mod skipping;
-mod space;
+mod row_set;
 mod stored;
 mod stream;
 #[cfg(test)]

@@ -4,7 +4,7 @@ use tumen_base::codec;
 use tumen_core::ids::{GroupId, PartitionId};
 
 use crate::journal::records::{delete, replica_key};
-use crate::store::{Batch, Space};
+use crate::store::{Batch, Keyspace};
 
 /// A partition that no cluster has. Those versions fail to start if they can't read its record.
 pub(crate) const BARRIER: PartitionId = PartitionId { group: GroupId::Users, index: u32::MAX };
@@ -22,6 +22,6 @@ pub enum OlderVersions {
 pub fn put_older_versions(older_versions: OlderVersions, batch: Batch) -> Batch {
     match older_versions {
         OlderVersions::Allowed => delete(BARRIER, batch),
-        OlderVersions::Refused => batch.put(Space::Replicas, &replica_key(BARRIER), codec::encode(&())),
+        OlderVersions::Refused => batch.put(Keyspace::Replicas, &replica_key(BARRIER), codec::encode(&())),
     }
 }

@@ -29,7 +29,7 @@ use tumen_core::wire::PutNumber;
 
 use crate::compat::barrier::BARRIER;
 pub use crate::compat::barrier::{OlderVersions, put_older_versions};
-use crate::store::{Batch, KEY_MAX, Space, Store, StoreError};
+use crate::store::{Batch, KEY_MAX, Keyspace, Store, StoreError};
 
 const LOG_TARGET: &str = "tumen_actors::replication::store::records";
 
@@ -227,7 +227,7 @@ impl StoredContents {
     pub fn put(&mut self, partition: PartitionId, write: &DiskWrite<Bytes>, mut batch: Batch) -> Batch {
         if write.truncate_after < self.end {
             let keys = log_key(partition, write.truncate_after + 1)..keys_end(partition);
-            batch = batch.remove(Space::ReplicaLogs, keys);
+            batch = batch.remove(Keyspace::ReplicaLogs, keys);
             while self.record_starts.pop_back_if(|first| *first > write.truncate_after).is_some() {}
         }
         self.end = write.truncate_after;
@@ -251,19 +251,19 @@ impl StoredContents {
             cut = true;
         }
         if cut && let Some(first) = self.record_starts.front() {
-            batch = batch.remove(Space::ReplicaLogs, log_key(partition, 0)..log_key(partition, *first));
+            batch = batch.remove(Keyspace::ReplicaLogs, log_key(partition, 0)..log_key(partition, *first));
         }
         let state = self.state_at(write.snapshot_position);
         for number in self.stale_states.drain(..) {
             batch = delete_states(partition, number..=number, batch);
         }
         let record = ReplicaRecord::of(write, state, self.end);
-        batch.put(Space::Replicas, &replica_key(partition), codec::encode(&record))
+        batch.put(Keyspace::Replicas, &replica_key(partition), codec::encode(&record))
     }
 
     fn put_log(&mut self, partition: PartitionId, first: u64, record: &mut BytesMut, batch: Batch) -> Batch {
         self.record_starts.push_back(first);
-        batch.put(Space::ReplicaLogs, &log_key(partition, first), record.split().freeze())
+        batch.put(Keyspace::ReplicaLogs, &log_key(partition, first), record.split().freeze())
     }
 }
 
@@ -363,60 +363,60 @@ pub fn decode_write(mut bytes: Bytes) -> Option<(PartitionId, DiskWrite<Bytes>, 
 /// Deletes all data of a partition.
 pub fn delete(partition: PartitionId, batch: Batch) -> Batch {
     delete_log(partition, batch)
-        .remove(Space::ReplicaStates, state_keys(partition, 0).start..keys_end(partition))
+        .remove(Keyspace::ReplicaStates, state_keys(partition, 0).start..keys_end(partition))
 }
 
 /// Deletes the record and the log of a replica.
 pub fn delete_log(partition: PartitionId, batch: Batch) -> Batch {
     let key = replica_key(partition);
     batch
-        .remove(Space::Replicas, key.to_vec()..successor(&key))
-        .remove(Space::ReplicaLogs, log_key(partition, 0)..keys_end(partition))
+        .remove(Keyspace::Replicas, key.to_vec()..successor(&key))
+        .remove(Keyspace::ReplicaLogs, log_key(partition, 0)..keys_end(partition))
 }
 
 /// Deletes the records and logs of all replicas, because the segments have them.
 pub fn delete_all_logs(batch: Batch) -> Batch {
     let all = || Vec::new()..KEY_MAX.to_vec();
-    batch.remove(Space::Replicas, all()).remove(Space::ReplicaLogs, all())
+    batch.remove(Keyspace::Replicas, all()).remove(Keyspace::ReplicaLogs, all())
 }
 
 /// Deletes the states with these numbers.
 pub fn delete_states(partition: PartitionId, numbers: RangeInclusive<u64>, batch: Batch) -> Batch {
     let keys = state_keys(partition, *numbers.start()).start..state_keys(partition, *numbers.end()).end;
-    batch.remove(Space::ReplicaStates, keys)
+    batch.remove(Keyspace::ReplicaStates, keys)
 }
 
 /// Stores the cluster to which the replicas belong.
 pub fn put_cluster(cluster: ClusterId, batch: Batch) -> Batch {
-    batch.put(Space::Node, CLUSTER_KEY, codec::encode(&cluster))
+    batch.put(Keyspace::Node, CLUSTER_KEY, codec::encode(&cluster))
 }
 
 /// Reads the cluster to which the replicas belong.
 pub fn read_cluster(store: &Store) -> Result<Option<ClusterId>, StoreError> {
-    Ok(store.read(Space::Node, CLUSTER_KEY)?.and_then(|bytes| codec::decode(&bytes, 64).ok()))
+    Ok(store.read(Keyspace::Node, CLUSTER_KEY)?.and_then(|bytes| codec::decode(&bytes, 64).ok()))
 }
 
 /// See [`CLUSTER_SINCE_KEY`].
 pub fn put_cluster_since(record: u64, batch: Batch) -> Batch {
-    batch.put(Space::Node, CLUSTER_SINCE_KEY, codec::encode(&record))
+    batch.put(Keyspace::Node, CLUSTER_SINCE_KEY, codec::encode(&record))
 }
 
 /// See [`CLUSTER_SINCE_KEY`].
 pub fn read_cluster_since(store: &Store) -> Result<u64, StoreError> {
     Ok(store
-        .read(Space::Node, CLUSTER_SINCE_KEY)?
+        .read(Keyspace::Node, CLUSTER_SINCE_KEY)?
         .and_then(|bytes| codec::decode(&bytes, 64).ok())
         .unwrap_or(0))
 }
 
 /// Makes the next run give new store ids to all replicas.
 pub fn put_distrusted(batch: Batch) -> Batch {
-    batch.put(Space::Node, DISTRUSTED_KEY, Bytes::new())
+    batch.put(Keyspace::Node, DISTRUSTED_KEY, Bytes::new())
 }
 
 /// Adds one part of a state.
 pub fn put_chunk(partition: PartitionId, number: u64, chunk: u32, bytes: Bytes, batch: Batch) -> Batch {
-    batch.put(Space::ReplicaStates, &chunk_key(partition, number, chunk), bytes)
+    batch.put(Keyspace::ReplicaStates, &chunk_key(partition, number, chunk), bytes)
 }
 
 /// A replica that was read from the store.
@@ -434,15 +434,15 @@ pub struct StoredReplica {
 /// Reads one replica. `None`: the store has nothing of it.
 pub fn read_replica(store: &Store, partition: PartitionId) -> Result<Option<StoredReplica>, ReadError> {
     let key = replica_key(partition);
-    let found = store.scan_damaged(Space::Replicas, key.to_vec()..successor(&key), usize::MAX)?;
+    let found = store.scan_damaged(Keyspace::Replicas, key.to_vec()..successor(&key), usize::MAX)?;
     let record = match found.into_iter().next() {
         Some((_, Some(bytes))) => bytes,
         Some((_, None)) => return Err(Damage::Changed("of the replica").into()),
         None => {
             let logs = log_key(partition, 0)..keys_end(partition);
             let states = state_keys(partition, 0).start..keys_end(partition);
-            let nothing = store.scan_damaged(Space::ReplicaLogs, logs, 0)?.is_empty()
-                && store.scan_damaged(Space::ReplicaStates, states, 0)?.is_empty();
+            let nothing = store.scan_damaged(Keyspace::ReplicaLogs, logs, 0)?.is_empty()
+                && store.scan_damaged(Keyspace::ReplicaStates, states, 0)?.is_empty();
             return if nothing { Ok(None) } else { Err(Damage::Missing("records").into()) };
         }
     };
@@ -517,7 +517,7 @@ pub fn complete_replica(
 /// All partitions of which the store has data.
 pub fn partitions(store: &Store) -> Result<Vec<PartitionId>, StoreError> {
     let mut all = Vec::new();
-    for space in [Space::Replicas, Space::ReplicaLogs, Space::ReplicaStates] {
+    for space in [Keyspace::Replicas, Keyspace::ReplicaLogs, Keyspace::ReplicaStates] {
         let mut from = Vec::new();
         loop {
             let found = store.scan_damaged(space, from..vec![u8::MAX; KEY_LEN], 0)?;
@@ -543,7 +543,7 @@ fn read_log(
     let mut record_starts = VecDeque::new();
     let mut from = log_key(partition, 0);
     loop {
-        let found = store.scan_damaged(Space::ReplicaLogs, from.clone()..keys_end(partition), READ_LEN)?;
+        let found = store.scan_damaged(Keyspace::ReplicaLogs, from.clone()..keys_end(partition), READ_LEN)?;
         let Some((last, _)) = found.last() else { break };
         from = successor(last);
         for (key, bytes) in found {
@@ -585,7 +585,7 @@ pub fn read_state(store: &Store, partition: PartitionId, state: StateRecord) -> 
     let mut next = 0_u32;
     while bytes.len() < len {
         let keys = chunk_key(partition, state.number, next).to_vec()..state_keys(partition, state.number).end;
-        let found = store.scan_damaged(Space::ReplicaStates, keys, READ_LEN)?;
+        let found = store.scan_damaged(Keyspace::ReplicaStates, keys, READ_LEN)?;
         if found.is_empty() {
             return Err(Damage::Missing("state").into());
         }
@@ -605,7 +605,7 @@ pub fn read_state(store: &Store, partition: PartitionId, state: StateRecord) -> 
 pub fn states(store: &Store, partition: PartitionId) -> Result<Vec<StateRecord>, StoreError> {
     let mut states = Vec::new();
     for number in stale_states(store, partition, None)? {
-        let chunks = store.scan_damaged(Space::ReplicaStates, state_keys(partition, number), usize::MAX)?;
+        let chunks = store.scan_damaged(Keyspace::ReplicaStates, state_keys(partition, number), usize::MAX)?;
         let len: Option<u64> = chunks.iter().map(|(_, chunk)| Some(chunk.as_ref()?.len() as u64)).sum();
         states.extend(len.map(|len| StateRecord { number, len }));
     }
@@ -621,7 +621,7 @@ fn stale_states(
     let mut stale = Vec::new();
     let mut from = state_keys(partition, 0).start;
     loop {
-        let found = store.scan_damaged(Space::ReplicaStates, from..keys_end(partition), 0)?;
+        let found = store.scan_damaged(Keyspace::ReplicaStates, from..keys_end(partition), 0)?;
         let Some((key, _)) = found.into_iter().next() else { return Ok(stale) };
         let number = sequence_of(&key).unwrap_or(u64::MAX);
         if named.is_none_or(|named| named.number != number) {

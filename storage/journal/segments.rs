@@ -25,7 +25,7 @@ use tumen_core::wire::stable_hash;
 
 use super::records::{KEY_LEN, RecordBuffer};
 use super::{Journal, JournalWriter, Journaled, unless_out_of_files, write_checksums};
-use crate::store::{Batch, COMMIT_DURATIONS, DataDir, DataFile, FailedSync, Space, Store, StoreError};
+use crate::store::{Batch, COMMIT_DURATIONS, DataDir, DataFile, FailedSync, Keyspace, Store, StoreError};
 
 const LOG_TARGET: &str = "tumen_actors::replication::store::journal::segments";
 
@@ -62,7 +62,7 @@ pub struct Manifest {
 impl Manifest {
     /// `None`: the store has the format before the switch.
     pub fn read(store: &Store) -> Result<Option<Self>, StoreError> {
-        let Some(bytes) = store.read(Space::Node, MANIFEST_KEY)? else { return Ok(None) };
+        let Some(bytes) = store.read(Keyspace::Node, MANIFEST_KEY)? else { return Ok(None) };
         codec::decode(&bytes, 4096).map(Some).map_err(|error| StoreError::Damaged {
             path: store.path().map(Into::into).unwrap_or_default(),
             reason: format!("list of segments: {error}"),
@@ -71,7 +71,7 @@ impl Manifest {
 
     /// Adds it to a batch for the store.
     pub fn put(&self, batch: Batch) -> Batch {
-        batch.put(Space::Node, MANIFEST_KEY, codec::encode(self))
+        batch.put(Keyspace::Node, MANIFEST_KEY, codec::encode(self))
     }
 }
 

@@ -12,7 +12,7 @@ use tumen_core::cluster::recovery::store_rollback::is_rolled_back;
 use tumen_core::ids::Boot;
 use tumen_core::storage::StoreMark;
 
-use super::{Backing, Batch, Space, Store, StoreError};
+use super::{Backing, Batch, Keyspace, Store, StoreError};
 use crate::compat::boot_mark;
 
 const KEY: &[u8] = b"boot-marks";
@@ -52,8 +52,8 @@ impl BootMarks {
     /// Continues the stored record with the mark that this boot has found.
     pub(super) fn at_open(file: &Backing, found: StoreMark, boot: Boot) -> Result<Self, StoreError> {
         let stored =
-            file.read(Space::Node, KEY)?.and_then(|bytes| codec::decode::<Self>(&bytes, LEN_MAX).ok());
-        let former = file.read(Space::Node, boot_mark::KEY)?.and_then(|bytes| boot_mark::decode(&bytes));
+            file.read(Keyspace::Node, KEY)?.and_then(|bytes| codec::decode::<Self>(&bytes, LEN_MAX).ok());
+        let former = file.read(Keyspace::Node, boot_mark::KEY)?.and_then(|bytes| boot_mark::decode(&bytes));
         let last = stored.into_iter().chain(former).find(|record| record.opened == found.boot);
         let Self { mut marks, has_served, .. } = last.unwrap_or_else(|| Self::new(found.boot));
 
@@ -69,7 +69,7 @@ impl BootMarks {
     }
 
     pub(super) fn put(&self, batch: Batch) -> Batch {
-        batch.put(Space::Node, KEY, codec::encode(self))
+        batch.put(Keyspace::Node, KEY, codec::encode(self))
     }
 }
 

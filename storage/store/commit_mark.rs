@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tumen_base::{codec, platform, private_files};
 use tumen_core::ids::{Boot, StoreId};
 
-use super::{Batch, NodeRecord, Space, record};
+use super::{Batch, NodeRecord, Keyspace, record};
 
 const LOG_TARGET: &str = "tumen_actors::store::commit_mark";
 
@@ -43,13 +43,13 @@ impl CommitMark {
     /// Reads the mark of a store's file. `None`: it is missing, unreadable or damaged.
     pub(super) fn read(store: &Path) -> Option<Self> {
         let sealed = fs::read(Self::path(store)).ok()?;
-        let bytes = record::unseal(Space::Node, KEY, &sealed)?;
+        let bytes = record::unseal(Keyspace::Node, KEY, &sealed)?;
         codec::decode(bytes, bytes.len()).ok()
     }
 
     /// Overwrites the mark in its file.
     pub(super) fn write(&self, file: &File) -> io::Result<()> {
-        file.write_all_at(&record::seal(Space::Node, KEY, &codec::encode(self)), 0)
+        file.write_all_at(&record::seal(Keyspace::Node, KEY, &codec::encode(self)), 0)
     }
 
     /// Returns whether the machine has run since the mark was written, so that no later mark is lost.
@@ -78,7 +78,7 @@ impl MarkWriter {
 
     /// Returns the batch that gives the next commit its number.
     pub(super) fn next_number(&self) -> Batch {
-        Batch::new().put(Space::Node, KEY, codec::encode(&(self.mark.number + 1)))
+        Batch::new().put(Keyspace::Node, KEY, codec::encode(&(self.mark.number + 1)))
     }
 
     /// The disk has the commit with [`Self::next_number`].

@@ -33,7 +33,7 @@ use super::activity::Activity;
 use super::commit_mark::MarkWriter;
 use super::error::{StoreError, io_error};
 use super::file_creation::{self, Unfinished};
-use super::record::{self, Batch, Change, ScannedRecord, Space};
+use super::record::{self, Batch, Change, ScannedRecord, Keyspace};
 use super::{DataDir, FailedSync, NodeRecord, REPLICAS_FILE_NAME, rollback};
 
 const LOG_TARGET: &str = "tumen_actors::store::disk";
@@ -45,7 +45,7 @@ const TRANSACTION_SIZE_MAX: usize = 8 << 20;
 /// Size of the page cache, in bytes.
 const CACHE_SIZE: usize = 16 << 20;
 
-pub(super) fn table(space: Space) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
+pub(super) fn table(space: Keyspace) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
     TableDefinition::new(space.name())
 }
 
@@ -205,7 +205,7 @@ impl Disk {
         result
     }
 
-    pub(super) fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    pub(super) fn read(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.with(space, |table| {
             let Some(found) = table.get(key)? else { return Ok(None) };
             Ok(Some(self.unseal(space, key, found.value())?))
@@ -214,7 +214,7 @@ impl Disk {
 
     pub(super) fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         keys: Range<Vec<u8>>,
         size_max: usize,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, StoreError> {
@@ -223,7 +223,7 @@ impl Disk {
 
     pub(super) fn scan_damaged(
         &self,
-        space: Space,
+        space: Keyspace,
         keys: Range<Vec<u8>>,
         size_max: usize,
     ) -> Result<Vec<ScannedRecord>, StoreError> {
@@ -234,7 +234,7 @@ impl Disk {
 
     fn scan_with<T>(
         &self,
-        space: Space,
+        space: Keyspace,
         keys: Range<Vec<u8>>,
         size_max: usize,
         unseal: impl Fn(&[u8], &[u8]) -> Result<T, Fault>,
@@ -258,7 +258,7 @@ impl Disk {
         Ok(found.unwrap_or_default())
     }
 
-    pub(super) fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Bytes)>, StoreError> {
+    pub(super) fn last(&self, space: Keyspace) -> Result<Option<(Vec<u8>, Bytes)>, StoreError> {
         self.with(space, |table| {
             let Some((key, value)) = table.last()? else { return Ok(None) };
             Ok(Some((key.value().to_vec(), self.unseal(space, key.value(), value.value())?)))
@@ -284,7 +284,7 @@ impl Disk {
     /// Reads from one table. `None`: the table does not exist yet.
     fn with<T>(
         &self,
-        space: Space,
+        space: Keyspace,
         read: impl FnOnce(redb::ReadOnlyTable<&'static [u8], &'static [u8]>) -> Result<Option<T>, Fault>,
     ) -> Result<Option<T>, StoreError> {
         let guard = self.database.read();
@@ -300,7 +300,7 @@ impl Disk {
         without_panic(|| opened()?.map_or(Ok(None), read)).map_err(|e| self.error(e))
     }
 
-    fn unseal(&self, space: Space, key: &[u8], bytes: &[u8]) -> Result<Bytes, Fault> {
+    fn unseal(&self, space: Keyspace, key: &[u8], bytes: &[u8]) -> Result<Bytes, Fault> {
         let value = record::unseal(space, key, bytes)
             .ok_or_else(|| Fault::Damaged(format!("a record of {} has a wrong checksum", space.name())))?;
         Ok(Bytes::copy_from_slice(value))

@@ -10,7 +10,7 @@ use tumen_core::storage::Writes;
 
 use super::WriteState;
 use super::error::StoreError;
-use super::record::{Batch, Change, Space};
+use super::record::{Batch, Change, Keyspace};
 
 type WaitingBatch = (Batch, oneshot::Sender<Result<(), StoreError>>);
 
@@ -21,7 +21,7 @@ pub(super) struct Memory {
 
 #[derive(Debug, Default)]
 struct State {
-    spaces: BTreeMap<Space, BTreeMap<Vec<u8>, Bytes>>,
+    spaces: BTreeMap<Keyspace, BTreeMap<Vec<u8>, Bytes>>,
     closed: bool,
     /// Batches that wait for the end of a stall. `None`: there is no stall.
     stalled: Option<Vec<WaitingBatch>>,
@@ -97,13 +97,13 @@ impl Memory {
         }
     }
 
-    pub(super) fn read(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+    pub(super) fn read(&self, space: Keyspace, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         Ok(self.open()?.spaces.get(&space).and_then(|records| records.get(key)).cloned())
     }
 
     pub(super) fn scan(
         &self,
-        space: Space,
+        space: Keyspace,
         keys: Range<Vec<u8>>,
         size_max: usize,
     ) -> Result<Vec<(Vec<u8>, Bytes)>, StoreError> {
@@ -126,7 +126,7 @@ impl Memory {
         Ok(found)
     }
 
-    pub(super) fn last(&self, space: Space) -> Result<Option<(Vec<u8>, Bytes)>, StoreError> {
+    pub(super) fn last(&self, space: Keyspace) -> Result<Option<(Vec<u8>, Bytes)>, StoreError> {
         let state = self.open()?;
         let last = state.spaces.get(&space).and_then(|records| records.last_key_value());
         Ok(last.map(|(key, value)| (key.clone(), value.clone())))

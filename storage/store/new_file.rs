@@ -9,7 +9,7 @@ use tumen_base::{codec, private_files};
 use tumen_core::ids::NodeName;
 
 use super::disk::{self, CommitMode};
-use super::{Batch, NODE_KEY, NodeRecord, Pages, Space, TABLE_FILES_FORMAT, read_node};
+use super::{Batch, NODE_KEY, NodeRecord, Pages, Keyspace, TABLE_FILES_FORMAT, read_node};
 
 /// Number of bytes from which a batch is written.
 const BATCH_LEN: usize = 8 << 20;
@@ -24,7 +24,7 @@ pub struct NewReplicasFile {
 impl NewReplicasFile {
     /// Fails if the records are those of another node or of a later version, because a new file would hide that.
     pub fn check_owner(pages: &Pages, path: &Path, node: &NodeName) -> io::Result<()> {
-        let records = pages.values(Space::Node, NODE_KEY)?;
+        let records = pages.values(Keyspace::Node, NODE_KEY)?;
         records.iter().try_for_each(|bytes| read_node(path, bytes, node).map(drop)).map_err(io::Error::other)
     }
 
@@ -50,7 +50,7 @@ impl NewReplicasFile {
             boot: clock::new_boot(clock),
             clean: false,
         };
-        self.add(|batch| batch.put(Space::Node, NODE_KEY, codec::encode(&record)))?;
+        self.add(|batch| batch.put(Keyspace::Node, NODE_KEY, codec::encode(&record)))?;
         self.write()
     }
 

@@ -14,15 +14,15 @@ use tumen_core::ids::{Boot, StoreId, NodeName};
 
 use super::preview::Preview;
 use super::{
-    Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, NODE_KEY, NodeRecord, Pages, PreviousExit, Space,
+    Backing, Batch, FORMAT, JOURNAL_KEY, JournalRecord, NODE_KEY, NodeRecord, Pages, PreviousExit, Keyspace,
     Store, TABLE_FILES_FORMAT, disk, record, rollback,
 };
 
-const SPACES: [Space; 6] =
-    [Space::Node, Space::Raft, Space::RaftLog, Space::Replicas, Space::ReplicaLogs, Space::ReplicaStates];
+const SPACES: [Keyspace; 6] =
+    [Keyspace::Node, Keyspace::Raft, Keyspace::RaftLog, Keyspace::Replicas, Keyspace::ReplicaLogs, Keyspace::ReplicaStates];
 
 /// The values of each key. A damaged file can have several, and nothing shows which one is the newest.
-type Records = BTreeMap<(Space, Vec<u8>), Vec<Bytes>>;
+type Records = BTreeMap<(Keyspace, Vec<u8>), Vec<Bytes>>;
 
 /// The intact records of a file, in memory.
 pub struct StoreCopy {
@@ -58,7 +58,7 @@ impl StoreCopy {
     }
 
     fn of(mut records: Records, damage: Option<String>, file: Option<File>) -> io::Result<Self> {
-        let values = |key: &[u8]| records.get(&(Space::Node, key.to_vec())).into_iter().flatten();
+        let values = |key: &[u8]| records.get(&(Keyspace::Node, key.to_vec())).into_iter().flatten();
         let nodes = values(NODE_KEY).filter_map(|bytes| codec::decode::<NodeRecord>(bytes, 4096).ok());
         let node = nodes.max_by_key(|node| (node.boot, node.clean)).unwrap_or_else(|| NodeRecord {
             format: FORMAT,
@@ -90,7 +90,7 @@ impl StoreCopy {
     /// Returns what `read` finds in the store as it is, and with each value of the chosen keys that have several.
     pub fn readings<T>(
         &self,
-        space: Space,
+        space: Keyspace,
         is_chosen: impl Fn(&[u8]) -> bool,
         read: impl Fn(&Store) -> Option<T>,
     ) -> Vec<T> {

@@ -15,7 +15,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
-use super::record::{self, CHECKSUM_LEN, Space};
+use super::record::{self, CHECKSUM_LEN, Keyspace};
 
 const PAGE_LEN: usize = 4096;
 const LEAF: u8 = 1;
@@ -37,12 +37,12 @@ type Versions = BTreeMap<Vec<u8>, Place>;
 pub struct Pages {
     file: File,
     len: u64,
-    records: BTreeMap<Space, BTreeMap<Vec<u8>, Versions>>,
+    records: BTreeMap<Keyspace, BTreeMap<Vec<u8>, Versions>>,
 }
 
 impl Pages {
     /// Reads the whole file for the records of these spaces, and changes nothing.
-    pub fn scan(path: &Path, spaces: &[Space]) -> io::Result<Self> {
+    pub fn scan(path: &Path, spaces: &[Keyspace]) -> io::Result<Self> {
         let file = File::open(path)?;
         let mut pages = Self { len: file.metadata()?.len(), file, records: BTreeMap::new() };
         let mut at = 0;
@@ -54,7 +54,7 @@ impl Pages {
     }
 
     /// Notes the intact records of the page, if it is a leaf. Returns the end of the last one in it.
-    fn read_leaf(&mut self, at: u64, spaces: &[Space]) -> io::Result<usize> {
+    fn read_leaf(&mut self, at: u64, spaces: &[Keyspace]) -> io::Result<usize> {
         let page = self.read(at, PAGE_LEN)?;
         let [LEAF, _, low, high, ..] = page[..] else { return Ok(0) };
         let count = usize::from(u16::from_le_bytes([low, high]));
@@ -81,12 +81,12 @@ impl Pages {
     }
 
     /// The keys of a space, in order.
-    pub fn keys(&self, space: Space) -> impl Iterator<Item = &Vec<u8>> {
+    pub fn keys(&self, space: Keyspace) -> impl Iterator<Item = &Vec<u8>> {
         self.records.get(&space).into_iter().flat_map(BTreeMap::keys)
     }
 
     /// All values that were found for a key.
-    pub fn values(&self, space: Space, key: &[u8]) -> io::Result<Vec<Bytes>> {
+    pub fn values(&self, space: Keyspace, key: &[u8]) -> io::Result<Vec<Bytes>> {
         let versions = self.records.get(&space).and_then(|records| records.get(key));
         let mut values = Vec::new();
         for place in versions.into_iter().flat_map(BTreeMap::values) {

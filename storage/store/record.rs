@@ -10,7 +10,7 @@ pub(super) const CHECKSUM_LEN: usize = 8;
 
 /// Kind of a record. Each space is a table of its own in the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Space {
+pub enum Keyspace {
     /// The store's own records about its node.
     Node,
     /// Raft's vote, positions and state-machine snapshot.
@@ -25,7 +25,7 @@ pub enum Space {
     ReplicaStates,
 }
 
-impl Space {
+impl Keyspace {
     /// Returns the table's name in the file. Names never change.
     pub(super) const fn name(self) -> &'static str {
         match self {
@@ -51,8 +51,8 @@ pub struct Batch {
 
 #[derive(Clone, Debug)]
 pub(super) enum Change {
-    Put { space: Space, key: Vec<u8>, value: Bytes },
-    Remove { space: Space, keys: Range<Vec<u8>> },
+    Put { space: Keyspace, key: Vec<u8>, value: Bytes },
+    Remove { space: Keyspace, keys: Range<Vec<u8>> },
 }
 
 impl Batch {
@@ -75,14 +75,14 @@ impl Batch {
     pub(super) fn is_counted(&self) -> bool {
         let counts = |change: &Change| {
             let (Change::Put { space, .. } | Change::Remove { space, .. }) = change;
-            *space != Space::Node
+            *space != Keyspace::Node
         };
         self.changes.iter().any(counts)
     }
 
     /// Writes a record.
     #[must_use]
-    pub fn put(mut self, space: Space, key: &[u8], value: Bytes) -> Self {
+    pub fn put(mut self, space: Keyspace, key: &[u8], value: Bytes) -> Self {
         self.size += key.len() + value.len();
         self.changes.push(Change::Put { space, key: key.to_vec(), value });
         self
@@ -90,7 +90,7 @@ impl Batch {
 
     /// Removes the records whose keys are in the range. The end is exclusive.
     #[must_use]
-    pub fn remove(mut self, space: Space, keys: Range<Vec<u8>>) -> Self {
+    pub fn remove(mut self, space: Keyspace, keys: Range<Vec<u8>>) -> Self {
         self.size += keys.start.len() + keys.end.len();
         self.changes.push(Change::Remove { space, keys });
         self
@@ -98,7 +98,7 @@ impl Batch {
 }
 
 /// Encodes `value` for `key`.
-pub(super) fn seal(space: Space, key: &[u8], value: &[u8]) -> Bytes {
+pub(super) fn seal(space: Keyspace, key: &[u8], value: &[u8]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(CHECKSUM_LEN + value.len());
     bytes.put_u64_le(checksum(space, key, value));
     bytes.put_slice(value);
@@ -106,12 +106,12 @@ pub(super) fn seal(space: Space, key: &[u8], value: &[u8]) -> Bytes {
 }
 
 /// Returns the value from bytes that were stored under `key`. `None`: they are damaged, or belong to another key.
-pub(super) fn unseal<'a>(space: Space, key: &[u8], bytes: &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn unseal<'a>(space: Keyspace, key: &[u8], bytes: &'a [u8]) -> Option<&'a [u8]> {
     let (sum, value) = bytes.split_first_chunk::<CHECKSUM_LEN>()?;
     (u64::from_le_bytes(*sum) == checksum(space, key, value)).then_some(value)
 }
 
-fn checksum(space: Space, key: &[u8], value: &[u8]) -> u64 {
+fn checksum(space: Keyspace, key: &[u8], value: &[u8]) -> u64 {
     let mut hash = StableHasher::new();
     hash.write_str(space.name());
     for part in [key, value] {

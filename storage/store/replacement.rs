@@ -9,7 +9,7 @@ use tumen_core::table::ranges::successor;
 use super::disk::{CommitMode, Disk};
 use super::memory::Memory;
 use super::{
-    Backing, Batch, CHECKED_AT_ONCE, FILE_NAME, FORMAT, KEY_MAX, NODE_KEY, NodeRecord, PreviousExit, Space,
+    Backing, Batch, CHECKED_AT_ONCE, FILE_NAME, FORMAT, KEY_MAX, NODE_KEY, NodeRecord, PreviousExit, Keyspace,
     Store, StoreError, commit_mark, node_batch, put_journal_position, read_node,
 };
 
@@ -36,7 +36,7 @@ impl Store {
             return Ok(Self::new(Backing::Memory(memory.into()), record, PreviousExit::None, None));
         };
         let disk = Disk::open(data_dir, FILE_NAME, CommitMode::TwoPhase, new_boot)?;
-        let record = match disk.read(Space::Node, NODE_KEY)? {
+        let record = match disk.read(Keyspace::Node, NODE_KEY)? {
             Some(bytes) => {
                 let last = read_node(disk.path(), &bytes, node)?;
                 NodeRecord { boot: new_boot.max(last.boot.next()), ..record }
@@ -44,7 +44,7 @@ impl Store {
             None => record,
         };
         let mut batch = Batch::new();
-        for space in [Space::Raft, Space::RaftLog] {
+        for space in [Keyspace::Raft, Keyspace::RaftLog] {
             batch = batch.remove(space, Vec::new()..KEY_MAX.to_vec());
         }
         let Batch { changes, size } = records(store_id);
@@ -81,12 +81,12 @@ impl Store {
         };
         let copy = Disk::open(dir, name, CommitMode::OnePhase, self.boot())?;
         for space in [
-            Space::Raft,
-            Space::RaftLog,
-            Space::Replicas,
-            Space::ReplicaLogs,
-            Space::ReplicaStates,
-            Space::Node,
+            Keyspace::Raft,
+            Keyspace::RaftLog,
+            Keyspace::Replicas,
+            Keyspace::ReplicaLogs,
+            Keyspace::ReplicaStates,
+            Keyspace::Node,
         ] {
             let mut from = Vec::new();
             loop {
@@ -100,7 +100,7 @@ impl Store {
         }
         // The mark of the original must not apply to the copy, which an operator may put in its place.
         let commit_number = commit_mark::KEY.to_vec()..successor(commit_mark::KEY);
-        let last = node_batch(&self.node_record(true)).remove(Space::Node, commit_number);
+        let last = node_batch(&self.node_record(true)).remove(Keyspace::Node, commit_number);
         // The copy needs no journal of an earlier run.
         copy.write_blocking(&put_journal_position(self.boot(), None, last))?;
         // The file gets its name last, so that an interrupted copy never passes for a store.

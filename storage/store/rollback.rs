@@ -20,7 +20,7 @@ use tumen_base::codec;
 use super::commit_mark::{self, CommitMark};
 use super::error::{StoreError, io_error};
 use super::preview::Preview;
-use super::{NODE_KEY, NodeRecord, Space, disk, record};
+use super::{NODE_KEY, NodeRecord, Keyspace, disk, record};
 
 /// Describes a file that is rolled back.
 pub(super) const REASON: &str = "its last write is missing, incomplete or was changed";
@@ -86,12 +86,12 @@ fn compare(database: &Database, mark: Option<&CommitMark>) -> Result<Proof, redb
 }
 
 fn read<T: DeserializeOwned>(database: &Database, key: &[u8]) -> Result<Option<T>, redb::Error> {
-    let table = match database.begin_read()?.open_table(disk::table(Space::Node)) {
+    let table = match database.begin_read()?.open_table(disk::table(Keyspace::Node)) {
         Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
         table => table?,
     };
     let Some(sealed) = table.get(key)? else { return Ok(None) };
-    let bytes = record::unseal(Space::Node, key, sealed.value());
+    let bytes = record::unseal(Keyspace::Node, key, sealed.value());
     Ok(bytes.and_then(|bytes| codec::decode(bytes, bytes.len()).ok()))
 }
 

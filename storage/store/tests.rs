@@ -15,11 +15,11 @@ fn open(dir: &Path) -> Result<Store, StoreError> {
 }
 
 fn put(key: u8, value: &'static [u8]) -> Batch {
-    Batch::new().put(Space::RaftLog, &[key], Bytes::from_static(value))
+    Batch::new().put(Keyspace::RaftLog, &[key], Bytes::from_static(value))
 }
 
 fn all(store: &Store) -> Vec<(Vec<u8>, Bytes)> {
-    store.scan(Space::RaftLog, vec![]..vec![0xff; 9], usize::MAX).unwrap()
+    store.scan(Keyspace::RaftLog, vec![]..vec![0xff; 9], usize::MAX).unwrap()
 }
 
 #[tokio::test]
@@ -65,7 +65,7 @@ async fn a_store_id_survives_crashes_and_restarts_and_a_boot_id_never_does() {
     assert_eq!(all(&store), [(vec![1], Bytes::from_static(b"promised"))]);
     store.close().await.unwrap();
     assert!(matches!(store.write(put(2, b"late")).await, Err(StoreError::Closed)));
-    assert!(matches!(store.read(Space::RaftLog, &[1]), Err(StoreError::Closed)));
+    assert!(matches!(store.read(Keyspace::RaftLog, &[1]), Err(StoreError::Closed)));
     let store = open(dir.path()).unwrap();
     assert_eq!((store.store_id(), store.previous()), (store_id, PreviousExit::Clean));
     drop(store);
@@ -204,7 +204,7 @@ async fn written(dir: &Path) -> Vec<(Vec<u8>, Bytes)> {
     let store = open(dir).unwrap();
     for key in 0..100_u8 {
         let value = Bytes::from(vec![key; 300]);
-        store.write(Batch::new().put(Space::RaftLog, &[key], value)).await.unwrap();
+        store.write(Batch::new().put(Keyspace::RaftLog, &[key], value)).await.unwrap();
     }
     let records = all(&store);
     store.close().await.unwrap();
@@ -221,7 +221,7 @@ async fn a_torn_file_is_found_out() {
         std::fs::write(dir.path().join(FILE_NAME), &bytes[..len]).unwrap();
         // A file that still opens must return the original records, or an error.
         let Ok(store) = open(dir.path()) else { continue };
-        match store.scan(Space::RaftLog, vec![]..vec![0xff; 9], usize::MAX) {
+        match store.scan(Keyspace::RaftLog, vec![]..vec![0xff; 9], usize::MAX) {
             Ok(found) => assert_eq!(found, records, "torn at {len}"),
             Err(error) => assert!(matches!(error, StoreError::Damaged { .. } | StoreError::Failed { .. })),
         }
@@ -246,7 +246,7 @@ async fn a_byte_that_the_disk_changed_is_found_out() {
             std::fs::write(dir.path().join(FILE_NAME), &changed).unwrap();
             struck += 1;
             let Ok(store) = open(dir.path()) else { continue };
-            match store.read(Space::RaftLog, &[key]) {
+            match store.read(Keyspace::RaftLog, &[key]) {
                 Ok(value) => {
                     assert_eq!(value, Some(records[key as usize].1.clone()), "an old page was struck");
                 }
@@ -263,7 +263,7 @@ async fn struck(opened: Result<Store, StoreError>) -> (Vec<(Vec<u8>, Bytes)>, Ve
     let store = opened.unwrap();
     for key in 0..100_u8 {
         let value = Bytes::from(vec![key; 300]);
-        store.write(Batch::new().put(Space::RaftLog, &[key], value)).await.unwrap();
+        store.write(Batch::new().put(Keyspace::RaftLog, &[key], value)).await.unwrap();
     }
     let bytes = std::fs::read(store.path().unwrap()).unwrap();
     let mut all_struck = Vec::new();
@@ -361,16 +361,16 @@ async fn check_reads_every_record() {
     let store = open(dir.path()).unwrap();
     for key in 0..5_u8 {
         let value = Bytes::from(vec![key; CHECKED_AT_ONCE / 2]);
-        store.write(Batch::new().put(Space::RaftLog, &[key], value)).await.unwrap();
+        store.write(Batch::new().put(Keyspace::RaftLog, &[key], value)).await.unwrap();
     }
-    store.check(Space::RaftLog).unwrap();
+    store.check(Keyspace::RaftLog).unwrap();
     store.close().await.unwrap();
     let path = dir.path().join(FILE_NAME);
     let mut bytes = std::fs::read(&path).unwrap();
     let at = bytes.windows(1000).position(|run| run.iter().all(|byte| *byte == 3)).unwrap();
     bytes[at + 500] ^= 1;
     std::fs::write(&path, bytes).unwrap();
-    let error = open(dir.path()).and_then(|store| store.check(Space::RaftLog)).unwrap_err();
+    let error = open(dir.path()).and_then(|store| store.check(Keyspace::RaftLog)).unwrap_err();
     assert!(matches!(error, StoreError::Damaged { .. }), "{error}");
 }
 
@@ -387,7 +387,7 @@ async fn a_changed_page_is_an_error_before_and_after_the_file_is_opened_and_spar
         let mut changed = bytes.clone();
         changed[at] ^= 0x40;
         std::fs::write(&path, changed).unwrap();
-        assert!(Pages::scan(&path, &[Space::RaftLog]).unwrap().keys(Space::RaftLog).count() > 85, "at {at}");
+        assert!(Pages::scan(&path, &[Keyspace::RaftLog]).unwrap().keys(Keyspace::RaftLog).count() > 85, "at {at}");
         match open(dir.path()) {
             Ok(store) => assert_eq!(all(&store), records, "at {at}"),
             Err(StoreError::Damaged { .. }) => refused += 1,
@@ -399,7 +399,7 @@ async fn a_changed_page_is_an_error_before_and_after_the_file_is_opened_and_spar
     let store = open(whole.path()).unwrap();
     let path = store.path().unwrap();
     std::fs::write(path, vec![0x77; std::fs::metadata(path).unwrap().len() as usize]).unwrap();
-    assert!(matches!(store.check(Space::RaftLog), Err(StoreError::Damaged { .. })));
+    assert!(matches!(store.check(Keyspace::RaftLog), Err(StoreError::Damaged { .. })));
     assert!(matches!(store.write(put(1, b"x")).await, Err(StoreError::Damaged { .. })));
     assert!(store.close().await.is_err());
 }
@@ -443,18 +443,18 @@ proptest! {
             let memory = Store::memory(&name(), &Clock::system());
             for batch in steps {
                 let fill = |batch: Batch, step: &Step| match step {
-                    Step::Put(key, value) => batch.put(Space::RaftLog, &[*key], Bytes::from(vec![*value; 3])),
-                    Step::Remove(from, to) => batch.remove(Space::RaftLog, vec![*from]..vec![*to]),
+                    Step::Put(key, value) => batch.put(Keyspace::RaftLog, &[*key], Bytes::from(vec![*value; 3])),
+                    Step::Remove(from, to) => batch.remove(Keyspace::RaftLog, vec![*from]..vec![*to]),
                 };
                 let batch = batch.iter().fold(Batch::new(), fill);
                 memory.write(batch.clone()).await.unwrap();
                 disk.write(batch).await.unwrap();
                 assert_eq!(all(&disk), all(&memory));
-                assert_eq!(disk.last(Space::RaftLog).unwrap(), memory.last(Space::RaftLog).unwrap());
-                let few = |store: &Store| store.scan(Space::RaftLog, vec![3]..vec![12], 7).unwrap();
+                assert_eq!(disk.last(Keyspace::RaftLog).unwrap(), memory.last(Keyspace::RaftLog).unwrap());
+                let few = |store: &Store| store.scan(Keyspace::RaftLog, vec![3]..vec![12], 7).unwrap();
                 assert_eq!(few(&disk), few(&memory));
-                assert_eq!(disk.read(Space::RaftLog, &[5]).unwrap(), memory.read(Space::RaftLog, &[5]).unwrap());
-                assert_eq!(disk.read(Space::Raft, &[5]).unwrap(), None);
+                assert_eq!(disk.read(Keyspace::RaftLog, &[5]).unwrap(), memory.read(Keyspace::RaftLog, &[5]).unwrap());
+                assert_eq!(disk.read(Keyspace::Raft, &[5]).unwrap(), None);
             }
         });
     }

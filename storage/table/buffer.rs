@@ -10,19 +10,19 @@ use super::cell::{self, Cell, Cells};
 use super::collections::Collections;
 use super::kind_lens::KindLens;
 use super::reminders::ReminderIndex;
-use super::space::Space;
+use super::row_set::RowSet;
 
 /// The write buffer. Its counters don't account for the rows in files that it replaces. The next checkpoint finds those
 /// rows.
 #[derive(Clone, Default)]
 pub(super) struct Buffer {
-    pub(super) entities: Space<EntityRecord>,
+    pub(super) entities: RowSet<EntityRecord>,
     pub(super) reminders: ReminderIndex,
     /// Number of entities by kind.
     pub(super) counts: BTreeMap<Box<str>, u64>,
     pub(super) collections: Collections,
     pub(super) kind_lens: KindLens,
-    pub(super) values: Space<Row>,
+    pub(super) values: RowSet<Row>,
 }
 
 impl Buffer {

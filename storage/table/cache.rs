@@ -12,7 +12,7 @@ use tumen_base::clock;
 use tumen_core::entities::EntityRecord;
 use tumen_core::table::Row;
 
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 
 /// Memory of an entry besides its row, in bytes.
 const ENTRY_LEN: u64 = 128;

@@ -25,7 +25,7 @@ use super::files::TableFiles;
 use super::kind_lens::INDEXES;
 use super::rows::Frozen;
 use super::run::Run;
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 use super::stored::{self, Stored, Totals};
 use super::{Contents, Table};
 use crate::store::TableWork;

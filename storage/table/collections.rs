@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tumen_core::entities::messages::{MARKS, MessageLocation};
 use tumen_core::table::{CollectionId, Row, collections};
 
-use super::space::{AnyRow, Deletions, ROW_OVERHEAD};
+use super::row_set::{AnyRow, Deletions, ROW_OVERHEAD};
 
 /// A deleted collection with more items is freed on another thread. The caller holds the table's lock.
 const FREED_AT_ONCE: usize = 1024;

@@ -7,7 +7,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::is_index;
 use tumen_core::table::CollectionId;
 
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 
 /// The kind under which all indexes count.
 pub(super) const INDEXES: &str = "tumen.indexes";

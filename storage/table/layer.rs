@@ -9,7 +9,7 @@ use super::Bounds;
 use super::collections::{Collection, is_resident};
 use super::overlay::LoggedItems;
 use super::reader::{Keyed, Reader};
-use super::space::{AnyRow, Space};
+use super::row_set::{AnyRow, RowSet};
 
 type RowsIn<'a, R> = Box<dyn Iterator<Item = &'a R> + 'a>;
 
@@ -91,7 +91,7 @@ impl<R: AnyRow> Layer<R> for foldhash::HashSet<R> {
     }
 }
 
-impl<R: AnyRow> Layer<R> for Space<R> {
+impl<R: AnyRow> Layer<R> for RowSet<R> {
     fn find(&self, key: &[u8]) -> Option<Option<&R>> {
         Self::find(self, key).map(unless_deleted)
     }

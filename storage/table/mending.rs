@@ -25,7 +25,7 @@ use super::error::{Result, TableError};
 use super::file::{File, Outlook};
 use super::readable::Readable;
 use super::run::Run;
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 use super::stored::{self, Stored};
 
 /// Number of times that a page is looked up, if checkpoints and merges complete during the lookup.

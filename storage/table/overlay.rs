@@ -8,7 +8,7 @@ use tumen_core::table::{CollectionId, Part, Row, Write};
 
 use super::reminders::ReminderIndex;
 use super::rows::{Rows, key_time_in};
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 
 /// Number of writes for which an idle overlay keeps its memory. Every primary has an overlay, and each would keep the memory of
 /// its largest burst.

@@ -19,7 +19,7 @@ use super::layer::{self, Layers};
 use super::overlay::Overlay;
 use super::reminders::{ByTime, ReminderIndex};
 use super::rows::Rows;
-use super::space::{AnyRow, Space};
+use super::row_set::{AnyRow, RowSet};
 use super::stored::Stored;
 use super::{Bounds, Contents, TABLE_LEN_MAX};
 
@@ -44,7 +44,7 @@ pub enum Lookup<R> {
 pub(super) trait Keyed: Cacheable {
     fn logged(overlay: &Overlay) -> &foldhash::HashSet<Self>;
 
-    fn buffered(buffer: &Buffer) -> &Space<Self>;
+    fn buffered(buffer: &Buffer) -> &RowSet<Self>;
 }
 
 impl<'a> Reader<'a> {
@@ -317,7 +317,7 @@ impl Keyed for EntityRecord {
         &overlay.entities
     }
 
-    fn buffered(buffer: &Buffer) -> &Space<Self> {
+    fn buffered(buffer: &Buffer) -> &RowSet<Self> {
         &buffer.entities
     }
 }
@@ -327,7 +327,7 @@ impl Keyed for Row {
         &overlay.values
     }
 
-    fn buffered(buffer: &Buffer) -> &Space<Self> {
+    fn buffered(buffer: &Buffer) -> &RowSet<Self> {
         &buffer.values
     }
 }

@@ -17,7 +17,7 @@ use super::error::{Result, TableError};
 use super::reader::{Keyed, Lookup, Reader};
 use super::rows::Rows;
 use super::scan::{Entities, Scan, Values};
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 use super::stored::Stored;
 use super::{Bounds, Contents, Table, cell};
 

@@ -12,7 +12,7 @@ use super::Lens;
 use super::buffer::Buffer;
 use super::collections::{self, Collections, is_resident};
 use super::scan::DeadRanges;
-use super::space::Space;
+use super::row_set::RowSet;
 use super::stored::Stored;
 
 /// The committed rows of a replica. A clone shares each part until that changes.
@@ -45,7 +45,7 @@ pub(super) struct Frozen {
 /// The rows of the runtime. They stay in memory.
 #[derive(Clone, Default)]
 pub(super) struct Keys {
-    pub(super) rows: Space<Row>,
+    pub(super) rows: RowSet<Row>,
     /// Idempotency keys by the time of their rows.
     pub(super) by_time: BTreeSet<(u64, Row)>,
     /// Those with an [`ErasableReply`], by their owners.

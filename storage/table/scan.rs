@@ -17,7 +17,7 @@ use super::cell::{self, Cell, Cells, Key};
 use super::error::{Result, TableError};
 use super::layer::{self, Layers};
 use super::reader::Reader;
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 use super::stored::Stored;
 use super::{Bounds, Table};
 

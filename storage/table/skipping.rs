@@ -9,7 +9,7 @@ use super::Table;
 use super::cell::Key;
 use super::error::{Result, TableError};
 use super::scan::{Entities, Keyspace, Scan, Values};
-use super::space::AnyRow;
+use super::row_set::AnyRow;
 
 /// An item of a scan that skips lost rows.
 #[derive(Debug)]

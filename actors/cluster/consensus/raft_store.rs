@@ -37,7 +37,7 @@ use super::types::{
     command_of,
 };
 use crate::codec;
-use crate::store::{Batch, Space, Store, StoreError};
+use crate::store::{Batch, Keyspace, Store, StoreError};
 use crate::watch;
 
 const VOTE: &[u8] = b"vote";
@@ -76,9 +76,9 @@ impl RaftLog {
 
     /// Returns true if this store's voter never took part in consensus.
     pub(crate) fn is_pristine(store: &Store) -> Result<bool, StoreError> {
-        Ok(store.read(Space::Raft, VOTE)?.is_none()
-            && store.read(Space::Raft, SNAPSHOT)?.is_none()
-            && store.last(Space::RaftLog)?.is_none())
+        Ok(store.read(Keyspace::Raft, VOTE)?.is_none()
+            && store.read(Keyspace::Raft, SNAPSHOT)?.is_none()
+            && store.last(Keyspace::RaftLog)?.is_none())
     }
 
     /// Returns the bootstrap record that this store's voter committed in an earlier boot, if any.
@@ -166,12 +166,12 @@ pub(crate) struct LogReader {
 
 impl LogReader {
     fn entries(&self, range: Range<Vec<u8>>, size_max: usize) -> Result<Vec<Entry>, StorageError> {
-        let found = self.store.scan(Space::RaftLog, range, size_max).map_err(log_read_error)?;
+        let found = self.store.scan(Keyspace::RaftLog, range, size_max).map_err(log_read_error)?;
         found.iter().map(|(_, bytes)| decode(bytes).map_err(log_read_error)).collect()
     }
 
     fn read_record<T: DeserializeOwned>(&self, key: &[u8]) -> Result<Option<T>, StorageError> {
-        let Some(bytes) = self.store.read(Space::Raft, key).map_err(log_read_error)? else { return Ok(None) };
+        let Some(bytes) = self.store.read(Keyspace::Raft, key).map_err(log_read_error)? else { return Ok(None) };
         decode(&bytes).map(Some).map_err(log_read_error)
     }
 }
@@ -203,7 +203,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
         let last_purged_log_id: Option<LogId> = self.reader.read_record(PURGED)?;
-        let last = self.store().last(Space::RaftLog).map_err(log_read_error)?;
+        let last = self.store().last(Keyspace::RaftLog).map_err(log_read_error)?;
         let last: Option<Entry> =
             last.map(|(_, bytes)| decode(&bytes)).transpose().map_err(log_read_error)?;
         let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
@@ -216,7 +216,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let write = |e| StorageIOError::write_vote(any(&e));
-        let batch = Batch::new().put(Space::Raft, VOTE, encode(vote).map_err(write)?);
+        let batch = Batch::new().put(Keyspace::Raft, VOTE, encode(vote).map_err(write)?);
         // Stop confirming the previous leader first. openraft sends a vote only after this write, so no such
         // confirmation can follow the vote (L23).
         self.stored_vote.set(None);
@@ -234,7 +234,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         if let Some(committed) = committed {
             self.store().write_soon(Batch::new().put(
-                Space::Raft,
+                Keyspace::Raft,
                 COMMITTED,
                 encode(&committed).map_err(log_write_error)?,
             ));
@@ -257,7 +257,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         let mut batch = Batch::new();
         for entry in entries {
             batch =
-                batch.put(Space::RaftLog, &key(entry.log_id.index), encode(&entry).map_err(log_write_error)?);
+                batch.put(Keyspace::RaftLog, &key(entry.log_id.index), encode(&entry).map_err(log_write_error)?);
             if let EntryPayload::Normal(proposal) = &entry.payload {
                 self.proposals.record_appended(proposal);
             }
@@ -268,14 +268,14 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        let batch = Batch::new().remove(Space::RaftLog, keys(&(log_id.index..)));
+        let batch = Batch::new().remove(Keyspace::RaftLog, keys(&(log_id.index..)));
         self.write(batch).await.map_err(log_write_error)
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
         let batch = Batch::new()
-            .put(Space::Raft, PURGED, encode(&log_id).map_err(log_write_error)?)
-            .remove(Space::RaftLog, keys(&(..=log_id.index)));
+            .put(Keyspace::Raft, PURGED, encode(&log_id).map_err(log_write_error)?)
+            .remove(Keyspace::RaftLog, keys(&(..=log_id.index)));
         self.write(batch).await.map_err(log_write_error)
     }
 }
@@ -451,12 +451,12 @@ impl StoredSnapshot {
 }
 
 fn read_snapshot(store: &Store) -> Result<Option<StoredSnapshot>, StorageError> {
-    let Some(bytes) = store.read(Space::Raft, SNAPSHOT).map_err(machine_read_error)? else { return Ok(None) };
+    let Some(bytes) = store.read(Keyspace::Raft, SNAPSHOT).map_err(machine_read_error)? else { return Ok(None) };
     decode(&bytes).map(Some).map_err(machine_read_error)
 }
 
 async fn write_snapshot(store: &Store, stored: &StoredSnapshot) -> Result<(), StorageError> {
-    let batch = Batch::new().put(Space::Raft, SNAPSHOT, encode(stored).map_err(machine_write_error)?);
+    let batch = Batch::new().put(Keyspace::Raft, SNAPSHOT, encode(stored).map_err(machine_write_error)?);
     store.write(batch).await.map_err(machine_write_error)
 }
 
@@ -558,13 +558,13 @@ pub fn read_stored_state(store: &Store) -> Result<StoredRaftState, StoredStateEr
         applied = stored_snapshot.meta.last_log_id;
     }
 
-    if let Some(vote) = store.read(Space::Raft, VOTE)? {
+    if let Some(vote) = store.read(Keyspace::Raft, VOTE)? {
         let vote: Vote = decode(&vote)?;
         stored.term = Term(vote.leader_id.term);
     }
 
     stored.last = applied.map_or(0, |last| last.index);
-    let entries = store.scan(Space::RaftLog, keys(&(stored.last..)), usize::MAX)?;
+    let entries = store.scan(Keyspace::RaftLog, keys(&(stored.last..)), usize::MAX)?;
     for (_, bytes) in entries {
         let entry: Entry = decode(&bytes)?;
         if Some(entry.log_id) <= applied {
@@ -603,9 +603,9 @@ pub fn initial_records(
     };
     let stored_snapshot = StoredSnapshot { meta, data: encode(state)?.to_vec() };
     Ok(Batch::new()
-        .put(Space::Raft, SNAPSHOT, encode(&stored_snapshot)?)
-        .put(Space::Raft, PURGED, encode(&last)?)
-        .put(Space::Raft, VOTE, encode(&Vote::new(term.0, store_id.0))?))
+        .put(Keyspace::Raft, SNAPSHOT, encode(&stored_snapshot)?)
+        .put(Keyspace::Raft, PURGED, encode(&last)?)
+        .put(Keyspace::Raft, VOTE, encode(&Vote::new(term.0, store_id.0))?))
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ use crate::clock::Clock;
 use crate::cluster::consensus;
 use crate::node::lifecycle::StartError;
 use crate::node::membership::cluster_identity::ClusterIdentity;
-use crate::store::{self, FILE_NAME, Space, Store, StoreError};
+use crate::store::{self, FILE_NAME, Keyspace, Store, StoreError};
 use crate::task;
 use crate::transport::{self, Channel, Transport};
 
@@ -298,8 +298,8 @@ pub(crate) fn open_store(
 /// Opens the file and reads all of it, so that damage is found now and not during an election.
 fn open_checked(dir: &Path, name: &NodeName, clock: &Clock) -> Result<Store, StoreError> {
     let store = Store::open(dir, name, clock)?;
-    store.check(Space::Raft)?;
-    store.check(Space::RaftLog)?;
+    store.check(Keyspace::Raft)?;
+    store.check(Keyspace::RaftLog)?;
     Ok(store)
 }
 

@@ -38,7 +38,7 @@ use crate::codec;
 use crate::node::consensus::raft_node::CurrentRaftNode;
 use crate::node::lifecycle::Lifecycle;
 use crate::replication::Replication;
-use crate::store::{self, Batch, Space, Store};
+use crate::store::{self, Batch, Keyspace, Store};
 use crate::task;
 use crate::transport;
 use crate::upkeep;
@@ -73,7 +73,7 @@ pub(crate) struct StoreMemory(Mutex<KnownStores>);
 impl StoreMemory {
     /// Loads the marks that earlier boots of this node stored.
     pub(crate) fn load(store: &Store) -> Self {
-        let read = |key| store.read(Space::Node, key).ok().flatten();
+        let read = |key| store.read(Keyspace::Node, key).ok().flatten();
         let marks = read(MEMORY_KEY).and_then(|bytes| codec::decode(&bytes, MEMORY_LEN_MAX).ok());
         let needed = read(NEEDED_KEY).and_then(|bytes| codec::decode(&bytes, MEMORY_LEN_MAX).ok());
         Self(Mutex::new(KnownStores::restored(marks.unwrap_or_default(), needed.unwrap_or_default())))
@@ -222,8 +222,8 @@ impl RollbackDetector {
         let store = self.raft.store();
         let batch = {
             let memory = self.memory.0.lock();
-            let batch = Batch::new().put(Space::Node, MEMORY_KEY, codec::encode(&memory.marks()));
-            batch.put(Space::Node, NEEDED_KEY, codec::encode(&memory.needed_stores()))
+            let batch = Batch::new().put(Keyspace::Node, MEMORY_KEY, codec::encode(&memory.marks()));
+            batch.put(Keyspace::Node, NEEDED_KEY, codec::encode(&memory.needed_stores()))
         };
         if let Err(error) = store.write(batch).await {
             tracing::debug!(%error, "store positions of other nodes not written");

@@ -36,7 +36,7 @@ use crate::replication::leadership::state::{State, StateError};
 use crate::replication::replica::{LocalReplica, ReplicaActions};
 use crate::replication::state_parts::StateImage;
 use crate::store::{
-    Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Space, Store, StoreError,
+    Batch, DataDir, JournalPosition, PreviousExit, REPLICAS_FILE_NAME, Keyspace, Store, StoreError,
 };
 use crate::table::{Rows, Stored, TableFiles};
 use crate::task;
@@ -290,7 +290,7 @@ impl Reader {
             aside,
         };
 
-        if reader.store.read(Space::Node, DISTRUSTED_KEY)?.is_some() {
+        if reader.store.read(Keyspace::Node, DISTRUSTED_KEY)?.is_some() {
             reader.is_rolled_back = true;
             reader.distrust("an earlier start found that the replicas went back in time");
         }
@@ -532,7 +532,7 @@ impl Reader {
             )?;
         }
         if !self.is_whole {
-            cleanup = cleanup.remove(Space::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
+            cleanup = cleanup.remove(Keyspace::Node, DISTRUSTED_KEY.to_vec()..[DISTRUSTED_KEY, &[0]].concat());
         }
 
         let (journal, trimming) = match self.manifest.take() {

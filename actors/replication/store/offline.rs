@@ -44,7 +44,7 @@ use crate::codec;
 use crate::replication::leadership::state::detached::DetachedState;
 pub(crate) use crate::replication::leadership::state::detached::VALUES_KIND;
 pub use crate::replication::leadership::state::detached::{LoadValues, load_worker};
-use crate::store::{DataDir, FILE_NAME, REPLICAS_FILE_NAME, Space, Store, StoreCopy};
+use crate::store::{DataDir, FILE_NAME, REPLICAS_FILE_NAME, Keyspace, Store, StoreCopy};
 use crate::table::{Table, TableFiles, UnnamedFiles};
 
 /// Memory for the caches of the tables.
@@ -136,17 +136,17 @@ impl StoredNode {
 
     fn read_cluster(&mut self, votes: &StoreCopy, replicas: &StoreCopy) {
         let states =
-            votes.readings(Space::Raft, |_| true, |store| Some(read_stored_state(store).ok()?.state));
+            votes.readings(Keyspace::Raft, |_| true, |store| Some(read_stored_state(store).ok()?.state));
         let ControlState { snapshot, configuration, .. } = states
             .into_iter()
             .max_by_key(|state| (state.configuration.version(), state.version()))
             .unwrap_or_default();
         let read = |store: &Store| {
             let stored: Snapshot =
-                codec::decode(&store.read(Space::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
+                codec::decode(&store.read(Keyspace::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
             snapshot::read(store, stored.cluster)
         };
-        let stored = replicas.readings(Space::Node, |key| key == SNAPSHOT_KEY, read);
+        let stored = replicas.readings(Keyspace::Node, |key| key == SNAPSHOT_KEY, read);
         self.snapshot =
             stored.into_iter().max_by_key(|it| (it.generation, it.order())).or_else(|| snapshot.clone());
         let is_own = snapshot

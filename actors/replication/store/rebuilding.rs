@@ -23,7 +23,7 @@ use super::records::{self, CLUSTER_KEY, CLUSTER_SINCE_KEY, DISTRUSTED_KEY, SNAPS
 use super::snapshot;
 use crate::clock::Clock;
 use crate::codec;
-use crate::store::{Batch, NewReplicasFile, Pages, REPLICAS_FILE_NAME, Space, set_aside};
+use crate::store::{Batch, NewReplicasFile, Pages, REPLICAS_FILE_NAME, Keyspace, set_aside};
 
 /// Name of the new file until it is complete.
 const DRAFT_NAME: &str = "copies.redb.rebuilt";
@@ -42,7 +42,7 @@ pub(super) fn replace(dir: &Path, node: &NodeName, clock: Clock) -> io::Result<(
 
 /// Writes the usable records of the file `damaged` into the new file `to`. `false`: there are none, and nothing was written.
 pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) -> io::Result<bool> {
-    let pages = Pages::scan(damaged, &[Space::ReplicaStates, Space::Node])?;
+    let pages = Pages::scan(damaged, &[Keyspace::ReplicaStates, Keyspace::Node])?;
     NewReplicasFile::check_owner(&pages, damaged, node)?;
 
     let manifests = decoded::<Manifest>(&pages, MANIFEST_KEY)?;
@@ -69,15 +69,15 @@ pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) 
     if let Some(since) = decoded::<u64>(&pages, CLUSTER_SINCE_KEY)?.into_iter().max() {
         batch = records::put_cluster_since(since, batch);
     }
-    if !pages.values(Space::Node, DISTRUSTED_KEY)?.is_empty() {
+    if !pages.values(Keyspace::Node, DISTRUSTED_KEY)?.is_empty() {
         batch = records::put_distrusted(batch);
     }
 
     let mut file = NewReplicasFile::create(to, batch)?;
-    for key in pages.keys(Space::ReplicaStates) {
+    for key in pages.keys(Keyspace::ReplicaStates) {
         // A later run may use the number of a deleted state again. It is then unknown which one the journal means.
-        if let Ok([value]) = <[Bytes; 1]>::try_from(pages.values(Space::ReplicaStates, key)?) {
-            file.add(|batch| batch.put(Space::ReplicaStates, key, value))?;
+        if let Ok([value]) = <[Bytes; 1]>::try_from(pages.values(Keyspace::ReplicaStates, key)?) {
+            file.add(|batch| batch.put(Keyspace::ReplicaStates, key, value))?;
         }
     }
     file.finish(node, &clock).map(|()| true)
@@ -85,7 +85,7 @@ pub(super) fn rebuild(damaged: &Path, to: &Path, node: &NodeName, clock: Clock) 
 
 fn decoded<T: DeserializeOwned>(pages: &Pages, key: &[u8]) -> io::Result<Vec<T>> {
     Ok(pages
-        .values(Space::Node, key)?
+        .values(Keyspace::Node, key)?
         .iter()
         .filter_map(|bytes| codec::decode(bytes, usize::MAX).ok())
         .collect())

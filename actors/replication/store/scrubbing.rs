@@ -11,7 +11,7 @@ use tumen_core::ids::PartitionId;
 use super::journal::{replay, segments};
 use super::{Disk, records};
 use crate::replication::replica::LocalReplica;
-use crate::store::{Pages, Space, Store};
+use crate::store::{Pages, Keyspace, Store};
 use crate::{task, upkeep};
 
 /// Pause after each segment.
@@ -70,9 +70,9 @@ fn damaged_states(store: &Store) -> io::Result<BTreeSet<PartitionId>> {
     let Some(path) = store.path() else { return Ok(BTreeSet::new()) };
     // States are written and deleted during the scan, so only a key that exists before and after it can be missing.
     let before = state_keys(store)?;
-    let pages = Pages::scan(path, &[Space::ReplicaStates])?;
+    let pages = Pages::scan(path, &[Keyspace::ReplicaStates])?;
     let mut missing = &before & &state_keys(store)?;
-    for key in pages.keys(Space::ReplicaStates) {
+    for key in pages.keys(Keyspace::ReplicaStates) {
         missing.remove(key);
     }
     Ok(missing.iter().filter_map(|key| records::partition_of(key)).collect())
@@ -83,7 +83,7 @@ fn state_keys(store: &Store) -> io::Result<BTreeSet<Vec<u8>>> {
     loop {
         let from = keys.last().map_or_else(Vec::new, |last| [&last[..], &[0]].concat());
         let found = store
-            .scan_damaged(Space::ReplicaStates, from..vec![u8::MAX], 1 << 20)
+            .scan_damaged(Keyspace::ReplicaStates, from..vec![u8::MAX], 1 << 20)
             .map_err(io::Error::other)?;
         let known = keys.len();
         keys.extend(found.into_iter().map(|(key, _)| key));

@@ -7,12 +7,12 @@ use tumen_core::ids::ClusterId;
 
 use super::records::SNAPSHOT_KEY;
 use crate::codec;
-use crate::store::{Batch, Space, Store};
+use crate::store::{Batch, Keyspace, Store};
 
 /// Stores a snapshot together with the replicas. A snapshot that is too large for a record isn't stored.
 pub(super) fn put(snapshot: &Snapshot, batch: Batch) -> Batch {
     match codec::try_pack(snapshot, codec::FRAME_LEN_MAX) {
-        Ok(bytes) => batch.put(Space::Node, SNAPSHOT_KEY, bytes),
+        Ok(bytes) => batch.put(Keyspace::Node, SNAPSHOT_KEY, bytes),
         Err(error) => {
             tracing::warn!(
                 target: "tumen_actors::replication::store::records",
@@ -27,6 +27,6 @@ pub(super) fn put(snapshot: &Snapshot, batch: Batch) -> Batch {
 
 /// Reads the stored snapshot, if it is an intact one of this cluster.
 pub(super) fn read(store: &Store, cluster: ClusterId) -> Option<Arc<Snapshot>> {
-    let snapshot: Snapshot = codec::decode(&store.read(Space::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
+    let snapshot: Snapshot = codec::decode(&store.read(Keyspace::Node, SNAPSHOT_KEY).ok()??, usize::MAX).ok()?;
     (snapshot.cluster == cluster && snapshot.validate().is_ok()).then(|| Arc::new(snapshot))
 }

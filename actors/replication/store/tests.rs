@@ -19,7 +19,7 @@ use crate::calls::{ClusterKinds, Kinds, KindsByGroup};
 use crate::clock::{self, Clock};
 use crate::replication::leadership::kinds::ReplicatedKindsByGroup;
 use crate::replication::replica::{ReplicaActions, acks_of};
-use crate::store::{DataDir, SimulatedDisk, Space};
+use crate::store::{DataDir, SimulatedDisk, Keyspace};
 
 const PARTITIONS: u32 = 4;
 const LIMITS: Limits = Limits { segment_len: 3000, spare_len: 5000, rewrite_len: 1 << 20 };
@@ -447,7 +447,7 @@ async fn idle_replicas_keep_no_old_segments_and_the_store_has_only_the_named_sta
     assert_eq!(world.dir().names().unwrap().len(), lens.len() + 1, "the segments and the end mark");
     let count = |space| disk.store.scan(space, Vec::new()..vec![u8::MAX], usize::MAX).unwrap().len();
     let states = world.replicas.values().filter(|replica| replica.disk_usage().state_len > 0).count();
-    assert_eq!([Space::Replicas, Space::ReplicaLogs, Space::ReplicaStates].map(count), [0, 0, states]);
+    assert_eq!([Keyspace::Replicas, Keyspace::ReplicaLogs, Keyspace::ReplicaStates].map(count), [0, 0, states]);
 }
 
 #[tokio::test(start_paused = true)]

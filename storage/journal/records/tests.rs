@@ -234,11 +234,11 @@ fn a_replica_with_a_changed_byte_is_reported_as_damaged() {
 
 #[test]
 fn a_replica_with_a_missing_part_is_reported_as_damaged() {
-    let missing: [(Space, Range<Vec<u8>>); 4] = [
-        (Space::ReplicaLogs, log_key(PARTITION, 22)..log_key(PARTITION, 23)),
-        (Space::ReplicaLogs, log_key(PARTITION, 39)..keys_end(PARTITION)),
-        (Space::ReplicaStates, chunk_key(PARTITION, 1, 3)..chunk_key(PARTITION, 1, 4)),
-        (Space::Replicas, replica_key(PARTITION).to_vec()..keys_end(PARTITION)),
+    let missing: [(Keyspace, Range<Vec<u8>>); 4] = [
+        (Keyspace::ReplicaLogs, log_key(PARTITION, 22)..log_key(PARTITION, 23)),
+        (Keyspace::ReplicaLogs, log_key(PARTITION, 39)..keys_end(PARTITION)),
+        (Keyspace::ReplicaStates, chunk_key(PARTITION, 1, 3)..chunk_key(PARTITION, 1, 4)),
+        (Keyspace::Replicas, replica_key(PARTITION).to_vec()..keys_end(PARTITION)),
     ];
     for (space, keys) in missing {
         let dir = tempfile::tempdir().unwrap();

@@ -80,7 +80,7 @@ impl Files {
 
         let store = open(dir.path(), self.name).unwrap();
         assert_eq!(store.previous(), previous);
-        assert_eq!(store.read(Space::Raft, b"key").unwrap().unwrap(), value);
+        assert_eq!(store.read(Keyspace::Raft, b"key").unwrap().unwrap(), value);
     }
 
     /// Checks files whose mark proves nothing: they open whole, and each invalid last commit counts as a loss.
@@ -99,7 +99,7 @@ fn open(dir: &Path, name: &str) -> Result<Store, StoreError> {
 }
 
 fn put(value: &'static str) -> Batch {
-    Batch::new().put(Space::Raft, b"key", Bytes::from(value))
+    Batch::new().put(Keyspace::Raft, b"key", Bytes::from(value))
 }
 
 #[test]
@@ -213,7 +213,7 @@ async fn a_write_without_an_fsync_is_not_marked() {
     let store = open(dir.path(), FILE_NAME).unwrap();
     store.write(put(FIRST)).await.unwrap();
     store.write_soon(put(LAST));
-    while store.read(Space::Raft, b"key").unwrap().unwrap() != LAST || store.writes().is_waiting {
+    while store.read(Keyspace::Raft, b"key").unwrap().unwrap() != LAST || store.writes().is_waiting {
         std::thread::yield_now();
     }
 

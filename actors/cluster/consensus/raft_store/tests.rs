@@ -141,7 +141,7 @@ async fn the_entries_in_one_message_are_limited_and_at_least_one() {
     };
     let mut batch = Batch::new();
     for index in 0..6 {
-        batch = batch.put(Space::RaftLog, &key(index), encode(&entry(index)).unwrap());
+        batch = batch.put(Keyspace::RaftLog, &key(index), encode(&entry(index)).unwrap());
     }
     log.store().write(batch).await.unwrap();
     assert_eq!(log.reader.limited_get_log_entries(2, 6).await.unwrap().len(), 2);

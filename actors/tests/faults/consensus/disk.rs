@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use super::world::{World, founding, next_snapshot};
 use bytes::Bytes;
 use tumen_actors::clock::Clock;
-use tumen_actors::store::{Batch, Space};
+use tumen_actors::store::{Batch, Keyspace};
 use tumen_core::cluster::consensus::control::Outcome;
 use tumen_core::ids::{NodeName, Version};
 
@@ -92,7 +92,7 @@ async fn agreements_are_quick_and_nobody_asks_for_an_election() {
     let store = disk.nodes["n1"].store.clone();
     let mut writes = Vec::new();
     for index in 0..200_u32 {
-        let batch = Batch::new().put(Space::Node, &index.to_be_bytes(), Bytes::from(vec![1; 300]));
+        let batch = Batch::new().put(Keyspace::Node, &index.to_be_bytes(), Bytes::from(vec![1; 300]));
         let before = Instant::now();
         store.write(batch).await.unwrap();
         writes.push(before.elapsed());

@@ -50,7 +50,7 @@ impl AnyRow for EntityRecord {
 }
 
 #[derive(Clone)]
-pub(super) struct Space<R> {
+pub(super) struct RowSet<R> {
     /// A deletion moves the last row into its place, so a cursor that counts down misses none.
     rows: IndexSet<R, foldhash::fast::RandomState>,
     /// The same rows from the first scan on. A tree costs each change about twenty memory accesses.
@@ -60,7 +60,7 @@ pub(super) struct Space<R> {
     deleted: Deletions<R>,
 }
 
-impl<R> Default for Space<R> {
+impl<R> Default for RowSet<R> {
     fn default() -> Self {
         Self {
             rows: IndexSet::default(),
@@ -71,7 +71,7 @@ impl<R> Default for Space<R> {
     }
 }
 
-impl<R: AnyRow> Space<R> {
+impl<R: AnyRow> RowSet<R> {
     /// Stores or deletes a row, and returns the previous one. `has_files` is true if the key may have an older row
     /// elsewhere.
     pub(super) fn apply(&mut self, row: R, has_files: bool) -> Option<R> {
