@@ -23,7 +23,7 @@ use tumen_core::supervision::{Activity, ActorName, Role};
 
 use self::sampler::Sampler;
 pub use self::table::{Rates, UsageRow, Tally};
-use self::table::{Subject, Table};
+use self::table::{UsageKey, Table};
 pub(crate) use self::threads::ThreadMeter;
 pub use self::windows::View;
 use self::windows::Windows;
@@ -230,7 +230,7 @@ impl Usage {
         }
 
         if records.totals.len() >= METHODS_MAX && !records.totals.contains(method) {
-            method = Subject::new(method.role, "(other)", "");
+            method = UsageKey::new(method.role, "(other)", "");
         }
         let busy = (now - sample.begun_at) * sample.weight.into();
         records.totals.add(method, Tally { busy, ..tally });
@@ -239,7 +239,7 @@ impl Usage {
     #[cold]
     fn add_key(&self, key: &[u8], owner: Option<ActorName>, weight: u16) {
         let Some(owner) = owner else { return };
-        let subject = Subject { key: &key[..key.len().min(KEY_LEN_MAX)], ..Subject::of(&owner) };
+        let subject = UsageKey { key: &key[..key.len().min(KEY_LEN_MAX)], ..UsageKey::of(&owner) };
         let tally = Tally { messages: weight.into(), ..Tally::default() };
 
         let now = Instant::now();
@@ -249,22 +249,22 @@ impl Usage {
 
 impl<'a> Receiver<'a> {
     /// Returns its row in a view. Hooks and the runtime's own workers have none.
-    fn subject(self, view: View) -> Option<Subject<'a>> {
+    fn subject(self, view: View) -> Option<UsageKey<'a>> {
         if !matches!(self.method, Activity::Message(_) | Activity::Timer) {
             return None;
         }
         let own = match self.entity {
             Some(id) => {
                 let (kind, key) = id.split_once('/').filter(|_| id.len() <= ID_LEN_MAX)?;
-                Subject::new(Role::Entity, kind, key)
+                UsageKey::new(Role::Entity, kind, key)
             }
-            None => Subject::of(self.actor.filter(|actor| !actor.is_built_in())?),
+            None => UsageKey::of(self.actor.filter(|actor| !actor.is_built_in())?),
         };
 
         match view {
-            View::Placed => self.actor.map(Subject::of),
+            View::Placed => self.actor.map(UsageKey::of),
             View::Entities => self.entity.map(|_| own),
-            View::Methods => Some(Subject { name: "", method: self.method.to_bits(), ..own }),
+            View::Methods => Some(UsageKey { name: "", method: self.method.to_bits(), ..own }),
             View::Keys => None,
         }
     }

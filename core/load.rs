@@ -20,7 +20,7 @@ use crate::sorting::SharedSort;
 
 /// The smallest thing that can move.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Subject {
+pub enum MovableUnit {
     /// A child or a shard.
     Child(Name),
     /// A users' partition, with all its workers and entities.
@@ -34,7 +34,7 @@ pub enum Subject {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Work {
     /// What has to move for the actor to move.
-    pub subject: Subject,
+    pub subject: MovableUnit,
     /// Its kind.
     pub kind: String,
     /// Handlers a second.
@@ -53,7 +53,7 @@ pub struct Work {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeyCalls {
     /// The partition or shard that has the key.
-    pub subject: Subject,
+    pub subject: MovableUnit,
     /// The key and its kind, for people.
     pub key: String,
     /// Calls a second.

@@ -12,10 +12,10 @@ type StartNow = Arc<dyn Fn() + Send + Sync>;
 
 /// The reported problems of a node. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct ReportedTroubles(Arc<Mutex<SortedMap<Subject, Entry>>>);
+pub(super) struct ReportedTroubles(Arc<Mutex<SortedMap<ReportTarget, Entry>>>);
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Subject {
+struct ReportTarget {
     actor: ActorName,
     trouble: Trouble,
 }
@@ -30,7 +30,7 @@ struct Entry {
 
 impl ReportedTroubles {
     pub(super) fn add(&self, now: MonotonicTime, actor: ActorName, trouble: Trouble, detail: &str) -> Reported {
-        let subject = Subject { actor, trouble };
+        let subject = ReportTarget { actor, trouble };
         let mut entries = self.0.lock();
         let new = Entry { since: now, detail: String::new(), holders: 0, start_now: None };
         let entry = entries.entry(subject.clone()).or_insert(new);
@@ -67,7 +67,7 @@ impl ReportedTroubles {
 #[must_use = "the trouble ends when this is dropped"]
 pub struct Reported {
     troubles: ReportedTroubles,
-    subject: Subject,
+    subject: ReportTarget,
 }
 
 impl Reported {

@@ -20,7 +20,7 @@ pub(super) struct Table(HashMap<u64, Box<UsageRow<Tally>>, FixedState>);
 
 /// What a row is about.
 #[derive(Clone, Copy, Hash)]
-pub(super) struct Subject<'a> {
+pub(super) struct UsageKey<'a> {
     pub(super) role: Role,
     pub(super) kind: &'a str,
     pub(super) name: &'a str,
@@ -73,7 +73,7 @@ pub struct Rates {
 }
 
 impl Table {
-    pub(super) fn add(&mut self, subject: Subject<'_>, tally: Tally) {
+    pub(super) fn add(&mut self, subject: UsageKey<'_>, tally: Tally) {
         let id = subject.id();
         if let Some(row) = self.0.get_mut(&id) {
             row.figures += tally;
@@ -103,7 +103,7 @@ impl Table {
         self.0.len()
     }
 
-    pub(super) fn contains(&self, subject: Subject<'_>) -> bool {
+    pub(super) fn contains(&self, subject: UsageKey<'_>) -> bool {
         self.0.contains_key(&subject.id())
     }
 
@@ -128,7 +128,7 @@ impl Table {
     }
 }
 
-impl<'a> Subject<'a> {
+impl<'a> UsageKey<'a> {
     pub(super) const fn new(role: Role, kind: &'a str, name: &'a str) -> Self {
         Self { role, kind, name, method: Activity::Other.to_bits(), key: &[] }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Sample;
-use super::table::{UsageRow, Subject, Table, Tally};
+use super::table::{UsageRow, UsageKey, Table, Tally};
 
 const WINDOW: Duration = Duration::from_secs(5);
 /// A shorter time would turn the first message into a high rate.
@@ -49,7 +49,7 @@ impl Windows {
     pub(super) fn add(
         &mut self,
         view: View,
-        subject: Subject<'_>,
+        subject: UsageKey<'_>,
         tally: Tally,
         sample: Sample,
         now: Instant,
@@ -100,7 +100,7 @@ impl Window {
         Self { begun_at, tables: Default::default() }
     }
 
-    fn add(&mut self, view: View, subject: Subject<'_>, tally: Tally, sample: Sample, until: Instant) {
+    fn add(&mut self, view: View, subject: UsageKey<'_>, tally: Tally, sample: Sample, until: Instant) {
         let busy = (until - sample.begun_at.max(self.begun_at)) * sample.weight.into();
         self.tables[view as usize].add(subject, Tally { busy, ..tally });
     }

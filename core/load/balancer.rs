@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::plan::{Host, Item, plan};
-use super::{Report, Subject, costs};
+use super::{Report, MovableUnit, costs};
 use crate::SortedMap;
 use crate::cluster::placement::pins::{self, Pins};
 use crate::cluster::placement::snapshot::Snapshot;
@@ -36,7 +36,7 @@ const ALONE_FROM: f64 = 2.0 / 3.0;
 pub struct Balancer {
     nodes: SortedMap<NodeBoot, NodeLoad>,
     /// Calls a second to the busiest keys in the last survey.
-    keys: SortedMap<(Subject, String), f64>,
+    keys: SortedMap<(MovableUnit, String), f64>,
     /// Number of surveys in the averages.
     surveys: u32,
     pressed_for: u32,
@@ -45,7 +45,7 @@ pub struct Balancer {
 
 #[derive(Debug, Default)]
 struct NodeLoad {
-    subjects: SortedMap<Subject, Load>,
+    subjects: SortedMap<MovableUnit, Load>,
     count: usize,
     is_pressed: bool,
 }
@@ -93,7 +93,7 @@ pub struct Proposal {
 #[derive(Clone, Debug)]
 pub struct LoadMove {
     /// What moves.
-    pub subject: Subject,
+    pub subject: MovableUnit,
     /// Its load.
     pub cost: f64,
     /// Its present node.
@@ -106,7 +106,7 @@ pub struct LoadMove {
 #[derive(Clone, Debug)]
 pub struct HotSpot {
     /// The child or partition.
-    pub subject: Subject,
+    pub subject: MovableUnit,
     /// The key that gets most of its calls.
     pub key: Option<String>,
     /// Its load.
@@ -175,8 +175,8 @@ impl Balancer {
     /// The children that have a load.
     pub fn children(&self) -> impl Iterator<Item = &Name> {
         self.nodes.values().flat_map(|node| node.subjects.keys()).filter_map(|subject| match subject {
-            Subject::Child(name) => Some(name),
-            Subject::Partition(_) | Subject::Others => None,
+            MovableUnit::Child(name) => Some(name),
+            MovableUnit::Partition(_) | MovableUnit::Others => None,
         })
     }
 
@@ -194,7 +194,7 @@ impl Balancer {
         for (host, (id, node)) in self.nodes.iter().enumerate() {
             let mut fixed = base * node.count.saturating_sub(node.subjects.len()) as f64;
             for (subject, load) in &node.subjects {
-                if *subject == Subject::Others || load.cost <= base {
+                if *subject == MovableUnit::Others || load.cost <= base {
                     fixed += load.cost + base;
                 } else {
                     items.push(Item { cost: load.cost + base, ..rules.item(subject, load, host) });
@@ -220,7 +220,7 @@ impl Balancer {
                 continue;
             }
             let key = self.keys.iter().find(|((it, _), calls)| it == subject && 2.0 * **calls > load.calls);
-            let is_one_actor = key.is_some() || matches!(subject, Subject::Child(_));
+            let is_one_actor = key.is_some() || matches!(subject, MovableUnit::Child(_));
             let is_alone = load.cost >= ALONE_FROM * plan.before[items[at].host];
             if plan.too_hot.contains(&at) || (is_one_actor && is_alone && load.has_backlog) {
                 let node = nodes[items[at].host].clone();
@@ -234,13 +234,13 @@ impl Balancer {
 
 /// Attributes the calls that were shed on their senders' nodes to the actors for which they were meant.
 fn credit_refusals(reports: &mut [(NodeBoot, Report)]) {
-    let mut at_senders: SortedMap<(Subject, String), Vec<&mut f64>> = SortedMap::new();
+    let mut at_senders: SortedMap<(MovableUnit, String), Vec<&mut f64>> = SortedMap::new();
     let mut receivers = Vec::new();
     for work in reports.iter_mut().flat_map(|(_, report)| &mut report.actors) {
         let actor = (work.subject.clone(), work.kind.clone());
         if work.handled <= 0.0 {
             at_senders.entry(actor).or_default().push(&mut work.refused);
-        } else if work.subject != Subject::Others {
+        } else if work.subject != MovableUnit::Others {
             receivers.push((actor, &mut work.refused));
         }
     }
@@ -313,11 +313,11 @@ impl<'a> Rules<'a> {
 
     /// A subject that has moved since its report counts on its new node, and stays there. So does one that is moving
     /// now.
-    fn item(&self, subject: &Subject, load: &Load, host: usize) -> Item<'_> {
+    fn item(&self, subject: &MovableUnit, load: &Load, host: usize) -> Item<'_> {
         let Surroundings { snapshot, pins, .. } = self.around;
         let mut item = Item { host, cost: load.cost, allowed: &[], preferred: Vec::new() };
         match subject {
-            Subject::Child(name) => {
+            MovableUnit::Child(name) => {
                 item.host = self.node_of.get(name).and_then(|node| self.host(node)).unwrap_or(host);
                 if let Some(group) = self.group_of.get(name)
                     && item.host == host
@@ -325,7 +325,7 @@ impl<'a> Rules<'a> {
                     item.allowed = &self.groups[*group];
                 }
             }
-            Subject::Partition(index) => {
+            MovableUnit::Partition(index) => {
                 let Some(assignment) = snapshot.assignment(PartitionId::user(*index)) else { return item };
                 let primary = pins.primary(*index, &snapshot.members).or(snapshot.primary(assignment));
                 let Some(present) = primary.and_then(|member| self.host(member.id())) else { return item };
@@ -336,7 +336,7 @@ impl<'a> Rules<'a> {
                     item.preferred = replicas.filter(|host| self.for_primaries.contains(host)).collect();
                 }
             }
-            Subject::Others => {}
+            MovableUnit::Others => {}
         }
         item
     }

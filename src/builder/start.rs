@@ -104,7 +104,7 @@ async fn start_node(
     let read_args: BTreeMap<_, _> =
         child_types.iter().map(|one| (one.kind.clone(), one.read_args)).collect_map();
     let policies = child_types.iter().map(|one| (one.kind.clone(), one.supervision)).collect_map();
-    let subjects = redeclare::Subject::all(&singletons, &sets);
+    let subjects = redeclare::DeclaredTarget::all(&singletons, &sets);
     let mut factories = Vec::new();
     for kind in &child_types {
         let start = shards::factory_of(kind, &sets, singletons::factory_of(kind, &singletons));

@@ -61,7 +61,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::{GroupId, Kind, PartitionId};
 
-use self::records::{Page, Subject};
+use self::records::{Page, RecordScope};
 use self::restoring::Existing;
 use self::selection::{Selection, parse_partitions};
 use self::workers::Target;
@@ -298,9 +298,9 @@ pub(super) async fn read_kind(
     let partition = user_partition(&app.node, &partition)?;
     let subject = match query::text(&uri, "cut")?.as_deref().map(cut_id).transpose()? {
         Some(cut) if kind.as_str() == WORKER_KIND && !app.node.cuts().are_possible() => {
-            Subject::Messages(cut, partition.id)
+            RecordScope::Messages(cut, partition.id)
         }
-        _ => Subject::Worker(kind, partition.id),
+        _ => RecordScope::Worker(kind, partition.id),
     };
     app.node.partition_client().check_not_restoring()?;
     stream_records(Source::new(app, subject, &uri)?).await
@@ -408,7 +408,7 @@ pub(super) async fn restore_subject(
     let (lines, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
     match (existing, &subject) {
         (Existing::Remove, _) => restore::require_writing(&app, &uri).map(drop),
-        (_, Subject::Children) => restore::check_piece(&app, &uri, Stage::Children),
+        (_, RecordScope::Children) => restore::check_piece(&app, &uri, Stage::Children),
         _ => restore::check_piece(&app, &uri, Stage::Data),
     }?;
 
@@ -440,9 +440,9 @@ fn find_kind(app: &AppState, name: &str) -> Result<Kind, ErrorResponse> {
     }
 }
 
-fn find_subject(name: Result<Path<String>, PathRejection>) -> Result<Subject, ErrorResponse> {
+fn find_subject(name: Result<Path<String>, PathRejection>) -> Result<RecordScope, ErrorResponse> {
     let Path(name) = name.map_err(|why| ErrorResponse::bad_request(why.body_text()))?;
-    Subject::named(&name).ok_or_else(|| {
+    RecordScope::named(&name).ok_or_else(|| {
         ErrorResponse::not_found(format!(
             "a backup has no part {name:?}; expected config, meta, children, keys, names or kinds"
         ))
@@ -452,7 +452,7 @@ fn find_subject(name: Result<Path<String>, PathRejection>) -> Result<Subject, Er
 /// The records that a request selects.
 struct Source {
     app: AppState,
-    subject: Subject,
+    subject: RecordScope,
     cut: Option<u64>,
     /// The partitions that are missing from the consistent snapshot.
     without: Vec<PartitionId>,
@@ -460,7 +460,7 @@ struct Source {
 }
 
 impl Source {
-    fn new(app: AppState, subject: Subject, uri: &Uri) -> Result<Self, ErrorResponse> {
+    fn new(app: AppState, subject: RecordScope, uri: &Uri) -> Result<Self, ErrorResponse> {
         let cut = query::text(uri, "cut")?.as_deref().map(cut_id).transpose()?;
         let without = parse_partitions(&app.node, &query::text(uri, "without")?.unwrap_or_default())?;
         Ok(Self {

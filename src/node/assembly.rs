@@ -21,7 +21,7 @@ use super::children::child_states::{delete_expired, report_to_health};
 use super::children::declarations::{Declarations, DeclaredJob, Singleton};
 use super::children::jobs;
 use super::children::name_client::NameClient;
-use super::children::redeclare::{self, Subject};
+use super::children::redeclare::{self, DeclaredTarget};
 use super::children::shard_keeper::keep_sets;
 use super::children::shards::{DeclaredSet, Sets, ShardClient};
 use super::children::singletons;
@@ -164,7 +164,7 @@ impl Node {
         });
 
         let lines = WaitChannels::new(partitions.clone());
-        let subjects = Subject::all(&singletons, &sets);
+        let subjects = DeclaredTarget::all(&singletons, &sets);
         let inner = Inner {
             config_client: ConfigClient::new(runtime.clone(), config.call_deadline),
             exchange: ExchangeGate::new(runtime.clone()),
@@ -216,7 +216,7 @@ impl Node {
 fn start_tasks(
     node: &Node,
     singletons: Vec<Singleton>,
-    subjects: Vec<Subject>,
+    subjects: Vec<DeclaredTarget>,
     listeners: Callbacks,
     has_http_port: bool,
 ) {

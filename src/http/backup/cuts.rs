@@ -5,7 +5,7 @@ use tumen_core::backup::{DirectoryPage, DirectoryQuery};
 use tumen_core::{GroupId, PartitionId};
 
 use super::keys::KeyRecord;
-use super::records::{ChildRecord, PAGE_LEN, Page, Subject, ValueRecord, text};
+use super::records::{ChildRecord, PAGE_LEN, Page, RecordScope, ValueRecord, text};
 use super::text::TextBytes;
 use crate::error::Result;
 use crate::http::shapes::MissingData;
@@ -16,25 +16,25 @@ pub(super) async fn read_page(
     node: &Node,
     cut: u64,
     without: &[PartitionId],
-    subject: &Subject,
+    subject: &RecordScope,
     after: Bytes,
 ) -> Result<Page> {
     let mut page = Page::new(node, subject);
     match subject {
-        Subject::Worker(kind, partition) => {
+        RecordScope::Worker(kind, partition) => {
             page.push_parts(
                 *partition,
                 node.cuts().read_parts(cut, kind, *partition, after, PAGE_LEN).await?,
             )?;
         }
-        Subject::Config => {
+        RecordScope::Config => {
             for (key, value) in node.cuts().read_configuration(cut).await? {
                 page.push(&ValueRecord { key: text(key.as_bytes()), value: text(value.as_bytes()) })?;
             }
         }
-        Subject::Keys | Subject::Meta | Subject::Children => {
+        RecordScope::Keys | RecordScope::Meta | RecordScope::Children => {
             // These subjects have all partitions or directories, one after the other.
-            let group = if *subject == Subject::Keys { GroupId::Users } else { GroupId::Names };
+            let group = if *subject == RecordScope::Keys { GroupId::Users } else { GroupId::Names };
             let mut within = after;
             let index = within.try_get_u32().unwrap_or(0);
             let places = node.cuts().places();
@@ -55,7 +55,7 @@ pub(super) async fn read_page(
             let index = if last.is_some() { place.index } else { place.index + 1 };
             page.next = Some([&index.to_be_bytes()[..], &last.unwrap_or_default()].concat().into());
         }
-        Subject::Names | Subject::Messages(..) => return Page::read(node, subject, after).await,
+        RecordScope::Names | RecordScope::Messages(..) => return Page::read(node, subject, after).await,
     }
     Ok(page)
 }
@@ -82,12 +82,12 @@ async fn read_directory(
     node: &Node,
     cut: u64,
     directory: PartitionId,
-    subject: &Subject,
+    subject: &RecordScope,
     after: Bytes,
     page: &mut Page,
 ) -> Result<Option<Bytes>> {
     let query =
-        if *subject == Subject::Meta { DirectoryQuery::Meta(after) } else { DirectoryQuery::Children(after) };
+        if *subject == RecordScope::Meta { DirectoryQuery::Meta(after) } else { DirectoryQuery::Children(after) };
     let DirectoryPage { meta, children } = node.cuts().read_directory(cut, directory, &query).await?;
 
     let mut last = None;

@@ -26,7 +26,7 @@ const PAGE_RECORDS: usize = 4096;
 
 /// Subject of records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Subject {
+pub(super) enum RecordScope {
     /// The state of one kind of worker, in one partition.
     Worker(Kind, PartitionId),
     /// The entities and messages of one partition, in a consistent snapshot of a cluster with older nodes.
@@ -39,7 +39,7 @@ pub(super) enum Subject {
     Names,
 }
 
-impl Subject {
+impl RecordScope {
     /// Finds a subject by its name in a path. Kinds of worker have other paths.
     pub(super) fn named(name: &str) -> Option<Self> {
         match name {
@@ -179,9 +179,9 @@ impl Page {
     }
 
     /// Begins a page, with the gaps that lost directories leave in its subject.
-    pub(super) fn new(node: &Node, subject: &Subject) -> Self {
+    pub(super) fn new(node: &Node, subject: &RecordScope) -> Self {
         let mut page = Self::default();
-        if matches!(subject, Subject::Meta | Subject::Children) {
+        if matches!(subject, RecordScope::Meta | RecordScope::Children) {
             let lost = node.runtime().lost_partitions();
             let directories = lost.keys().filter(|partition| partition.group == GroupId::Names);
             let what = "metadata and children that this node doesn't know, because the directory is lost";
@@ -191,25 +191,25 @@ impl Page {
     }
 
     /// Reads the next records after a key, or the first ones if the key is empty.
-    pub(super) async fn read(node: &Node, subject: &Subject, after: Bytes) -> Result<Self> {
-        if matches!(subject, Subject::Meta | Subject::Children) && node.names().table().awaits_copy() {
+    pub(super) async fn read(node: &Node, subject: &RecordScope, after: Bytes) -> Result<Self> {
+        if matches!(subject, RecordScope::Meta | RecordScope::Children) && node.names().table().awaits_copy() {
             node.cuts().wait_for_directories(&node.cuts().places()).await?;
         }
 
         let mut page = Self::new(node, subject);
         match subject {
-            Subject::Worker(kind, partition) => {
+            RecordScope::Worker(kind, partition) => {
                 page.push_parts(
                     *partition,
                     node.backups().read_parts(kind, *partition, after, PAGE_LEN).await?,
                 )?;
             }
-            Subject::Keys => return Err(Error::refused("idempotency keys are read from a cut; pass cut=ID")),
-            Subject::Messages(cut, partition) => {
+            RecordScope::Keys => return Err(Error::refused("idempotency keys are read from a cut; pass cut=ID")),
+            RecordScope::Messages(cut, partition) => {
                 page.push_parts(*partition, node.message_cuts().read_cut(*cut, *partition, &after).await?)?;
             }
             // The whole configuration has at most 4 MiB.
-            Subject::Config => {
+            RecordScope::Config => {
                 for (key, value) in node.cluster_config().values("") {
                     page.push(&ValueRecord {
                         key: text(key.as_bytes()),
@@ -217,7 +217,7 @@ impl Page {
                     })?;
                 }
             }
-            Subject::Meta => {
+            RecordScope::Meta => {
                 let all = node.names().select_meta(b"", usize::MAX);
                 let mut rest = all.into_iter().filter(|(key, _)| *key.as_bytes() > *after);
                 for (key, meta) in rest.by_ref().take(PAGE_RECORDS) {
@@ -228,8 +228,8 @@ impl Page {
                     page.next = None;
                 }
             }
-            Subject::Children | Subject::Names => {
-                let children = *subject == Subject::Children;
+            RecordScope::Children | RecordScope::Names => {
+                let children = *subject == RecordScope::Children;
                 let found = node.names().table().select(b"", PAGE_RECORDS, |name, standing| {
                     *name.as_bytes() > *after && standing.child().is_some() == children
                 });

@@ -15,7 +15,7 @@ use tumen_core::names::children::{schedules, shards};
 use tumen_core::names::{Name, directory_of};
 
 use super::super::shapes::Restored;
-use super::records::{ChildRecord, Subject, ValueRecord};
+use super::records::{ChildRecord, RecordScope, ValueRecord};
 use super::selection::Selection;
 use crate::error::{Error, Result};
 use crate::http::requests::error_response::ErrorResponse;
@@ -69,7 +69,7 @@ fn unreadable(at: usize, why: &InvalidBody) -> ErrorResponse {
 /// Writes records of the subjects besides workers. An error contains the result of the records before it.
 pub(super) async fn restore(
     node: &Node,
-    subject: &Subject,
+    subject: &RecordScope,
     lines: &[u8],
     existing: Existing,
     selection: &Selection,
@@ -77,12 +77,12 @@ pub(super) async fn restore(
     let without_records = |why| Box::new((Restored::default(), why));
     match subject {
         // The configuration belongs to no partition.
-        Subject::Config if !matches!(selection, Selection::All) => Ok(Restored::default()),
-        Subject::Config => {
+        RecordScope::Config if !matches!(selection, Selection::All) => Ok(Restored::default()),
+        RecordScope::Config => {
             let records = parse_records::<ValueRecord>(lines).map_err(without_records)?;
             write_each(records, |record| restore_config(node, record, existing)).await
         }
-        Subject::Meta => {
+        RecordScope::Meta => {
             let mut records = parse_records::<ValueRecord>(lines).map_err(without_records)?;
             records.iter_mut().for_each(|record| follow_rename(node, record));
             records.retain(|record| selection.has_name(&record.key.0));
@@ -96,7 +96,7 @@ pub(super) async fn restore(
             wait_for_ending_children(node, existing).await.map_err(|why| without_records(why.into()))?;
             write_each(records, |record| restore_meta(node, record, existing)).await
         }
-        Subject::Children => {
+        RecordScope::Children => {
             let mut records = parse_records::<ChildRecord>(lines).map_err(without_records)?;
             for record in &mut records {
                 if let Some(present) = Name::new(&record.name.0).ok().and_then(|name| renamed(node, &name)) {
@@ -107,7 +107,7 @@ pub(super) async fn restore(
             wait_for_ending_children(node, existing).await.map_err(|why| without_records(why.into()))?;
             write_each(records, |record| restore_child(node, record, existing)).await
         }
-        Subject::Names | Subject::Keys | Subject::Worker(..) | Subject::Messages(..) => Err(without_records(
+        RecordScope::Names | RecordScope::Keys | RecordScope::Worker(..) | RecordScope::Messages(..) => Err(without_records(
             Error::refused("names cannot be restored, because each belongs to the actor that registered it")
                 .into(),
         )),

@@ -5,7 +5,7 @@ use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::pins::{self, Pins};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, NodeBoot};
-use tumen_core::load::{Balancer, LoadMove, Proposal, Subject};
+use tumen_core::load::{Balancer, LoadMove, Proposal, MovableUnit};
 use tumen_core::names::Name;
 use tumen_core::{NodeName, PartitionId};
 
@@ -81,7 +81,7 @@ impl Admin<'_> {
                 if is_unfit(&to.node, &planned.kind) { ", but the kind fails to start there" } else { "" };
             let [(from, here), (to, there)] = [planned.from.node, to.node]
                 .map(|node| (node.to_string(), children.counts.get(&node).copied().unwrap_or(0)));
-            let subject = describe(&Subject::Child(planned.order.name), &snapshot);
+            let subject = describe(&MovableUnit::Child(planned.order.name), &snapshot);
             let reason = format!("count: {from} has {here} children, and {to} has {there}{warning}");
             add(&mut balance, ProposedMove { subject, from, to, load: None, reason });
         }
@@ -195,10 +195,10 @@ fn describe_move(planned: &LoadMove, proposal: &Proposal, snapshot: &Snapshot) -
     }
 }
 
-fn describe(subject: &Subject, snapshot: &Snapshot) -> String {
+fn describe(subject: &MovableUnit, snapshot: &Snapshot) -> String {
     match subject {
-        Subject::Child(name) => format!("child {name}"),
-        Subject::Partition(index) => snapshot.name_of(PartitionId::user(*index)),
-        Subject::Others => "other actors".to_owned(),
+        MovableUnit::Child(name) => format!("child {name}"),
+        MovableUnit::Partition(index) => snapshot.name_of(PartitionId::user(*index)),
+        MovableUnit::Others => "other actors".to_owned(),
     }
 }

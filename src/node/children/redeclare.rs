@@ -10,7 +10,7 @@
 //! the next node continues after a crash.
 
 mod first_start;
-mod subject;
+mod declared_target;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use tumen_core::backoff::Backoff;
 use tumen_core::supervision::{ActorName, Trouble};
 
 pub(crate) use self::first_start::delay_outdated;
-pub(crate) use self::subject::Subject;
-use self::subject::Version;
+pub(crate) use self::declared_target::DeclaredTarget;
+use self::declared_target::Version;
 use crate::error::Result;
 use crate::node::handle::Node;
 
@@ -35,7 +35,7 @@ const RETRIES: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_se
 /// The change from a previous version to the declared one.
 struct Change<'a> {
     node: &'a Node,
-    subject: &'a Subject,
+    subject: &'a DeclaredTarget,
     former: Option<Version>,
     /// True from when the declared version is in force until its failure is counted.
     is_tried: bool,
@@ -47,7 +47,7 @@ struct Change<'a> {
 }
 
 /// Runs for as long as the node. It begins before the node is ready, because first starts wait for it.
-pub(crate) async fn follow(node: Node, subject: Subject) {
+pub(crate) async fn follow(node: Node, subject: DeclaredTarget) {
     let mut change = Change {
         node: &node,
         subject: &subject,
@@ -154,7 +154,7 @@ impl Change<'_> {
     }
 
     fn report(&mut self, why: &str) {
-        let Subject { name, key, declared, .. } = self.subject;
+        let DeclaredTarget { name, key, declared, .. } = self.subject;
         self.node.inquiries().declarations.set_held_back(key, true);
 
         let actor = ActorName::singleton(&declared.spec.kind, name);

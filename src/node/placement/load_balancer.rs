@@ -19,7 +19,7 @@ use tumen_core::cluster::placement::failed_starts::Report;
 use tumen_core::cluster::placement::pins::{PINS_MAX, Pins};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
-use tumen_core::load::{Balancer, Proposal, SURVEY_EVERY, Subject};
+use tumen_core::load::{Balancer, Proposal, SURVEY_EVERY, MovableUnit};
 
 use crate::error::Result;
 use crate::node::deploys::rollout::unfit_hosts;
@@ -105,11 +105,11 @@ async fn carry_out(node: &Node, proposal: &Proposal) -> Result<usize> {
 }
 
 fn add_pins(pins: &mut Pins, snapshot: &Snapshot, proposal: &Proposal) {
-    if proposal.moves.iter().any(|it| matches!(it.subject, Subject::Child(_))) {
+    if proposal.moves.iter().any(|it| matches!(it.subject, MovableUnit::Child(_))) {
         proposal.loads.iter().for_each(|(node, _)| pins.pin_node(node));
     }
     for planned in &proposal.moves {
-        let Subject::Partition(index) = planned.subject else { continue };
+        let MovableUnit::Partition(index) = planned.subject else { continue };
         if pins.count() >= PINS_MAX - PINS_SPARED && pins.primary(index, &snapshot.members).is_none() {
             tracing::warn!(
                 "too many pins, further primaries don't follow their load; run `tumen rebalance --unpin`"

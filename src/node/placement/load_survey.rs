@@ -9,7 +9,7 @@ use tumen_actors::usage::{Rates, UsageRow, View};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
-use tumen_core::load::{KeyCalls, Report, Subject, Work};
+use tumen_core::load::{KeyCalls, Report, MovableUnit, Work};
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, Role};
@@ -71,11 +71,11 @@ impl LoadSurveys {
         let Some(snapshot) = self.cluster.snapshot() else { return Report::default() };
         let runtime = self.cluster.runtime();
         let overseer = runtime.lease_guard().overseer();
-        let mut reported: SortedMap<Subject, f64> = self
+        let mut reported: SortedMap<MovableUnit, f64> = self
             .reported
             .lock()
             .iter()
-            .map(|((name, _), load)| (Subject::Child(name.clone()), *load))
+            .map(|((name, _), load)| (MovableUnit::Child(name.clone()), *load))
             .collect();
 
         let mut actors = Vec::new();
@@ -120,7 +120,7 @@ impl LoadSurveys {
         for UsageRow { actor, key, figures, .. } in rows.into_iter().take(KEYS_MAX) {
             let (subject, key) = if actor.role == Role::Entity {
                 (
-                    index_of_key(snapshot, actor.name.as_bytes()).ok().map(Subject::Partition),
+                    index_of_key(snapshot, actor.name.as_bytes()).ok().map(MovableUnit::Partition),
                     actor.to_string(),
                 )
             } else {
@@ -145,13 +145,13 @@ impl Drop for ReportedLoad {
     }
 }
 
-fn subject_of(actor: &ActorName) -> Option<Subject> {
+fn subject_of(actor: &ActorName) -> Option<MovableUnit> {
     if matches!(actor.role, Role::Child | Role::Singleton) {
-        return Name::new(unescaped(&actor.name)?).ok().map(Subject::Child);
+        return Name::new(unescaped(&actor.name)?).ok().map(MovableUnit::Child);
     }
     match actor.name.parse::<PartitionId>() {
-        Ok(partition) if actor.role == Role::Worker => Some(Subject::Partition(partition.index)),
-        Ok(_) | Err(_) => Some(Subject::Others),
+        Ok(partition) if actor.role == Role::Worker => Some(MovableUnit::Partition(partition.index)),
+        Ok(_) | Err(_) => Some(MovableUnit::Others),
     }
 }
 

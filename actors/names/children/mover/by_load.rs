@@ -3,7 +3,7 @@
 use tumen_core::cluster::placement::pins::Pins;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
-use tumen_core::load::{Balancer, LoadMove, Proposal, Subject, Surroundings};
+use tumen_core::load::{Balancer, LoadMove, Proposal, MovableUnit, Surroundings};
 use tumen_core::names::Name;
 use tumen_core::names::children::commands::fitting_hosts;
 use tumen_core::names::children::pace::Outcome;
@@ -54,7 +54,7 @@ impl Mover {
     pub async fn follow_load(&self, proposed: &[LoadMove]) -> Outcome {
         let mut moves = Vec::new();
         for LoadMove { subject, from, to, .. } in proposed {
-            if let Subject::Child(name) = subject
+            if let MovableUnit::Child(name) = subject
                 && let Some(child) = self.facts_of(name)
                 && child.node.as_ref() == Some(from)
             {

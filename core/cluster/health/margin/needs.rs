@@ -28,7 +28,7 @@ pub struct Needs {
 
 #[derive(Clone, Debug)]
 struct Need {
-    subject: Subject,
+    subject: NeedTarget,
     /// The present members that can meet the need, as indices into the snapshot's members.
     nodes: Vec<usize>,
     /// Number of them that must remain.
@@ -38,7 +38,7 @@ struct Need {
 }
 
 #[derive(Clone, Debug)]
-enum Subject {
+enum NeedTarget {
     AnyNode,
     Majority { voters: usize },
     Partition { id: PartitionId, seal_quorum: usize, primary: Option<usize> },
@@ -54,7 +54,7 @@ impl Needs {
         let is_present: Vec<bool> = snapshot.members.iter().map(|member| facts.is_present(member)).collect();
         let mut needs = Self { snapshot: Arc::clone(snapshot), needs: Vec::new() };
 
-        needs.add_one_of(Subject::AnyNode, &is_present, &|node| node.weight > 0);
+        needs.add_one_of(NeedTarget::AnyNode, &is_present, &|node| node.weight > 0);
         needs.add_majority(facts, &is_present);
         needs.add_partitions(facts, &is_present);
         needs.add_kinds_and_labels(&is_present);
@@ -95,7 +95,7 @@ impl Needs {
     /// for the rest.
     pub(super) fn tolerance_of_quorums(&self) -> Tolerance {
         self.tolerance_of(|subject| {
-            !matches!(subject, Subject::Kind(_) | Subject::Label(_) | Subject::Relay { .. })
+            !matches!(subject, NeedTarget::Kind(_) | NeedTarget::Label(_) | NeedTarget::Relay { .. })
         })
     }
 
@@ -109,7 +109,7 @@ impl Needs {
         Some(format!("{} needs {} of these nodes: {nodes}", self.name(need), need.least))
     }
 
-    fn tolerance_of(&self, counts: fn(&Subject) -> bool) -> Tolerance {
+    fn tolerance_of(&self, counts: fn(&NeedTarget) -> bool) -> Tolerance {
         let needs = self.needs.iter().filter(|need| !need.has_takeover && counts(&need.subject));
         needs.map(|need| self.tolerance_of_need(need)).fold(Tolerance::MAX, Tolerance::min)
     }
@@ -128,7 +128,7 @@ impl Needs {
         let voters = facts.voters.len();
 
         self.needs.push(Need {
-            subject: Subject::Majority { voters },
+            subject: NeedTarget::Majority { voters },
             nodes: nodes.filter(|at| is_present[*at]).collect(),
             least: voters / 2 + 1,
             has_takeover: facts.survives_minority(),
@@ -152,7 +152,7 @@ impl Needs {
                 let nodes =
                     counted.filter(|at| is_present[*at] && facts.has_data(&snapshot.members[*at], id));
                 self.needs.push(Need {
-                    subject: Subject::Partition { id, seal_quorum: record.seal_quorum(), primary },
+                    subject: NeedTarget::Partition { id, seal_quorum: record.seal_quorum(), primary },
                     nodes: nodes.collect(),
                     least: record.lowest_write_quorum(floor),
                     has_takeover,
@@ -166,7 +166,7 @@ impl Needs {
         for kind in Programs::of(&snapshot.members).kinds() {
             let (PartitionKind::Worker(name) | PartitionKind::Entity(name)) = kind;
             if name != WORKER_KIND {
-                self.add_one_of(Subject::Kind(name.to_owned()), is_present, &|it| {
+                self.add_one_of(NeedTarget::Kind(name.to_owned()), is_present, &|it| {
                     it.weight > 0 && it.runs(kind)
                 });
             }
@@ -176,7 +176,7 @@ impl Needs {
         children.sort_unstable();
         children.dedup();
         for kind in children {
-            self.add_one_of(Subject::Kind(kind.to_owned()), is_present, &|it| {
+            self.add_one_of(NeedTarget::Kind(kind.to_owned()), is_present, &|it| {
                 child_kinds_of(it).any(|own| own == kind)
             });
         }
@@ -185,7 +185,7 @@ impl Needs {
         labels.sort();
         labels.dedup();
         for label in labels {
-            self.add_one_of(Subject::Label(label.clone()), is_present, &|it| it.labels().contains(&label));
+            self.add_one_of(NeedTarget::Label(label.clone()), is_present, &|it| it.labels().contains(&label));
         }
     }
 
@@ -196,14 +196,14 @@ impl Needs {
             let index_of = |name: &NodeName| self.snapshot.member_index(name.as_str());
             let Some(between) = index_of(one).zip(index_of(other)) else { continue };
 
-            self.add_one_of(Subject::Relay { between: between.into() }, is_present, &|it| {
+            self.add_one_of(NeedTarget::Relay { between: between.into() }, is_present, &|it| {
                 facts.are_linked(it.name(), one) && facts.are_linked(it.name(), other)
             });
         }
     }
 
     /// Adds the need of one node that `fits`.
-    fn add_one_of(&mut self, subject: Subject, is_present: &[bool], fits: &dyn Fn(&NodeInfo) -> bool) {
+    fn add_one_of(&mut self, subject: NeedTarget, is_present: &[bool], fits: &dyn Fn(&NodeInfo) -> bool) {
         let members = &self.snapshot.members;
         let nodes = (0..members.len()).filter(|at| is_present[*at] && fits(&members[*at].info)).collect();
         self.needs.push(Need { subject, nodes, least: 1, has_takeover: false });
@@ -211,13 +211,13 @@ impl Needs {
 
     fn name(&self, need: &Need) -> String {
         match &need.subject {
-            Subject::AnyNode => "the cluster".to_owned(),
-            Subject::Majority { voters: 1 } => "the majority of 1 voter".to_owned(),
-            Subject::Majority { voters } => format!("the majority of {voters} voters"),
-            Subject::Partition { id, .. } => self.snapshot.name_of(*id),
-            Subject::Kind(kind) => format!("the kind {kind}"),
-            Subject::Label(label) => format!("the label {label}"),
-            Subject::Relay { between } => {
+            NeedTarget::AnyNode => "the cluster".to_owned(),
+            NeedTarget::Majority { voters: 1 } => "the majority of 1 voter".to_owned(),
+            NeedTarget::Majority { voters } => format!("the majority of {voters} voters"),
+            NeedTarget::Partition { id, .. } => self.snapshot.name_of(*id),
+            NeedTarget::Kind(kind) => format!("the kind {kind}"),
+            NeedTarget::Label(label) => format!("the label {label}"),
+            NeedTarget::Relay { between } => {
                 let [one, other] = between.map(|at| self.snapshot.members[at].name());
                 format!("the cut link between {one} and {other}")
             }
@@ -270,7 +270,7 @@ impl Need {
         if remaining >= self.least {
             return None;
         }
-        if matches!(self.subject, Subject::Relay { between } if between.iter().any(|at| ends[*at])) {
+        if matches!(self.subject, NeedTarget::Relay { between } if between.iter().any(|at| ends[*at])) {
             return None;
         }
         if self.has_takeover {
@@ -278,12 +278,12 @@ impl Need {
         }
 
         Some(match self.subject {
-            Subject::AnyNode => ConsequenceKind::NoNode,
-            Subject::Majority { .. } => ConsequenceKind::NoMajority,
-            Subject::Kind(_) => ConsequenceKind::KindsWithoutNode,
-            Subject::Label(_) => ConsequenceKind::LabelsWithoutNode,
-            Subject::Relay { .. } => ConsequenceKind::LinksWithoutRelay,
-            Subject::Partition { id, seal_quorum, primary } => {
+            NeedTarget::AnyNode => ConsequenceKind::NoNode,
+            NeedTarget::Majority { .. } => ConsequenceKind::NoMajority,
+            NeedTarget::Kind(_) => ConsequenceKind::KindsWithoutNode,
+            NeedTarget::Label(_) => ConsequenceKind::LabelsWithoutNode,
+            NeedTarget::Relay { .. } => ConsequenceKind::LinksWithoutRelay,
+            NeedTarget::Partition { id, seal_quorum, primary } => {
                 // A primary that stays has all writes. A new one must seal S replicas (R2).
                 let keeps_primary = primary.is_some_and(|at| self.nodes.contains(&at) && !ends[at]);
                 match (id.group, keeps_primary || remaining >= seal_quorum) {

@@ -10,7 +10,7 @@ use tumen_actors::names::children::child::{ChildFactory, ChildStartInfo, Factory
 use tumen_core::names::children::shards;
 use tumen_core::names::{ChildStatus, Name};
 
-use super::Subject;
+use super::DeclaredTarget;
 use crate::node::application::NodeCell;
 use crate::node::children::child_kind::ChildKind;
 use crate::node::handle::Node;
@@ -22,14 +22,14 @@ const DELAY_MAX: Duration = Duration::from_secs(10);
 /// Adds the delay to the factory of a kind. The change stops the delayed instance before any of its code has run.
 pub(crate) fn delay_outdated(
     kind: &ChildKind,
-    subjects: &[Subject],
+    subjects: &[DeclaredTarget],
     node: &NodeCell,
     start: ChildFactory,
 ) -> ChildFactory {
     if subjects.is_empty() {
         return start;
     }
-    let subjects: Arc<[Subject]> = subjects.into();
+    let subjects: Arc<[DeclaredTarget]> = subjects.into();
     let node = node.clone();
     let delay_max = DELAY_MAX.min(kind.supervision.start_limit() / 2);
 
@@ -48,7 +48,7 @@ pub(crate) fn delay_outdated(
     })
 }
 
-fn subject_of<'a>(node: &Node, subjects: &'a [Subject], child: &Name) -> Option<&'a Subject> {
+fn subject_of<'a>(node: &Node, subjects: &'a [DeclaredTarget], child: &Name) -> Option<&'a DeclaredTarget> {
     if let Some((set, _)) = shards::set_of(child) {
         return subjects.iter().find(|it| it.is_set && it.name == set);
     }
@@ -62,7 +62,7 @@ fn subject_of<'a>(node: &Node, subjects: &'a [Subject], child: &Name) -> Option<
     missing.find(|it| it.former_names.contains(child) || table.later_names(&it.name).contains(child))
 }
 
-async fn wait_for_change(node: &Node, subject: &Subject, info: &ChildStartInfo) -> Result<(), FactoryError> {
+async fn wait_for_change(node: &Node, subject: &DeclaredTarget, info: &ChildStartInfo) -> Result<(), FactoryError> {
     // The change and the order to stop are one entry of the log, so the stage is read last.
     while is_about_to_change(node, subject, &info.name).await || is_stopping(node, &info.name) {
         tracing::debug!(name = %info.name, "start waits for a change of its declaration");
@@ -73,7 +73,7 @@ async fn wait_for_change(node: &Node, subject: &Subject, info: &ChildStartInfo) 
     Ok(())
 }
 
-async fn is_about_to_change(node: &Node, subject: &Subject, child: &Name) -> bool {
+async fn is_about_to_change(node: &Node, subject: &DeclaredTarget, child: &Name) -> bool {
     let declarations = &node.inquiries().declarations;
     if subject.is_set || subject.name == *child {
         return subject.outdated(node).is_some()

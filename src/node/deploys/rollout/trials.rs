@@ -45,7 +45,7 @@ const CHOICES_MAX: usize = 64;
 pub(super) struct Trials(Vec<Trial>);
 
 struct Trial {
-    subject: Subject,
+    subject: TrialTarget,
     /// Beginning of the time without an obstacle.
     steady_since: Instant,
     /// Number of moves that have reached this node.
@@ -62,7 +62,7 @@ struct Trial {
     down_since_start: Option<u32>,
 }
 
-enum Subject {
+enum TrialTarget {
     Singleton(Name),
     /// Any child of this set or kind.
     Family(Family),
@@ -74,7 +74,7 @@ impl Trials {
         let kinds = node.names().child_kinds().into_iter().map(Family::Kind);
         let sets = node.shard_client().sets.names().into_iter().map(Family::Set);
         let subjects =
-            singletons.into_iter().map(Subject::Singleton).chain(kinds.chain(sets).map(Subject::Family));
+            singletons.into_iter().map(TrialTarget::Singleton).chain(kinds.chain(sets).map(TrialTarget::Family));
         let trial = |subject| Trial {
             subject,
             steady_since: now,
@@ -113,7 +113,7 @@ impl Trial {
     async fn check(&mut self, node: &Node, snapshot: &Snapshot) -> Option<RolloutBlocker> {
         let _former_report = self.reported.take();
         // A small set soon takes its shard back.
-        if let Subject::Family(set @ Family::Set(_)) = &self.subject
+        if let TrialTarget::Family(set @ Family::Set(_)) = &self.subject
             && matches!(node.runtime().lease_guard().overseer().own_starts().of(set), Some(Starts::Succeeded))
         {
             return None;
@@ -196,7 +196,7 @@ impl Trial {
         is_tried: bool,
         fits: impl Fn(&[u8], &Child) -> bool,
     ) -> Option<KnownChild> {
-        let Subject::Family(family) = &self.subject else { return None };
+        let TrialTarget::Family(family) = &self.subject else { return None };
         let can_arrive = snapshot.all_have(Feature::Mover) && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
         match node.runtime().lease_guard().overseer().own_starts().of(family) {
             Some(Starts::Succeeded) => return None,
@@ -265,7 +265,7 @@ impl Trial {
     }
 }
 
-impl Subject {
+impl TrialTarget {
     fn find(&self, node: &Node, is_wanted: impl Fn(&[u8], &Child) -> bool) -> Option<KnownChild> {
         let (name, claim) = match self {
             Self::Singleton(name) => {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Need, Needs, Subject};
+use super::{Need, Needs, NeedTarget};
 use crate::SortedMap;
 use crate::cluster::health::margin::{ConsequenceKind, Facts};
 use crate::cluster::membership::member::Member;
@@ -43,7 +43,7 @@ impl Exit {
 
         let mut exit = Self::default();
         for need in needs.needs {
-            let Subject::Partition { id, .. } = need.subject else { continue };
+            let NeedTarget::Partition { id, .. } = need.subject else { continue };
             let Some(assignment) = snapshot.assignment(id).filter(|it| it.is_in_sync(node)) else { continue };
             let record = assignment.record();
             // The margin assumes that missing replicas are dropped. But a replica on a stopped node may stay counted

@@ -27,7 +27,7 @@ const RESTARTS_MAX: u32 = 2;
 
 /// A singleton or a set that this node declares.
 #[derive(Clone)]
-pub(crate) struct Subject {
+pub(crate) struct DeclaredTarget {
     pub(super) name: Name,
     /// Its name among the members' declarations.
     pub(super) key: Name,
@@ -56,7 +56,7 @@ impl Version {
     }
 }
 
-impl Subject {
+impl DeclaredTarget {
     pub(crate) fn all(singletons: &[Singleton], sets: &[DeclaredSet]) -> Vec<Self> {
         let singletons = singletons.iter().map(|it| Self {
             name: it.name.clone(),
