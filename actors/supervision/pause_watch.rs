@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::overseer::Overseer;
 use super::watchdog::Watchdog;
-use super::watched::{Instance, Order};
+use super::watched::{Instance, InterruptReason};
 
 /// The default limit, unless the grace of silent nodes needs a longer one.
 const DEFAULT_LIMIT_MIN: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ impl PauseWatch {
         for instance in self.overseer.instances(Instance::is_busy) {
             for (_, waiter) in &mut instance.waiting.lock().waiters {
                 if waiter.may_hold && self.paused_for >= waiter.paused_limit.unwrap_or(self.default_limit) {
-                    waiter.order = Some(Order::Drop);
+                    waiter.order = Some(InterruptReason::Drop);
                     waiter.waker.wake_by_ref();
                 }
             }

@@ -32,7 +32,7 @@ use tumen_core::supervision::{Activity, Supervision, shortened};
 use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
-use super::watched::{Order, Waiter, Watched};
+use super::watched::{InterruptReason, Waiter, Watched};
 use crate::overload::gate::{Gate, Held};
 use crate::overload::threads::{Handler, RunQueueId};
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
@@ -497,8 +497,8 @@ impl Guard<'_> {
         let may_poll = is_open && (!self.needs_lease || self.watched.overseer().has_or_awaits_lease());
         self.check_replaced()?;
         match waiter.order {
-            Some(Order::Restart) => return Err(Interrupted::Restarted),
-            Some(Order::Drop) => return Err(Interrupted::LeaseLost),
+            Some(InterruptReason::Restart) => return Err(Interrupted::Restarted),
+            Some(InterruptReason::Drop) => return Err(Interrupted::LeaseLost),
             None => {}
         }
         if !is_stop_hook && self.entity.is_none() && self.watched.take_restart() {

@@ -90,13 +90,13 @@ pub(super) struct Waiter {
     pub(super) paused_limit: Option<Duration>,
     /// True if it is the application's code, has begun, and pauses without a lease.
     pub(super) may_hold: bool,
-    pub(super) order: Option<Order>,
+    pub(super) order: Option<InterruptReason>,
     pub(super) waker: Waker,
 }
 
 /// Why one waiter has to be aborted.
 #[derive(Clone, Copy)]
-pub(super) enum Order {
+pub(super) enum InterruptReason {
     /// An operator has restarted its entity.
     Restart,
     /// It has paused for too long.
@@ -400,7 +400,7 @@ impl Instance {
         let id = entity.entity_id();
         for (_, waiter) in &mut self.waiting.lock().waiters {
             if waiter.entity.as_deref() == Some(id.as_str()) {
-                waiter.order = Some(Order::Restart);
+                waiter.order = Some(InterruptReason::Restart);
                 waiter.waker.wake_by_ref();
             }
         }

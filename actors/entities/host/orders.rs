@@ -13,15 +13,15 @@ use crate::entities::projections::cursors::{self, Follower};
 use crate::entities::replies::malformed;
 use crate::table::Table;
 use bytes::Bytes;
-use tumen_core::entities::messages::requests::Order;
+use tumen_core::entities::messages::requests::MessageCommand;
 use tumen_core::entities::messages::{DurableMessage, Moves, Number, MessageLocation};
 use tumen_core::entities::projections::is_projection;
 use tumen_core::partitions::refusal::{NO_SUCH_MESSAGE, Refusal};
 use tumen_core::partitions::request::CallError;
 
-/// Prefetches the message that an encoded [`Order`] refers to.
+/// Prefetches the message that an encoded [`MessageCommand`] refers to.
 pub(super) fn prefetch(table: &Table, body: &[u8]) {
-    if let Ok((number, _)) = codec::decode_body::<(Number, Order)>(body) {
+    if let Ok((number, _)) = codec::decode_body::<(Number, MessageCommand)>(body) {
         drop(dead_letter(table, number));
     }
 }
@@ -32,7 +32,7 @@ fn dead_letter(table: &Table, number: Number) -> Result<Option<Bytes>, CallError
     Ok(row.map(|row| with_id(table, MessageLocation::Dead, number, Bytes::copy_from_slice(row.value()))))
 }
 
-/// Carries out an [`Order`].
+/// Carries out an [`MessageCommand`].
 pub(super) fn carry_out(
     partition: &Partition,
     messages: &mut MessageStore,
@@ -66,7 +66,7 @@ fn plan(
     active: &Activations,
     suspects: &Suspects,
     number: Number,
-    order: Order,
+    order: MessageCommand,
 ) -> Result<Option<(Moves, String)>, CallError> {
     let dead = dead_letter(partition.records.table(), number)?;
     if let Some(letter) = dead.as_deref().and_then(DurableMessage::decode) {
@@ -74,16 +74,16 @@ fn plan(
         match order {
             // The projection's position has moved on, so the read model would ignore the skipped change. Start over
             // instead.
-            Order::Retry if is_projection(letter.name) => {
+            MessageCommand::Retry if is_projection(letter.name) => {
                 Follower::find(partition, messages, letter.name, letter.from)
                     .start_over(Vec::new(), &mut moves);
             }
-            Order::Retry => {
+            MessageCommand::Retry => {
                 let retried = DurableMessage { cause: "", since: partition.unix(), ..letter };
                 moves.put(MessageLocation::Inbox, number, retried.encode());
             }
-            Order::Discard => {}
-            Order::Skip => return Ok(None),
+            MessageCommand::Discard => {}
+            MessageCommand::Skip => return Ok(None),
         }
         suspects.forget_crashes_of(&letter);
         return Ok(Some((moves, letter.to.to_owned())));
@@ -108,17 +108,17 @@ fn plan(
     let rejected = |why: &str| Err(CallError::Rejected(why.into()));
     let projection = effect.as_ref().filter(|_| is_projection(letter.name));
     let moves = match order {
-        Order::Retry => Moves::default(),
-        Order::Discard => {
+        MessageCommand::Retry => Moves::default(),
+        MessageCommand::Discard => {
             return rejected("this message is still being retried; nothing changed; skip it first");
         }
         // The handler's entry also removes the message, so it would end up both handled and dead (O8).
-        Order::Skip if active.is_handling_durable_message(letter.to) || is_taken => {
+        MessageCommand::Skip if active.is_handling_durable_message(letter.to) || is_taken => {
             return rejected(
                 "a handler has this message right now; nothing changed; retry when it has ended",
             );
         }
-        Order::Skip => {
+        MessageCommand::Skip => {
             let moves = match projection {
                 Some(effect) => cursors::skipping(partition, messages, effect)?,
                 None => retries::burying(partition, number, &letter, letter.cause),

@@ -16,7 +16,7 @@ use tumen_core::ids::NodeName;
 use tumen_core::names::children::ending::{self, Cause};
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::children::tree::{
-    Action, DEPTH_MAX, Forest, Link, Order, Phase, Record, Rules, Stage,
+    Action, DEPTH_MAX, Forest, Link, TreeCommand, Phase, Record, Rules, Stage,
 };
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::registry::request::Request;
@@ -388,11 +388,11 @@ impl Trees {
         (is_own && !ends).then_some(claim)
     }
 
-    async fn send(&self, order: Order, deadline: Instant) -> Result<(), NameFailure> {
+    async fn send(&self, order: TreeCommand, deadline: Instant) -> Result<(), NameFailure> {
         self.directories.send(&Request::Tree(order), deadline).await.map(drop)
     }
 }
 
-fn enrolment(name: &Name, claim: &Claim) -> Order {
-    Order { name: name.clone(), version: claim.number, action: Action::Enrol(random_u64()) }
+fn enrolment(name: &Name, claim: &Claim) -> TreeCommand {
+    TreeCommand { name: name.clone(), version: claim.number, action: Action::Enrol(random_u64()) }
 }

@@ -22,7 +22,7 @@ pub const SEND: MessageId = MessageId(0x656e_7469_7479_0011);
 pub const BACKLOG: MessageId = MessageId(0x656e_7469_7479_0012);
 /// A [`List`]. The reply is a list of [`Listed`] messages.
 pub const LIST: MessageId = MessageId(0x656e_7469_7479_0013);
-/// A [`Number`] and an [`Order`]. The reply is empty.
+/// A [`Number`] and an [`MessageCommand`]. The reply is empty.
 pub const ORDER: MessageId = MessageId(0x656e_7469_7479_0014);
 /// The id of a consistent snapshot (`u64`) and a [`CutStep`].
 pub const CUT: MessageId = MessageId(0x656e_7469_7479_0015);
@@ -166,7 +166,7 @@ pub struct Listed {
 
 /// An operator's command for one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum MessageCommand {
     /// Puts a dead letter at the end of its inbox, or retries a failing message without its remaining pause.
     Retry,
     /// Turns a failing message into a dead letter.

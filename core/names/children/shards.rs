@@ -15,7 +15,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::mapping::{Layout, Mapping, Target, index_of_hash};
-pub use self::orders::{Order, Step, next_steps, validate_order, validate_request};
+pub use self::orders::{SetCommand, Step, next_steps, validate_order, validate_request};
 pub(super) use self::orders::{purge_from, retire};
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::feature::Feature;

@@ -87,7 +87,7 @@ pub enum Phase {
 
 /// A conditional change of a child in a tree.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Order {
+pub struct TreeCommand {
     /// Name of the child.
     pub name: Name,
     /// Version of the child's record or note, or for [`Action::Enrol`] the fencing token of its claim. If that has
@@ -97,7 +97,7 @@ pub struct Order {
     pub action: Action,
 }
 
-/// The content of an [`Order`].
+/// The content of an [`TreeCommand`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Action {
     /// Makes a child without a record a root with this id.

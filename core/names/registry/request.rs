@@ -12,7 +12,7 @@ use crate::names::children::jobs::JobOrder;
 use crate::names::children::saved::Saved;
 use crate::names::children::shards;
 use crate::names::children::specification::Specification;
-use crate::names::children::tree::{Order, Record};
+use crate::names::children::tree::{TreeCommand, Record};
 use crate::names::name::Name;
 use crate::names::registry::claim::{ActorAddress, FencingToken, Reason};
 use crate::names::registry::directory::Refused;
@@ -125,7 +125,7 @@ pub enum Request {
         request: Box<Request>,
     },
     /// Changes a child of a tree. Idempotent. Needs `Feature::Trees`.
-    Tree(Order),
+    Tree(TreeCommand),
     /// The present instance of a child stores its schedules. Idempotent. Needs `Feature::Trees`.
     PutSchedules {
         /// Name of the child.
@@ -184,7 +184,7 @@ pub enum Request {
         /// Name of the set.
         set: Name,
         /// The change.
-        order: shards::Order,
+        order: shards::SetCommand,
         /// The requesting node.
         from: NodeBoot,
     },
@@ -221,7 +221,7 @@ impl Request {
             | Self::Retire { name, .. }
             | Self::Reopen { key: name, .. }
             | Self::Shards { set: name, .. }
-            | Self::Tree(Order { name, .. })
+            | Self::Tree(TreeCommand { name, .. })
             | Self::Release { name, .. }
             | Self::Update { name, .. }
             | Self::Start { name, .. }

@@ -19,10 +19,10 @@ use crate::http::workers::kv;
 use crate::{audit, json, text};
 
 /// Reads the body of an order, whose fields the audit line shows.
-pub(crate) async fn read_order(app: &AppState, body: Body) -> Result<Order, ErrorResponse> {
+pub(crate) async fn read_order(app: &AppState, body: Body) -> Result<CommandBody, ErrorResponse> {
     let (json, permit) = read(app, body, JSON_LEN_MAX, "the request").await?;
     audit::record_body(&json);
-    Ok(Order { json, _permit: permit })
+    Ok(CommandBody { json, _permit: permit })
 }
 
 /// As [`kv::read_body`], but returns UTF-8 without a byte-order mark if the body begins with one.
@@ -46,12 +46,12 @@ pub(crate) fn without_mark(bytes: Bytes) -> Result<Bytes, text::TextError> {
 }
 
 /// The body of an order.
-pub(crate) struct Order {
+pub(crate) struct CommandBody {
     pub(crate) json: Bytes,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Order {
+impl CommandBody {
     /// An error suggests the example.
     pub(crate) fn parse<T: DeserializeOwned>(&self, example: &str) -> Result<T, ErrorResponse> {
         Parser::new().parse(&self.json).map_err(|why| why.suggest(example))

@@ -1,6 +1,6 @@
 //! Lets operators look after sent messages that fail, wait or are dead, and list, hold and release effects.
 
-use tumen_core::entities::messages::requests::{Backlog, Order};
+use tumen_core::entities::messages::requests::{Backlog, MessageCommand};
 
 use super::admin::Admin;
 use crate::error::{Error, Result};
@@ -65,7 +65,7 @@ impl Admin<'_> {
     /// # Errors
     /// [`Error::NotFound`]: there is no such message. Otherwise as [`Node::call`].
     pub async fn retry_message(&self, id: &str) -> Result<()> {
-        self.node.message_client().send_message_command(id, Order::Retry).await
+        self.node.message_client().send_message_command(id, MessageCommand::Retry).await
     }
 
     /// Turns a failing message or a pending effect into a dead letter, so that the next one in the queue can proceed.
@@ -73,7 +73,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn skip_message(&self, id: &str) -> Result<()> {
-        self.node.message_client().send_message_command(id, Order::Skip).await
+        self.node.message_client().send_message_command(id, MessageCommand::Skip).await
     }
 
     /// Permanently deletes a dead letter or a delayed message.
@@ -81,7 +81,7 @@ impl Admin<'_> {
     /// # Errors
     /// As [`Self::retry_message`].
     pub async fn drop_message(&self, id: &str) -> Result<()> {
-        self.node.message_client().send_message_command(id, Order::Discard).await
+        self.node.message_client().send_message_command(id, MessageCommand::Discard).await
     }
 
     /// Lists up to `limit` unfinished effects. Paging works as in [`Self::failing_messages`]. If you pass

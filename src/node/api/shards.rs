@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 use tumen_actors::names::is_called_by_set;
 use tumen_core::names::Name;
-use tumen_core::names::children::shards::{COUNT_MAX, Order, name_of};
+use tumen_core::names::children::shards::{COUNT_MAX, SetCommand, name_of};
 
 use super::admin::Admin;
 use crate::audit;
@@ -97,7 +97,7 @@ impl Admin<'_> {
         }
 
         let indexes = self.sets().indexes_with_state(&set, known.record.wanted);
-        let purged = self.delete(&set, &indexes, Order::Purge).await;
+        let purged = self.delete(&set, &indexes, SetCommand::Purge).await;
         audit::record_program_call(self.node.name(), &format!("purge the removed shards of {set}"), &purged);
         purged.map(|()| indexes)
     }
@@ -117,7 +117,7 @@ impl Admin<'_> {
         }
 
         self.resize_set(&set, 0).await?;
-        let removed = self.delete(&set, &self.sets().indexes_with_state(&set, 0), Order::Remove).await;
+        let removed = self.delete(&set, &self.sets().indexes_with_state(&set, 0), SetCommand::Remove).await;
         audit::record_program_call(self.node.name(), &format!("remove the set {set}"), &removed);
         removed.map_err(|why| why.after("the set is paused"))?;
         match self.sets().get(&set) {
@@ -129,7 +129,7 @@ impl Admin<'_> {
     }
 
     /// Sends an order that deletes the state of these shards, and waits until that has reached the children below them.
-    async fn delete(&self, set: &Name, indexes: &[u32], order: Order) -> Result<()> {
+    async fn delete(&self, set: &Name, indexes: &[u32], order: SetCommand) -> Result<()> {
         let sets = self.sets();
         let trees = self.node.names().trees();
         let shards: Vec<Name> = indexes.iter().map(|index| name_of(set, *index)).collect();
@@ -161,7 +161,7 @@ impl Admin<'_> {
         let sets = self.sets();
         self.changeable(set).await?;
         let is_own = is_called_by_set(set);
-        sets.send(set, Order::Resize(count)).await?;
+        sets.send(set, SetCommand::Resize(count)).await?;
 
         let within = self.node.config().start_deadline;
         let begun = Instant::now();
@@ -184,7 +184,7 @@ impl Admin<'_> {
             }
             if progress == Progress::Due {
                 // The count is stored, so a failure only delays the resize.
-                drop(sets.send(set, Order::Advance).await);
+                drop(sets.send(set, SetCommand::Advance).await);
             }
             sleep(FOLLOW_EVERY).await;
         }

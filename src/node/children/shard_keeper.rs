@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_actors::supervision::Reported;
 use tumen_actors::upkeep;
-use tumen_core::names::children::shards::{self, Order};
+use tumen_core::names::children::shards::{self, SetCommand};
 use tumen_core::names::{FencingToken, Name, Specification, directory_of};
 use tumen_core::supervision::{ActorName, Trouble};
 use tumen_core::{SortedMap, Version};
@@ -88,7 +88,7 @@ impl<'a> Keeper<'a> {
             // Only the directory sees shards that a node has brought back beyond the count.
             let present = Some((known.meta.number, snapshot.version));
             if progress == Progress::Due || (leads && self.advanced_at != present) {
-                sets.send(&self.name, Order::Advance).await?;
+                sets.send(&self.name, SetCommand::Advance).await?;
                 self.advanced_at = present;
                 return Ok(Progress::Due);
             }

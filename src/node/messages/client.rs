@@ -15,7 +15,7 @@ use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::handlers::condition;
 use tumen_core::entities::messages::requests::{
-    BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, Order, Posted, SEND, Search,
+    BACKLOG, Backlog, DROP_DELAYED, LIST, LIST_DELAYED, List, Listed, ORDER, MessageCommand, Posted, SEND, Search,
 };
 use tumen_core::entities::messages::{DurableMessage, Number};
 use tumen_core::entities::split_id;
@@ -282,9 +282,9 @@ impl MessageClient {
         self.ask_about_messages(PartitionId::user(index), request, body).await?.ok_or_else(needs_release)
     }
 
-    pub(crate) async fn send_message_command(&self, id: &str, order: Order) -> Result<()> {
+    pub(crate) async fn send_message_command(&self, id: &str, order: MessageCommand) -> Result<()> {
         let (index, request, body) = match parse_delayed_id(id) {
-            Ok((index, place)) if order == Order::Discard => {
+            Ok((index, place)) if order == MessageCommand::Discard => {
                 (index, DROP_DELAYED, encode(&place, Encoding::Positional))
             }
             _ => {

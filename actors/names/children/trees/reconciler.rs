@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 use tumen_core::ids::PartitionId;
-use tumen_core::names::children::tree::{Action, Order, Plan};
+use tumen_core::names::children::tree::{Action, TreeCommand, Plan};
 use tumen_core::names::directories;
 
 use super::{Trees, enrolment};
@@ -62,7 +62,7 @@ impl Trees {
             reads.extend(directories());
         }
         let current = self.catch_up(reads).await;
-        let planned: BTreeSet<Order> = first.into_iter().flat_map(|plan| plan.orders).collect();
+        let planned: BTreeSet<TreeCommand> = first.into_iter().flat_map(|plan| plan.orders).collect();
         let mut orders = Vec::new();
         for plan in self.plan().into_iter().filter(|plan| plan.reads.is_subset(&current)) {
             match self.enrolment_for(&plan) {
@@ -121,7 +121,7 @@ impl Trees {
     }
 
     /// A restored owner that has started no child yet has no record. It needs one to keep its restored children.
-    fn enrolment_for(&self, plan: &Plan) -> Option<Order> {
+    fn enrolment_for(&self, plan: &Plan) -> Option<TreeCommand> {
         let ends_restored =
             plan.is_restored && plan.orders.iter().any(|order| matches!(order.action, Action::Stop(_)));
         if !ends_restored {

@@ -5,7 +5,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
 use tumen_core::names::Name;
 use tumen_core::names::children::jobs::{self, JobOrder};
-use tumen_core::names::children::shards::{self, Order, Record, Step};
+use tumen_core::names::children::shards::{self, SetCommand, Record, Step};
 use tumen_core::names::registry::era::{self, Era};
 use tumen_core::names::registry::request::{DirectoryReply, EntryState};
 use tumen_core::partitions::refusal;
@@ -17,12 +17,12 @@ impl Primary {
     pub(super) fn handle_order(
         &mut self,
         set: &Name,
-        order: &Order,
+        order: &SetCommand,
         from: &NodeBoot,
     ) -> Result<DirectoryReply, CallError> {
         let snapshot = self.context.snapshots.newest().ok_or(CallError::NotReady)?;
         self.check_reopened(&snapshot)?;
-        if matches!(order, Order::Resize(_)) && !self.context.lease_guard.mark_relied_on() {
+        if matches!(order, SetCommand::Resize(_)) && !self.context.lease_guard.mark_relied_on() {
             return Err(CallError::NotReady);
         }
 

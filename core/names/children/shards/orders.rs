@@ -24,7 +24,7 @@ const SHARD_LEN: usize = 1024;
 
 /// A command for a set. Each is idempotent, and is followed by the set's [next steps](next_steps).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Order {
+pub enum SetCommand {
     /// Only takes those steps.
     Advance,
     /// A builder declares the set.
@@ -71,21 +71,21 @@ pub enum Step {
 pub fn validate_order(
     directory: &Directory,
     set: &Name,
-    order: &Order,
+    order: &SetCommand,
     awaits_upgrade: bool,
 ) -> Result<Vec<Change>, Refused> {
     let mut record = match (Record::read(directory, set), order) {
         (Some(record), _) => record,
-        (None, Order::Declare { spec, count, .. }) => {
+        (None, SetCommand::Declare { spec, count, .. }) => {
             new_record(directory, set, spec, *count, Mapping::Ranges)?
         }
-        (None, Order::Create { spec, count, mapping }) => new_record(directory, set, spec, *count, *mapping)?,
+        (None, SetCommand::Create { spec, count, mapping }) => new_record(directory, set, spec, *count, *mapping)?,
         (None, _) => return Err(Refused::NotFound(set.clone())),
     };
     record.awaits_upgrade = awaits_upgrade;
 
     match order {
-        Order::Declare { spec, count, is_agreed: true } => {
+        SetCommand::Declare { spec, count, is_agreed: true } => {
             let is_new = record.declared != *count || !is_same_child(&record.spec, spec);
             // An operator's resize stays in force until a deploy changes the declared count.
             if record.declared != *count {
@@ -102,15 +102,15 @@ pub fn validate_order(
                 return Ok(changes);
             }
         }
-        Order::Resize(count) => record.want((*count).min(COUNT_MAX)),
-        Order::Purge => return Ok(purge(directory, &record)),
-        Order::Remove if record.wanted == 0 && record.count == 0 => {
+        SetCommand::Resize(count) => record.want((*count).min(COUNT_MAX)),
+        SetCommand::Purge => return Ok(purge(directory, &record)),
+        SetCommand::Remove if record.wanted == 0 && record.count == 0 => {
             let mut changes = purge(directory, &record);
             changes.push(directory.validate_remove_meta(&key_of(set))?);
             changes.extend(guard_removal(directory, set));
             return Ok(changes);
         }
-        Order::Advance | Order::Declare { .. } | Order::Create { .. } | Order::Remove => {}
+        SetCommand::Advance | SetCommand::Declare { .. } | SetCommand::Create { .. } | SetCommand::Remove => {}
     }
     put(directory, &record)
 }

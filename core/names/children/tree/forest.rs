@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::notes::NoteEntry;
 use self::notes::Notes;
-use super::{Action, Order, Phase, Record};
+use super::{Action, TreeCommand, Phase, Record};
 use crate::ids::{Kind, PartitionId};
 use crate::names::children::ending::{Cause, Note, Register};
 use crate::names::children::shards;
@@ -61,8 +61,8 @@ pub struct Entry {
 
 impl Entry {
     /// Returns a command that applies only while the record is unchanged.
-    pub fn order(&self, action: Action) -> Order {
-        Order { name: self.record.name.clone(), version: self.version, action }
+    pub fn order(&self, action: Action) -> TreeCommand {
+        TreeCommand { name: self.record.name.clone(), version: self.version, action }
     }
 
     fn exists(&self) -> bool {
@@ -84,7 +84,7 @@ pub struct Plan {
     /// The commands are right only if this node is not behind in these directories.
     pub reads: BTreeSet<PartitionId>,
     /// The orders.
-    pub orders: Vec<Order>,
+    pub orders: Vec<TreeCommand>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -229,7 +229,7 @@ impl Forest {
 
     /// Returns the commands that delete the kept states of one kind, with those below them. With `ended_by`, a child
     /// must be known to have exited by then. A state that waits for its set of shards or for a rename stays.
-    pub fn plan_deletion(&self, kind: &Kind, ended_by: Option<UnixMillis>) -> Vec<Order> {
+    pub fn plan_deletion(&self, kind: &Kind, ended_by: Option<UnixMillis>) -> Vec<TreeCommand> {
         let is_old = |note: &Note| ended_by.is_none_or(|by| note.ended_at.is_some_and(|at| at <= by));
         let is_awaited = |entry: &NoteEntry| {
             let above =

@@ -6,7 +6,7 @@ use super::validation::already_registered;
 use super::{Change, Directory, Refused};
 use crate::names::children::ending::{self, Cause, Note, Register};
 use crate::names::children::given_up::{self, GivenUp};
-use crate::names::children::tree::{self, Action, Order, Phase, Record, Stage};
+use crate::names::children::tree::{self, Action, TreeCommand, Phase, Record, Stage};
 use crate::names::{Claim, FencingToken, Name, Reason};
 
 impl Directory {
@@ -51,7 +51,7 @@ impl Directory {
     ///
     /// # Errors
     /// The directory has no capacity for a new record.
-    pub fn validate_order(&self, Order { name, version, action }: &Order) -> Result<Vec<Change>, Refused> {
+    pub fn validate_order(&self, TreeCommand { name, version, action }: &TreeCommand) -> Result<Vec<Change>, Refused> {
         let record = self.tree_record(name);
         if let Action::Enrol(id) = action {
             let is_new = self.child(name, *version).is_some() && record.is_none_or(|it| it.phase.has_ended());

@@ -8,7 +8,7 @@ use tumen_actors::names::children::child::actor_name;
 use tumen_actors::upkeep;
 use tumen_core::SortedMap;
 use tumen_core::names::children::given_up::{self, GivenUp};
-use tumen_core::names::children::shards::{self, Order};
+use tumen_core::names::children::shards::{self, SetCommand};
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::{Name, Specification};
 
@@ -198,15 +198,15 @@ impl Sets {
         let begun = Instant::now();
         let count = version.count;
         let changes_count = self.get(set).is_some_and(|known| known.record.declared != count);
-        self.send(set, Order::Declare { spec: Arc::clone(&version.spec), count, is_agreed: true }).await?;
+        self.send(set, SetCommand::Declare { spec: Arc::clone(&version.spec), count, is_agreed: true }).await?;
         if changes_count && version.wanted != count {
-            self.send(set, Order::Resize(version.wanted)).await?;
+            self.send(set, SetCommand::Resize(version.wanted)).await?;
         }
 
         while begun.elapsed() < within {
             match self.get(set).map(|known| self.progress(&known)) {
                 None | Some(Progress::Complete) => break,
-                Some(Progress::Due) => self.send(set, Order::Advance).await?,
+                Some(Progress::Due) => self.send(set, SetCommand::Advance).await?,
                 Some(Progress::Ending) => {}
             }
             tokio::time::sleep(FOLLOW_EVERY).await;

@@ -8,7 +8,7 @@ use tumen_actors::names::children::child::{ChildFactory, ChildStartInfo, Factory
 use tumen_core::Kind;
 use tumen_core::names::Arguments;
 use tumen_core::names::children::placement::PlacementStrategy;
-use tumen_core::names::children::shards::{self, COUNT_MAX, Mapping, Order};
+use tumen_core::names::children::shards::{self, COUNT_MAX, Mapping, SetCommand};
 use tumen_core::names::{Name, Specification};
 use tumen_core::supervision::Restart;
 
@@ -62,12 +62,12 @@ impl DeclaredSet {
     }
 
     /// Returns the order that creates the set, and leaves an existing one as it is.
-    pub(crate) fn creation(&self) -> Order {
+    pub(crate) fn creation(&self) -> SetCommand {
         let spec = Arc::clone(&self.spec);
         if self.mapping == Mapping::Ranges {
-            return Order::Declare { spec, count: self.count, is_agreed: false };
+            return SetCommand::Declare { spec, count: self.count, is_agreed: false };
         }
-        Order::Create { spec, count: self.count, mapping: self.mapping }
+        SetCommand::Create { spec, count: self.count, mapping: self.mapping }
     }
 }
 

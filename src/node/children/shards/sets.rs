@@ -9,7 +9,7 @@ use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
 use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::names::children::given_up;
-use tumen_core::names::children::shards::{self, Mapping, Order, Record};
+use tumen_core::names::children::shards::{self, Mapping, SetCommand, Record};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of};
 use tumen_core::sorting::SharedSort;
@@ -233,7 +233,7 @@ impl Sets {
         self.runtime.names().catch_up(directory_of(set), within).await.explained(&self.runtime)
     }
 
-    pub(crate) async fn send(&self, set: &Name, order: Order) -> Result<()> {
+    pub(crate) async fn send(&self, set: &Name, order: SetCommand) -> Result<()> {
         let request = Request::Shards { set: set.clone(), order, from: self.runtime.id().clone() };
         self.runtime.names().send(request, self.call_deadline).await.explained(&self.runtime)
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::Stage;
 use crate::SortedMap;
 use crate::names::children::ending::{Note, Register};
-use crate::names::children::tree::{Action, Order};
+use crate::names::children::tree::{Action, TreeCommand};
 use crate::names::{FencingToken, Name};
 
 /// One note in its directory.
@@ -21,8 +21,8 @@ pub struct NoteEntry {
 
 impl NoteEntry {
     /// Returns a command that applies only while the note is unchanged.
-    pub(super) fn order(&self, action: Action) -> Order {
-        Order { name: self.note.child.clone(), version: self.version, action }
+    pub(super) fn order(&self, action: Action) -> TreeCommand {
+        TreeCommand { name: self.note.child.clone(), version: self.version, action }
     }
 
     /// Returns whether the child's state is kept, or will be once it has stopped.
