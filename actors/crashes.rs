@@ -14,7 +14,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::crashes::{Attempt, Caution, Finding, Presence, Suspension, Verdicts, Work};
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::HandlerKind;
 use tumen_core::{MonotonicTime, UnixMillis};
 
 pub(crate) use self::attempts_file::AttemptsFile;
@@ -88,7 +88,7 @@ impl Crashes {
         if !self.is_alert() {
             return poll();
         }
-        let is_message = matches!(work.activity, Activity::Message(_));
+        let is_message = matches!(work.activity, HandlerKind::Message(_));
         self.note(work, if is_message { Noting::Sampled } else { Noting::Always }, poll)
     }
 

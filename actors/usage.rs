@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::{Activity, ActorName, Role};
+use tumen_core::supervision::{HandlerKind, ActorName, Role};
 
 use self::sampler::Sampler;
 pub use self::table::{Rates, UsageRow, Tally};
@@ -79,7 +79,7 @@ pub(crate) struct Receiver<'a> {
     pub(crate) actor: Option<&'a ActorName>,
     /// The id of the entity.
     pub(crate) entity: Option<&'a str>,
-    pub(crate) method: Activity,
+    pub(crate) method: HandlerKind,
 }
 
 /// A running handler that is measured.
@@ -93,7 +93,7 @@ pub(crate) struct Sample {
 impl Usage {
     /// Called when a handler starts. Returns a sample if this handler is to be measured.
     #[inline]
-    pub(crate) fn sample(&self, method: Activity) -> Option<Sample> {
+    pub(crate) fn sample(&self, method: HandlerKind) -> Option<Sample> {
         let weight = self.sampler.pick(method.to_bits())?;
         Some(Sample { weight, begun_at: Instant::now() })
     }
@@ -119,7 +119,7 @@ impl Usage {
         method: MessageId,
         limit: Limit,
     ) {
-        let receiver = Receiver { actor: Some(actor), entity, method: Activity::Message(method) };
+        let receiver = Receiver { actor: Some(actor), entity, method: HandlerKind::Message(method) };
         let now = Instant::now();
         let tally = Tally { refused: 1, refused_by_node: (limit == Limit::Node).into(), ..Tally::default() };
         self.add(receiver, tally, Sample { weight: 0, begun_at: now }, now);
@@ -129,7 +129,7 @@ impl Usage {
     /// receivers never see the key.
     #[inline]
     pub fn count_key(&self, key: &[u8], owner: impl FnOnce() -> Option<ActorName>) {
-        if let Some(weight) = self.sampler.pick(Activity::Other.to_bits()) {
+        if let Some(weight) = self.sampler.pick(HandlerKind::Other.to_bits()) {
             self.add_key(key, owner(), weight);
         }
     }
@@ -191,7 +191,7 @@ impl Usage {
     #[cold]
     pub(crate) fn is_full_for(&self, kind: &str, method: MessageId) -> bool {
         let matches = |row: &UsageRow<Tally>| {
-            row.method == Activity::Message(method) && row.actor.kind == kind && is_refused_by_node(row)
+            row.method == HandlerKind::Message(method) && row.actor.kind == kind && is_refused_by_node(row)
         };
         self.records.lock().recent.count(View::Methods, &matches) > 0
     }
@@ -250,7 +250,7 @@ impl Usage {
 impl<'a> Receiver<'a> {
     /// Returns its row in a view. Hooks and the runtime's own workers have none.
     fn subject(self, view: View) -> Option<UsageKey<'a>> {
-        if !matches!(self.method, Activity::Message(_) | Activity::Timer) {
+        if !matches!(self.method, HandlerKind::Message(_) | HandlerKind::Timer) {
             return None;
         }
         let own = match self.entity {

@@ -36,7 +36,7 @@ use self::end_mark::EndMark;
 use self::records::{RECORD_HEADER_LEN, RecordBuffer};
 use self::segments::Segments;
 use crate::compat::run_files;
-use crate::store::activity::Activity;
+use crate::store::write_counters::WriteCounters;
 use crate::store::{DataDir, DataFile, StoreError};
 
 const LOG_TARGET: &str = "tumen_actors::replication::store::journal";
@@ -68,7 +68,7 @@ pub struct Journal<R> {
     sync_lock: Mutex<()>,
     /// Number of the last record in a segment that the disk has.
     synced: AtomicU64,
-    activity: Activity,
+    activity: WriteCounters,
 }
 
 pub(crate) struct JournalWriter<R> {
@@ -101,7 +101,7 @@ impl<R: Journaled> Journal<R> {
             writer,
             sync_lock: Mutex::default(),
             synced: AtomicU64::new(0),
-            activity: Activity::default(),
+            activity: WriteCounters::default(),
         }
     }
 

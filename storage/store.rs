@@ -32,7 +32,7 @@ use tumen_core::ids::{Boot, StoreId, NodeName};
 use tumen_core::storage::{StoreMark, Writes};
 use tumen_core::table::ranges::successor;
 
-pub(crate) mod activity;
+pub(crate) mod write_counters;
 pub(crate) mod boot_marks;
 mod commit_mark;
 mod data_dir;
@@ -456,7 +456,7 @@ impl Store {
     pub fn writes(&self) -> Writes {
         match &self.inner.backing {
             Backing::Memory(memory) => memory.writes(),
-            Backing::Disk(disk) => disk.activity.writes(),
+            Backing::Disk(disk) => disk.write_counters.writes(),
         }
     }
 
@@ -466,7 +466,7 @@ impl Store {
             Backing::Memory(_) => {
                 self.inner.simulated.as_ref().map_or(Duration::ZERO, SimulatedDisk::write_time)
             }
-            Backing::Disk(disk) => disk.activity.times.lock().usual(),
+            Backing::Disk(disk) => disk.write_counters.times.lock().usual(),
         }
     }
 

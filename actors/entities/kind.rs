@@ -25,7 +25,7 @@ use tumen_core::entities::projections::ProjectionInfo;
 use tumen_core::entities::requests::Envelope;
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{Activity, Supervision};
+use tumen_core::supervision::{HandlerKind, Supervision};
 use tumen_core::table::CollectionId;
 use tumen_core::table::collections::ItemChanges;
 
@@ -212,16 +212,16 @@ pub enum Trigger {
 }
 
 impl Trigger {
-    pub(super) fn activity(&self) -> Activity {
+    pub(super) fn activity(&self) -> HandlerKind {
         match self {
-            Self::Activate => Activity::Start,
-            Self::Message(message, _) => Activity::Message(*message),
+            Self::Activate => HandlerKind::Start,
+            Self::Message(message, _) => HandlerKind::Message(*message),
             Self::Returned(durable_message) => {
-                DurableMessage::decode(durable_message).map_or(Activity::Other, |it| Activity::Message(it.message))
+                DurableMessage::decode(durable_message).map_or(HandlerKind::Other, |it| HandlerKind::Message(it.message))
             }
-            Self::Reminder(_) | Self::Timer => Activity::Timer,
-            Self::Restart => Activity::Other,
-            Self::Deactivate => Activity::Stop,
+            Self::Reminder(_) | Self::Timer => HandlerKind::Timer,
+            Self::Restart => HandlerKind::Other,
+            Self::Deactivate => HandlerKind::Stop,
         }
     }
 

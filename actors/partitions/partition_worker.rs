@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tumen_core::call_chain::{ActorLabel, CallChain, worker_label};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::request::{CallError, MessageId};
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::HandlerKind;
 
 use self::instance_state::{AbsentWorker, Failures, InstanceState};
 use super::manager_messages::PartitionManagerMsg;
@@ -161,7 +161,7 @@ impl PartitionWorker {
         let gate = self.watched.gate_of_timer(worker.limit_of_next_timer());
         let timer = worker.name_of_next_timer();
         let handled =
-            self.watched.run(Activity::Timer, pin!(async { worker.handle_timer().await })).behind(gate).await;
+            self.watched.run(HandlerKind::Timer, pin!(async { worker.handle_timer().await })).behind(gate).await;
         if let Some(timer) = timer {
             self.watched.record_timer(&timer, &handled);
         }

@@ -16,7 +16,7 @@ use tumen_core::cluster::configuration::shedding::Shedding;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::message_names::short_name;
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::{Activity, ActorName, Role, Supervision, Trouble, shortened};
+use tumen_core::supervision::{HandlerKind, ActorName, Role, Supervision, Trouble, shortened};
 
 use super::failure::Panic;
 use super::history::{History, Past};
@@ -39,7 +39,7 @@ use crate::restore_pause::RestorePause;
 use crate::usage::{Limit, Rates, Receiver, UsageRow, Usage, View};
 
 /// Chooses the fault, if any, that a test injects into a handler or hook.
-pub type Injector = Arc<dyn Fn(&ActorName, Activity) -> Option<Fault> + Send + Sync>;
+pub type Injector = Arc<dyn Fn(&ActorName, HandlerKind) -> Option<Fault> + Send + Sync>;
 
 /// A fault that a test injects before a handler or hook runs.
 pub enum Fault {
@@ -199,7 +199,7 @@ impl Overseer {
     /// It panicked with this text.
     pub fn call<T>(&self, name: &ActorName, function: impl FnOnce() -> T) -> Result<T, Panic> {
         let watched = self.watch(name.clone(), Supervision::new());
-        watched.instance().polls.record(Activity::Other, None, || catch_panic(function)).inspect_err(|why| {
+        watched.instance().polls.record(HandlerKind::Other, None, || catch_panic(function)).inspect_err(|why| {
             self.count(name, Count::Panic);
             self.record_failure(name, &format!("it panicked: {why}"));
         })
@@ -397,23 +397,23 @@ impl Overseer {
     }
 
     /// Names a method in lists and metrics.
-    pub fn method_name(&self, method: Activity) -> String {
+    pub fn method_name(&self, method: HandlerKind) -> String {
         match method {
-            Activity::Message(message) => self.message_name(message),
-            Activity::Timer => "(timer)".to_owned(),
-            Activity::Start | Activity::HandOver | Activity::Stop | Activity::Other => "(other)".to_owned(),
+            HandlerKind::Message(message) => self.message_name(message),
+            HandlerKind::Timer => "(timer)".to_owned(),
+            HandlerKind::Start | HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => "(other)".to_owned(),
         }
     }
 
     /// Returns a readable name for a handler or hook.
-    pub fn describe(&self, activity: Activity) -> String {
-        match activity {
-            Activity::Message(message) => format!("message {}", self.message_name(message)),
-            Activity::Timer => "a timer".to_owned(),
-            Activity::Start => "its start".to_owned(),
-            Activity::HandOver => "its handover hook".to_owned(),
-            Activity::Stop => "its stop hook".to_owned(),
-            Activity::Other => "a function of the application".to_owned(),
+    pub fn describe(&self, handler_kind: HandlerKind) -> String {
+        match handler_kind {
+            HandlerKind::Message(message) => format!("message {}", self.message_name(message)),
+            HandlerKind::Timer => "a timer".to_owned(),
+            HandlerKind::Start => "its start".to_owned(),
+            HandlerKind::HandOver => "its handover hook".to_owned(),
+            HandlerKind::Stop => "its stop hook".to_owned(),
+            HandlerKind::Other => "a function of the application".to_owned(),
         }
     }
 

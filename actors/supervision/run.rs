@@ -27,7 +27,7 @@ use tokio::time::{Instant, Sleep};
 use tumen_core::crashes::Work;
 use tumen_core::names::registry::claim::Blameless;
 use tumen_core::partitions::request::{CallError, MessageId};
-use tumen_core::supervision::{Activity, Supervision, shortened};
+use tumen_core::supervision::{HandlerKind, Supervision, shortened};
 
 use super::failure::{Failure, Panic};
 use super::ledger::Count;
@@ -111,7 +111,7 @@ pub struct Run<'a, F> {
 /// The part of a run that does not depend on the future's type.
 struct Guard<'a> {
     watched: &'a Watched,
-    activity: Activity,
+    activity: HandlerKind,
     entity: Option<&'a Arc<str>>,
     limit: Option<Duration>,
     policy: &'a Supervision,
@@ -148,14 +148,14 @@ struct Turn {
 
 impl<'a, F: Future + Unpin> Run<'a, F> {
     #[inline]
-    pub(super) fn new(watched: &'a Watched, activity: Activity, future: F) -> Self {
+    pub(super) fn new(watched: &'a Watched, handler_kind: HandlerKind, future: F) -> Self {
         let guard = Guard {
             watched,
-            activity,
+            activity: handler_kind,
             entity: None,
-            limit: limit_of(activity, watched.policy()),
+            limit: limit_of(handler_kind, watched.policy()),
             policy: watched.policy(),
-            needs_lease: activity != Activity::Stop,
+            needs_lease: handler_kind != HandlerKind::Stop,
             has_begun: false,
             call_deadline: None,
             arrived_at: None,
@@ -319,10 +319,10 @@ impl Guard<'_> {
     fn begin(&mut self) -> Result<bool, Interrupted> {
         let may_poll = match self.activity {
             _ if !self.needs_lease => true,
-            Activity::Message(_) | Activity::Timer => true,
+            HandlerKind::Message(_) | HandlerKind::Timer => true,
             // Entities start by the thousand and rarely wait, so they become waiters only when they do.
-            Activity::Start => self.entity.is_some() && self.watched.overseer().has_or_awaits_lease(),
-            Activity::HandOver | Activity::Stop | Activity::Other => false,
+            HandlerKind::Start => self.entity.is_some() && self.watched.overseer().has_or_awaits_lease(),
+            HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => false,
         };
 
         // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
@@ -334,7 +334,7 @@ impl Guard<'_> {
         if let Some(injector) = self.watched.overseer().0.injector.get() {
             self.inject(injector)?;
         }
-        if matches!(self.activity, Activity::Message(_) | Activity::Timer)
+        if matches!(self.activity, HandlerKind::Message(_) | HandlerKind::Timer)
             && let Some(sample) = self.watched.overseer().usage().sample(self.activity)
         {
             self.sample = Some(Box::new(sample));
@@ -351,10 +351,10 @@ impl Guard<'_> {
             return Ok(true);
         }
         let method = match self.activity {
-            Activity::Message(method) => method,
-            Activity::Timer => MessageId(0),
-            Activity::Start if self.entity.is_some() => MessageId(1),
-            Activity::Start | Activity::HandOver | Activity::Stop | Activity::Other => return Ok(true),
+            HandlerKind::Message(method) => method,
+            HandlerKind::Timer => MessageId(0),
+            HandlerKind::Start if self.entity.is_some() => MessageId(1),
+            HandlerKind::Start | HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => return Ok(true),
         };
 
         let line = RunQueueId::of(method, self.has_begun);
@@ -449,7 +449,7 @@ impl Guard<'_> {
 
     #[inline]
     fn check_replaced(&self) -> Result<(), Interrupted> {
-        if self.watched.is_replaced() && self.activity != Activity::Stop {
+        if self.watched.is_replaced() && self.activity != HandlerKind::Stop {
             return Err(Interrupted::Replaced);
         }
         Ok(())
@@ -560,7 +560,7 @@ impl Guard<'_> {
         let error = shortened(&why.to_string());
 
         // A failed stop fails no call, and a supervisor reports a failed start itself. An entity has no supervisor.
-        let is_reported = self.activity == Activity::Start && self.entity.is_none();
+        let is_reported = self.activity == HandlerKind::Start && self.entity.is_none();
         let is_failure = matches!(count, Count::Panic | Count::Timeout);
         if is_failure && !self.activity.is_stop_hook() && !is_reported {
             overseer.record_failure(&actor, &format!("in {running}, {error}"));
@@ -638,10 +638,10 @@ pub(crate) fn panic_text(panic: &(dyn std::any::Any + Send)) -> String {
 }
 
 #[inline]
-const fn limit_of(activity: Activity, policy: &Supervision) -> Option<Duration> {
-    match activity {
-        Activity::Start => Some(policy.start_limit()),
-        Activity::HandOver | Activity::Stop => Some(policy.stop_limit()),
-        Activity::Message(_) | Activity::Timer | Activity::Other => policy.handler_limit(),
+const fn limit_of(handler_kind: HandlerKind, policy: &Supervision) -> Option<Duration> {
+    match handler_kind {
+        HandlerKind::Start => Some(policy.start_limit()),
+        HandlerKind::HandOver | HandlerKind::Stop => Some(policy.stop_limit()),
+        HandlerKind::Message(_) | HandlerKind::Timer | HandlerKind::Other => policy.handler_limit(),
     }
 }

@@ -12,7 +12,7 @@ use slab::Slab;
 use tokio::time::Instant;
 use tumen_core::crashes::Work;
 use tumen_core::partitions::request::Reply;
-use tumen_core::supervision::{self, Activity, ActorName, Role, Supervision};
+use tumen_core::supervision::{self, HandlerKind, ActorName, Role, Supervision};
 
 use super::ledger::Count;
 use super::overseer::Overseer;
@@ -79,7 +79,7 @@ pub(super) struct Waiting {
 }
 
 pub(super) struct Waiter {
-    pub(super) activity: Activity,
+    pub(super) activity: HandlerKind,
     pub(super) entity: Option<Arc<str>>,
     /// When it first had to wait, shifted by the time for which it was paused.
     pub(super) since: Instant,
@@ -105,7 +105,7 @@ pub(super) enum InterruptReason {
 
 /// The handler or hook of an instance that has run longest.
 pub(super) struct Handling {
-    activity: Activity,
+    activity: HandlerKind,
     entity: Option<Arc<str>>,
     /// Zero during its first poll.
     pub(super) age: Duration,
@@ -165,8 +165,8 @@ impl Watched {
 
     /// Runs a handler or hook. The caller checks the lease before a message or a timer.
     #[inline]
-    pub fn run<F: Future + Unpin>(&self, activity: Activity, future: F) -> Run<'_, F> {
-        Run::new(self, activity, future)
+    pub fn run<F: Future + Unpin>(&self, handler_kind: HandlerKind, future: F) -> Run<'_, F> {
+        Run::new(self, handler_kind, future)
     }
 
     /// Raises the stop signal.
@@ -265,8 +265,8 @@ impl Watched {
     }
 
     /// Returns whether this handler must not run now, because it may crash the process.
-    pub fn is_suspended(&self, activity: Activity) -> bool {
-        self.overseer().crashes().must_wait(&Work::of(self.actor(), activity, 0))
+    pub fn is_suspended(&self, handler_kind: HandlerKind) -> bool {
+        self.overseer().crashes().must_wait(&Work::of(self.actor(), handler_kind, 0))
     }
 
     /// Returns whether a handler or hook runs.
@@ -283,7 +283,7 @@ impl Watched {
     /// Returns whether a caller waits for a later reply, or a handler has been running for this time.
     pub(crate) fn has_work_since(&self, time: Duration) -> bool {
         let is_long =
-            |it: Handling| matches!(it.activity, Activity::Message(_) | Activity::Timer) && it.age >= time;
+            |it: Handling| matches!(it.activity, HandlerKind::Message(_) | HandlerKind::Timer) && it.age >= time;
         self.0.kept_calls.load(Ordering::Relaxed) > 0
             || self.instance().handling(Instant::now()).is_some_and(is_long)
     }
@@ -433,8 +433,8 @@ impl Instance {
                 is_stuck,
             });
         }
-        let activity = self.polls.activity();
-        Some(Handling { activity, entity: self.polls.entity(), age: Duration::ZERO, is_stuck: false })
+        let handler_kind = self.polls.activity();
+        Some(Handling { activity: handler_kind, entity: self.polls.entity(), age: Duration::ZERO, is_stuck: false })
     }
 
     pub(super) fn mailbox_len(&self) -> Option<usize> {
@@ -460,7 +460,7 @@ impl Polls {
     #[inline]
     pub(super) fn record<T>(
         &self,
-        activity: Activity,
+        handler_kind: HandlerKind,
         entity: Option<&Arc<str>>,
         poll: impl FnOnce() -> T,
     ) -> T {
@@ -468,7 +468,7 @@ impl Polls {
             *self.entity.lock() = Some(Arc::clone(entity));
         }
         self.is_of_entity.store(entity.is_some(), Ordering::Relaxed);
-        self.activity.store(activity.to_bits(), Ordering::Relaxed);
+        self.activity.store(handler_kind.to_bits(), Ordering::Relaxed);
         // Plain stores are enough. If polls overlap, the last one still leaves an even number.
         let number = self.number.load(Ordering::Relaxed) | 1;
         self.number.store(number, Ordering::Release);
@@ -482,8 +482,8 @@ impl Polls {
         Some(self.number.load(Ordering::Acquire)).filter(|number| number & 1 == 1)
     }
 
-    pub(super) fn activity(&self) -> Activity {
-        Activity::from_bits(self.activity.load(Ordering::Relaxed))
+    pub(super) fn activity(&self) -> HandlerKind {
+        HandlerKind::from_bits(self.activity.load(Ordering::Relaxed))
     }
 
     pub(super) fn entity(&self) -> Option<Arc<str>> {

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::call_chain::ActorLabel;
 use tumen_core::sorting::SharedSort;
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::HandlerKind;
 
 use self::registry::{NamedActors, wait_until_free};
 use super::inbox::SENDER;
@@ -212,7 +212,7 @@ impl<A> Wrapper<A> {
     async fn run<T>(
         &self,
         cell: ActorCell,
-        activity: Activity,
+        handler_kind: HandlerKind,
         function: impl Future<Output = Result<T, ActorProcessingErr>>,
     ) -> Result<T, ActorProcessingErr> {
         let function = as_part_of(self.shared.owner_label.clone(), function);
@@ -222,10 +222,10 @@ impl<A> Wrapper<A> {
             self.guard_actors_below(&cell);
             polled
         });
-        let result = self.shared.watched(&cell).run(activity, guarded).linked().await;
+        let result = self.shared.watched(&cell).run(handler_kind, guarded).linked().await;
 
         // The record of the start serves if the application kills the actor, which runs no further function.
-        if activity != Activity::Other || !matches!(result, Ok(Ok(_))) {
+        if handler_kind != HandlerKind::Other || !matches!(result, Ok(Ok(_))) {
             self.shared.named_below.record(&cell);
         }
 
@@ -260,7 +260,7 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         arguments: A::Arguments,
     ) -> Result<A::State, ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Start, async { self.actor.pre_start(myself, arguments).await })
+        self.run(myself.get_cell(), HandlerKind::Start, async { self.actor.pre_start(myself, arguments).await })
             .await
     }
 
@@ -269,7 +269,7 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Other, async { self.actor.post_start(myself, state).await })
+        self.run(myself.get_cell(), HandlerKind::Other, async { self.actor.post_start(myself, state).await })
             .await
     }
 
@@ -280,7 +280,7 @@ impl<A: Actor> Actor for Wrapper<A> {
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
         *self.failure_below.lock() = None;
-        self.run(myself.get_cell(), Activity::Other, async {
+        self.run(myself.get_cell(), HandlerKind::Other, async {
             self.actor.handle(myself, message, state).await
         })
         .await
@@ -298,7 +298,7 @@ impl<A: Actor> Actor for Wrapper<A> {
             }
             _ => None,
         };
-        self.run(myself.get_cell(), Activity::Other, async {
+        self.run(myself.get_cell(), HandlerKind::Other, async {
             self.actor.handle_supervisor_evt(myself, event, state).await
         })
         .await
@@ -309,7 +309,7 @@ impl<A: Actor> Actor for Wrapper<A> {
         myself: ActorRef<A::Msg>,
         state: &mut A::State,
     ) -> Result<(), ActorProcessingErr> {
-        self.run(myself.get_cell(), Activity::Stop, async { self.actor.post_stop(myself, state).await })
+        self.run(myself.get_cell(), HandlerKind::Stop, async { self.actor.post_stop(myself, state).await })
             .await?;
         let failure = self.failure_below.lock().take();
         self.shared.exit.get_or_init(|| failure.map_or(Ok(()), |why| Err(why.into())));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use tokio::time::Instant;
-use tumen_core::supervision::{Activity, ActorName, SUCCEEDED_AFTER, Work};
+use tumen_core::supervision::{HandlerKind, ActorName, SUCCEEDED_AFTER, Work};
 
 use super::inbox::SENDER;
 use super::linked_actor::{ActorKeeper, KillOnDrop};
@@ -173,7 +173,7 @@ impl Alive {
         }
 
         let begun_at = Instant::now();
-        let mut run = own.run(Activity::Other, future);
+        let mut run = own.run(HandlerKind::Other, future);
         if let Some(policy) = &entity_policy {
             run = run.of_entity(&label, policy);
         }

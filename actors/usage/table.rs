@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use foldhash::fast::FixedState;
 use tumen_core::sorting::SharedSort;
-use tumen_core::supervision::{Activity, ActorName, Role};
+use tumen_core::supervision::{HandlerKind, ActorName, Role};
 
 const ROWS_MAX: usize = 4096;
 /// A full table keeps this many rows with the most messages, as many with the most rejections, and as many with the
@@ -24,7 +24,7 @@ pub(super) struct UsageKey<'a> {
     pub(super) role: Role,
     pub(super) kind: &'a str,
     pub(super) name: &'a str,
-    /// The bits of an [`Activity`].
+    /// The bits of an [`HandlerKind`].
     pub(super) method: u64,
     pub(super) key: &'a [u8],
 }
@@ -34,8 +34,8 @@ pub(super) struct UsageKey<'a> {
 pub struct UsageRow<T> {
     /// The actor. In the row of a method its name is empty.
     pub actor: ActorName,
-    /// The method, or [`Activity::Other`] for all.
-    pub method: Activity,
+    /// The method, or [`HandlerKind::Other`] for all.
+    pub method: HandlerKind,
     /// The key, in the row of one.
     pub key: Vec<u8>,
     /// Its figures.
@@ -85,7 +85,7 @@ impl Table {
         }
         let row = UsageRow {
             actor: ActorName::new(subject.role, subject.kind, subject.name),
-            method: Activity::from_bits(subject.method),
+            method: HandlerKind::from_bits(subject.method),
             key: subject.key.to_vec(),
             figures: tally,
         };
@@ -130,7 +130,7 @@ impl Table {
 
 impl<'a> UsageKey<'a> {
     pub(super) const fn new(role: Role, kind: &'a str, name: &'a str) -> Self {
-        Self { role, kind, name, method: Activity::Other.to_bits(), key: &[] }
+        Self { role, kind, name, method: HandlerKind::Other.to_bits(), key: &[] }
     }
 
     pub(super) fn of(actor: &'a ActorName) -> Self {

@@ -14,7 +14,7 @@ use crate::UnixMillis;
 use crate::cluster::configuration::{Configuration, Json, Key};
 use crate::partitions::request::MessageId;
 use crate::reserved::ConfigKey;
-use crate::supervision::{Activity, ActorName, Role};
+use crate::supervision::{HandlerKind, ActorName, Role};
 
 const PREFIX: &str = ConfigKey::Crash.name();
 const ROLES: [Role; 6] =
@@ -53,12 +53,12 @@ impl Finding {
         let role = ROLES.into_iter().find(|known| known.as_str() == role)?;
         let kind = unescape(fields.next()?)?;
         let activity = match fields.next()? {
-            "timer" => Activity::Timer,
-            "start" => Activity::Start,
-            "handover" => Activity::HandOver,
-            "stop" => Activity::Stop,
-            "other" => Activity::Other,
-            message => Activity::Message(MessageId(message.parse().ok()?)),
+            "timer" => HandlerKind::Timer,
+            "start" => HandlerKind::Start,
+            "handover" => HandlerKind::HandOver,
+            "stop" => HandlerKind::Stop,
+            "other" => HandlerKind::Other,
+            message => HandlerKind::Message(MessageId(message.parse().ok()?)),
         };
         let content = fields.next()?.parse().ok()?;
         let actor = ActorName { role, kind, name: unescape(fields.next()?)? };
@@ -97,12 +97,12 @@ impl fmt::Display for Attempt<'_> {
         let Work { content, activity, role, kind, name } = *self.work;
         write!(f, "{}|{}|{}|", u8::from(self.is_suspect), role.as_str(), Escaped(kind))?;
         match activity {
-            Activity::Message(message) => write!(f, "{}", message.0),
-            Activity::Timer => f.write_str("timer"),
-            Activity::Start => f.write_str("start"),
-            Activity::HandOver => f.write_str("handover"),
-            Activity::Stop => f.write_str("stop"),
-            Activity::Other => f.write_str("other"),
+            HandlerKind::Message(message) => write!(f, "{}", message.0),
+            HandlerKind::Timer => f.write_str("timer"),
+            HandlerKind::Start => f.write_str("start"),
+            HandlerKind::HandOver => f.write_str("handover"),
+            HandlerKind::Stop => f.write_str("stop"),
+            HandlerKind::Other => f.write_str("other"),
         }?;
         write!(f, "|{content}|{}", Escaped(name))
     }

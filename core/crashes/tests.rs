@@ -2,11 +2,11 @@ use std::time::Duration;
 
 use super::*;
 use crate::partitions::request::MessageId;
-use crate::supervision::Activity;
+use crate::supervision::HandlerKind;
 use crate::{MonotonicTime, UnixMillis};
 
 fn message(content: u64) -> Work<'static> {
-    Work::of_entity("cart/a|\"%\n/é", Activity::Message(MessageId(7)), content)
+    Work::of_entity("cart/a|\"%\n/é", HandlerKind::Message(MessageId(7)), content)
 }
 
 fn found(work: &Work<'_>, at: u64) -> Finding {

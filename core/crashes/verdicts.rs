@@ -10,7 +10,7 @@ use super::finding::Finding;
 use super::work::{OwnedWork, Work};
 use crate::UnixMillis;
 use crate::sorting::SharedSort;
-use crate::supervision::{Activity, Role};
+use crate::supervision::{HandlerKind, Role};
 
 /// Number of findings that block a suspect although other work ran concurrently each time.
 const IN_COMPANY_MAX: usize = 3;
@@ -100,7 +100,7 @@ impl Verdicts {
     /// It is blocked.
     pub fn check_code(&self, work: &Work<'_>) -> Result<(), Suspension> {
         let count = self.blocked_with_code_of(work);
-        let is_uniform = work.role == Role::Worker && !matches!(work.activity, Activity::Message(_));
+        let is_uniform = work.role == Role::Worker && !matches!(work.activity, HandlerKind::Message(_));
         let max = if is_uniform { BLOCKED_OF_WORKERS_MAX } else { BLOCKED_OF_CODE_MAX };
         if count < max { Ok(()) } else { Err(Suspension::SameCode(count)) }
     }
@@ -112,7 +112,7 @@ impl Verdicts {
 
     /// Returns whether one more finding can block this work. That includes each start of a kind with a blocked start.
     pub fn suspects(&self, work: &Work<'_>) -> bool {
-        let is_start = work.activity == Activity::Start && work.role != Role::Entity;
+        let is_start = work.activity == HandlerKind::Start && work.role != Role::Entity;
         self.turn_of(work).is_some() || (is_start && self.blocked_with_code_of(work) > 0)
     }
 
@@ -121,7 +121,7 @@ impl Verdicts {
     /// All timers of an actor count as the same work, so the return of one proves nothing about the next. They are
     /// innocent if they run so much that a kill explains the finding.
     pub fn acquits(work: &Work<'_>, busy: Duration, observed: Duration) -> bool {
-        let are_timers = work.activity == Activity::Timer && work.content == 0;
+        let are_timers = work.activity == HandlerKind::Timer && work.content == 0;
         !are_timers || busy >= TIMERS_BUSY_MIN.max(observed / TIMERS_SHARE_DIVISOR)
     }
 

@@ -2,7 +2,7 @@
 
 use twox_hash::XxHash3_64;
 
-use crate::supervision::{Activity, ActorName, Role};
+use crate::supervision::{HandlerKind, ActorName, Role};
 
 /// One handler or hook of one actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,7 +10,7 @@ pub struct Work<'a> {
     /// The [`fingerprint`] of the message, or of a reminder's name. Zero for other work.
     pub content: u64,
     /// What the actor does.
-    pub activity: Activity,
+    pub activity: HandlerKind,
     /// The actor's role.
     pub role: Role,
     /// Its kind.
@@ -25,7 +25,7 @@ pub struct OwnedWork {
     /// The actor.
     pub actor: ActorName,
     /// What it does.
-    pub activity: Activity,
+    pub activity: HandlerKind,
     /// See [`Work::content`].
     pub content: u64,
 }
@@ -39,12 +39,12 @@ pub fn fingerprint(bytes: &[u8]) -> u64 {
 impl<'a> Work<'a> {
     /// The work of an actor.
     #[inline]
-    pub fn of(actor: &'a ActorName, activity: Activity, content: u64) -> Self {
+    pub fn of(actor: &'a ActorName, activity: HandlerKind, content: u64) -> Self {
         Self { content, activity, role: actor.role, kind: &actor.kind, name: &actor.name }
     }
 
     /// The work of the entity with this id.
-    pub fn of_entity(id: &'a str, activity: Activity, content: u64) -> Self {
+    pub fn of_entity(id: &'a str, activity: HandlerKind, content: u64) -> Self {
         let (kind, name) = id.split_once('/').unwrap_or((id, ""));
         Self { content, activity, role: Role::Entity, kind, name }
     }

@@ -122,7 +122,7 @@ impl fmt::Display for ActorName {
 
 /// A handler or hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Activity {
+pub enum HandlerKind {
     /// The handler of this type of message.
     Message(MessageId),
     /// The handler of a timer or reminder.
@@ -137,7 +137,7 @@ pub enum Activity {
     Other,
 }
 
-impl Activity {
+impl HandlerKind {
     /// Returns whether the handler is part of a stop, and so has the stop's time limit.
     pub const fn is_stop_hook(self) -> bool {
         matches!(self, Self::HandOver | Self::Stop)

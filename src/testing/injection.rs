@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::{Activity, ActorName, Role};
+use tumen_core::supervision::{HandlerKind, ActorName, Role};
 
 use crate::message::Message;
 
@@ -166,8 +166,8 @@ impl Injection {
         self
     }
 
-    pub(super) fn applies_to(&self, node: usize, actor: &ActorName, activity: Activity) -> bool {
-        let is_message = |name| MessageId::all_of(name).any(|(id, _)| activity == Activity::Message(id));
+    pub(super) fn applies_to(&self, node: usize, actor: &ActorName, activity: HandlerKind) -> bool {
+        let is_message = |name| MessageId::all_of(name).any(|(id, _)| activity == HandlerKind::Message(id));
         self.node.is_none_or(|number| number == node)
             && self.role.is_none_or(|role| role == actor.role)
             && self.kind.as_ref().is_none_or(|kind| *kind == actor.kind)
@@ -195,14 +195,14 @@ impl fmt::Display for Injection {
 }
 
 impl Hook {
-    const fn is(self, activity: Activity) -> bool {
+    const fn is(self, activity: HandlerKind) -> bool {
         matches!(
             (self, activity),
-            (Self::Start, Activity::Start)
-                | (Self::Message, Activity::Message(_))
-                | (Self::Timer, Activity::Timer)
-                | (Self::HandOver, Activity::HandOver)
-                | (Self::Stop, Activity::Stop)
+            (Self::Start, HandlerKind::Start)
+                | (Self::Message, HandlerKind::Message(_))
+                | (Self::Timer, HandlerKind::Timer)
+                | (Self::HandOver, HandlerKind::HandOver)
+                | (Self::Stop, HandlerKind::Stop)
         )
     }
 }

@@ -29,7 +29,7 @@ use tumen_base::private_files;
 use tumen_base::task;
 use tumen_core::ids::Boot;
 
-use super::activity::Activity;
+use super::write_counters::WriteCounters;
 use super::commit_mark::MarkWriter;
 use super::error::{StoreError, io_error};
 use super::file_creation::{self, Unfinished};
@@ -71,7 +71,7 @@ pub(super) struct Disk {
     rolled_back: bool,
     /// Number of writes that are on disk.
     writes: Arc<AtomicU64>,
-    pub(super) activity: Arc<Activity>,
+    pub(super) write_counters: Arc<WriteCounters>,
     /// Temporary name of the file, until [`Disk::finish`].
     unfinished: Option<Unfinished>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -123,10 +123,10 @@ impl Disk {
             Arc::new(Committer { mode: commit_mode, marks: Mutex::default(), turn: Mutex::default() });
         let (jobs, waiting) = mpsc::channel(WAITING_MAX);
         let writes = Arc::new(AtomicU64::new(0));
-        let activity = Arc::<Activity>::default();
+        let write_counters = Arc::<WriteCounters>::default();
 
         let writer = Writer {
-            activity: Arc::clone(&activity),
+            write_counters: Arc::clone(&write_counters),
             path: path.clone(),
             database: Arc::clone(&database),
             committer: Arc::clone(&committer),
@@ -139,7 +139,7 @@ impl Disk {
             .spawn(move || writer.run(waiting))
             .map_err(|e| io_error(&path, &e))?;
         let thread = Mutex::new(Some(thread));
-        Ok(Self { path, jobs, database, committer, rolled_back, writes, activity, unfinished, thread })
+        Ok(Self { path, jobs, database, committer, rolled_back, writes, write_counters, unfinished, thread })
     }
 
     /// Marks the commits from now on. The next one must contain this record.
@@ -336,7 +336,7 @@ impl Committer {
 }
 
 struct Writer {
-    activity: Arc<Activity>,
+    write_counters: Arc<WriteCounters>,
     path: PathBuf,
     database: Arc<RwLock<Option<Database>>>,
     committer: Arc<Committer>,
@@ -407,7 +407,7 @@ impl Writer {
         self.written += u64::from(counts);
         // The count shares the transaction, so that any copy of the file shows exactly which writes it has (V7).
         let count = counts.then(|| super::written_batch(self.written));
-        let running = self.activity.begin();
+        let running = self.write_counters.begin();
         let begun = std::time::Instant::now();
         let result = self.committer.commit(database, batches.chain(&count).collect(), durability);
         drop(running);
@@ -416,7 +416,7 @@ impl Writer {
         // Other nodes remember this count. If it ran ahead of the disk, a crash would look like a restored volume (V7).
         if result.is_ok() && matches!(durability, Durability::Immediate) {
             self.writes.store(self.written, Ordering::Release);
-            self.activity.times.lock().record(begun.elapsed());
+            self.write_counters.times.lock().record(begun.elapsed());
         }
         if let Err(error) = &result {
             tracing::error!(target: LOG_TARGET, %error, "store write failed, the store accepts no further writes");

@@ -192,7 +192,7 @@ impl Attempt {
         let mut code = kind.code.run(message, info);
         #[cfg(feature = "testing")]
         let mut code = super::explored::code_of(kind, &self.effect, info, watched.overseer());
-        let activity = work.activity;
+        let handler_kind = work.activity;
         let noted = poll_fn(move |cx| {
             let _holding = permits.declared.as_ref().map(Permit::hold);
             match noting {
@@ -211,7 +211,7 @@ impl Attempt {
         };
         // Nothing is queued behind an effect, so it never counts as stuck before its time limit.
         let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
-        let run = watched.run(activity, noted).of_entity(&oversight.id, &policy);
+        let run = watched.run(handler_kind, noted).of_entity(&oversight.id, &policy);
         #[cfg(feature = "testing")]
         let run = run.of_attempt();
         let ended = tokio::select! {

@@ -20,7 +20,7 @@ use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
 use tumen_core::partitions::refusal::{invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::HandlerKind;
 use tumen_core::table::collections::ItemChanges;
 
 use super::object::Object;
@@ -132,7 +132,7 @@ impl HandlerRun {
         }
 
         let kind = &*oversight.kind;
-        let activity = trigger.activity();
+        let handler_kind = trigger.activity();
         let content = oversight.noting.map_or(0, |_| trigger.fingerprint());
 
         // This comes before the activation, so that none of the application's code runs for a missing entity.
@@ -144,14 +144,14 @@ impl HandlerRun {
         if runs_twice && matches!(trigger, Trigger::Message(..) | Trigger::Returned(_) | Trigger::Reminder(_))
         {
             let copy = run_in_vain(kind, instance.scope().for_copy(), stored.clone(), trigger.clone());
-            oversight.run(activity, content, copy.boxed()).await?;
+            oversight.run(handler_kind, content, copy.boxed()).await?;
         }
 
         let entity = match instance {
             Instance::Live(entity) => entity,
             Instance::NotLoaded(scope) => {
                 oversight
-                    .run(Activity::Start, 0, activate(oversight, scope, stored.clone()).boxed())
+                    .run(HandlerKind::Start, 0, activate(oversight, scope, stored.clone()).boxed())
                     .await??
             }
         };
@@ -161,7 +161,7 @@ impl HandlerRun {
         let mut unused = Some(entity);
         let ended = {
             let handler = pin!(handle(oversight, &mut unused, stored, trigger));
-            oversight.run(activity, content, handler).await
+            oversight.run(handler_kind, content, handler).await
         };
         match ended {
             Err(Failure {

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tumen_core::crashes::{Suspension, Work};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::CallError;
-use tumen_core::supervision::{Activity, ActorName, Supervision};
+use tumen_core::supervision::{HandlerKind, ActorName, Supervision};
 
 use crate::crashes::Noting;
 use crate::entities::kind::EntityKind;
@@ -62,14 +62,14 @@ impl Oversight {
     /// Runs `code`, unless it is known to crash the process. For `content`, see [`Work::content`].
     pub(crate) async fn run<T>(
         &self,
-        activity: Activity,
+        handler_kind: HandlerKind,
         content: u64,
         mut code: impl Future<Output = T> + Unpin,
     ) -> Result<T, Failure> {
         let crashes = self.watched.overseer().crashes();
-        let work = || Work::of_entity(&self.id, activity, content);
+        let work = || Work::of_entity(&self.id, handler_kind, content);
         if self.noting.is_some() {
-            crashes.check(&work()).map_err(|why| suspended(activity, &why))?;
+            crashes.check(&work()).map_err(|why| suspended(handler_kind, &why))?;
         }
 
         let noted = poll_fn(|cx| match self.noting {
@@ -78,15 +78,15 @@ impl Oversight {
         });
         let mut run = self
             .watched
-            .run(activity, noted)
+            .run(handler_kind, noted)
             .of_entity(&self.id, &self.kind.supervision)
             .arrived_at(self.arrived_at)
-            .behind(self.gate.as_ref().map(|gate| gate.duplicate(activity != Activity::Start)))
-            .within(self.limit_of(activity).within);
+            .behind(self.gate.as_ref().map(|gate| gate.duplicate(handler_kind != HandlerKind::Start)))
+            .within(self.limit_of(handler_kind).within);
 
         let ended = match futures_util::poll!(&mut run) {
             Poll::Ready(ended) => ended,
-            Poll::Pending if self.has_own_stop_time(activity) => tokio::select! {
+            Poll::Pending if self.has_own_stop_time(handler_kind) => tokio::select! {
                 biased;
                 ended = &mut run => ended,
                 () = Box::pin(self.wait_for_kill()) => Err(Interrupted::Killed),
@@ -94,7 +94,7 @@ impl Oversight {
             // Borrowed, because every handler's future would otherwise contain it twice.
             Poll::Pending => (&mut run).await,
         };
-        ended.map_err(|why| self.interrupted(activity, why))
+        ended.map_err(|why| self.interrupted(handler_kind, why))
     }
 
     /// Records a failed activation, so that health can report a kind whose activations keep failing.
@@ -104,15 +104,15 @@ impl Oversight {
         self.watched.overseer().record_failure(&actor, &format!("on_activate failed: {why}"));
     }
 
-    fn limit_of(&self, activity: Activity) -> Limit {
+    fn limit_of(&self, handler_kind: HandlerKind) -> Limit {
         let policy = &self.kind.supervision;
         // A kind that doesn't set these limits keeps `HANDLE_WITHIN` for its hooks too.
         let has_start_limit = policy.start_limit() != Supervision::new().start_limit();
-        match (activity, policy.handler_limit()) {
-            (Activity::Start, _) if has_start_limit => {
+        match (handler_kind, policy.handler_limit()) {
+            (HandlerKind::Start, _) if has_start_limit => {
                 Limit { within: policy.start_limit(), name: "Supervision::start_within" }
             }
-            (Activity::Stop, _) if self.watched.stop_signal().is_stopping() => {
+            (HandlerKind::Stop, _) if self.watched.stop_signal().is_stopping() => {
                 Limit { within: policy.stop_limit(), name: "Supervision::stop_within" }
             }
             (_, Some(within)) => Limit { within, name: "Supervision::restart_after" },
@@ -122,8 +122,8 @@ impl Oversight {
 
     /// Returns whether this activity needs its own stop timeout. The partition aborts handlers only after the longest
     /// stop timeout among its kinds, and that doesn't cover a deactivation that started before the partition's stop.
-    fn has_own_stop_time(&self, activity: Activity) -> bool {
-        activity == Activity::Stop || self.kind.supervision.stop_limit() < self.watched.policy().stop_limit()
+    fn has_own_stop_time(&self, handler_kind: HandlerKind) -> bool {
+        handler_kind == HandlerKind::Stop || self.kind.supervision.stop_limit() < self.watched.policy().stop_limit()
     }
 
     pub(crate) async fn wait_for_kill(&self) {
@@ -136,7 +136,7 @@ impl Oversight {
     }
 
     #[cold]
-    fn interrupted(&self, activity: Activity, why: Interrupted) -> Failure {
+    fn interrupted(&self, handler_kind: HandlerKind, why: Interrupted) -> Failure {
         let why = match why {
             Interrupted::Replaced | Interrupted::Killed => {
                 return Failure { error: CallError::Fenced { changed: true }, ending: Ending::Abandoned };
@@ -146,14 +146,14 @@ impl Oversight {
             }
             Interrupted::Refused => return why.call_error().into(),
             Interrupted::LeaseLost => return Failure { error: why.call_error(), ending: Ending::Abandoned },
-            Interrupted::Failed(why) if activity == Activity::Start => {
+            Interrupted::Failed(why) if handler_kind == HandlerKind::Start => {
                 self.record_failed_start(&why);
                 return CallError::Rejected(why.into()).into();
             }
             Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
                 return Failure { error: CallError::Rejected(why.into()), ending: Ending::Handled };
             }
-            Interrupted::TimedOut(_) => format!("{why} ({})", self.limit_of(activity).name),
+            Interrupted::TimedOut(_) => format!("{why} ({})", self.limit_of(handler_kind).name),
             Interrupted::Panicked(_) | Interrupted::Restarted => why.to_string(),
         };
         Failure::rolled_back(&why)
@@ -177,9 +177,9 @@ struct Limit {
 /// Creates the failure for suspended work. A message is blocked only if it is the culprit itself. Other messages wait
 /// for a deploy.
 #[cold]
-fn suspended(activity: Activity, why: &Suspension) -> Failure {
-    match (activity, why) {
-        (Activity::Start, _) => refused(format!("the entity is not activated: {why}")).into(),
+fn suspended(handler_kind: HandlerKind, why: &Suspension) -> Failure {
+    match (handler_kind, why) {
+        (HandlerKind::Start, _) => refused(format!("the entity is not activated: {why}")).into(),
         (_, Suspension::SameCode(_)) => refused(why.to_string()).into(),
         (_, Suspension::Culprit(_)) => Failure { error: refused(why.to_string()), ending: Ending::Blocked },
     }

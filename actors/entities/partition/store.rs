@@ -26,7 +26,7 @@ use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{Activity, ActorName};
+use tumen_core::supervision::{HandlerKind, ActorName};
 use tumen_core::table::Part;
 
 use super::index_queries::answer_if_matching;
@@ -108,21 +108,21 @@ impl EntityStore {
         let copies = &self.kinds.per_node.decoded_states;
         let answer = || table::blocking(|| code.query(query, stored, &self.table, copies));
         let overseer = self.kinds.per_node.overseer.get();
-        let activity = Activity::Message(query.message);
+        let handler_kind = HandlerKind::Message(query.message);
         let entity = || ActorName::entity(query.id);
 
         let noted = || {
             let Some(crashes) = overseer.map(Overseer::crashes).filter(|it| it.is_alert()) else {
                 return answer();
             };
-            let work = Work::of_entity(query.id, activity, fingerprint(query.body));
+            let work = Work::of_entity(query.id, handler_kind, fingerprint(query.body));
             crashes.run(&work, answer).map_err(|why| refused(why.to_string()))?
         };
 
         let usage = overseer.map(Overseer::usage);
-        let sample = usage.and_then(|usage| usage.sample(activity));
+        let sample = usage.and_then(|usage| usage.sample(handler_kind));
         let answered =
-            match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), activity)) {
+            match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), handler_kind)) {
                 Some(Fault::Panic(why)) => Err(Panic(why)),
                 Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why.into()))),
                 // A synchronous query can't wait.
@@ -130,7 +130,7 @@ impl EntityStore {
             };
         if let Some((usage, sample)) = usage.zip(sample) {
             let receiver =
-                Receiver { actor: self.worker.as_deref(), entity: Some(query.id), method: activity };
+                Receiver { actor: self.worker.as_deref(), entity: Some(query.id), method: handler_kind };
             usage.record(receiver, sample, None);
         }
 
@@ -138,7 +138,7 @@ impl EntityStore {
             let why = format!("it panicked: {panic}");
             if let Some(overseer) = overseer {
                 overseer.count(&entity(), Count::Panic);
-                overseer.record_failure(&entity(), &format!("in {}, {why}", overseer.describe(activity)));
+                overseer.record_failure(&entity(), &format!("in {}, {why}", overseer.describe(handler_kind)));
             }
             Err(CallError::WorkerFailed(why.into()))
         })

@@ -7,7 +7,7 @@ use tumen_core::crashes::{Work, fingerprint};
 use tumen_core::entities::effects::is_effect;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::{EntityRecord, Reminders};
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::HandlerKind;
 use tumen_core::{MonotonicTime, UnixMillis};
 
 use super::Partition;
@@ -50,7 +50,7 @@ impl Suspects {
         if !self.crashes().is_alert() {
             return false;
         }
-        self.holds(&Work::of_entity(id, Activity::Timer, fingerprint(first.name.as_bytes())), first.due)
+        self.holds(&Work::of_entity(id, HandlerKind::Timer, fingerprint(first.name.as_bytes())), first.due)
     }
 
     pub(crate) fn holds_reminder_of(&self, record: &EntityRecord) -> bool {
@@ -83,11 +83,11 @@ impl Suspects {
         let crashes = self.crashes();
         crashes.holds_interrupted(due, self.started_at)
             || crashes.holds_suspect(work)
-            || crashes.holds_suspect(&Work { activity: Activity::Start, content: 0, ..*work })
+            || crashes.holds_suspect(&Work { activity: HandlerKind::Start, content: 0, ..*work })
     }
 }
 
 pub(crate) fn work_of<'a>(message: &DurableMessage<'a>) -> Work<'a> {
     let entity = if is_effect(message.to) { message.from } else { message.to };
-    Work::of_entity(entity, Activity::Message(message.message), fingerprint(message.body))
+    Work::of_entity(entity, HandlerKind::Message(message.message), fingerprint(message.body))
 }

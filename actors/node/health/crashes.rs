@@ -13,7 +13,7 @@ use tumen_core::cluster::membership::gossip::State;
 use tumen_core::cluster::membership::member::Status;
 use tumen_core::crashes::{Finding, OwnedWork, Suspension, Verdicts, fingerprint};
 use tumen_core::ids::NodeBoot;
-use tumen_core::supervision::{Activity, ActorName, Trouble};
+use tumen_core::supervision::{HandlerKind, ActorName, Trouble};
 
 use self::presence::LostVotes;
 use crate::crashes::{AttemptsFile, Crashes, Process};
@@ -214,13 +214,13 @@ fn report(overseer: &Overseer, actor: ActorName, detail: String) -> Reported {
 
 fn describe(overseer: &Overseer, work: &OwnedWork) -> String {
     match work.activity {
-        Activity::Message(message) => return format!("message {}", overseer.message_name(message)),
-        Activity::Timer if work.content == 0 => "a timer",
-        Activity::Timer => "a reminder",
-        Activity::Start => "its start",
-        Activity::HandOver => "its handover",
-        Activity::Stop => "its stop",
-        Activity::Other => "a hook",
+        HandlerKind::Message(message) => return format!("message {}", overseer.message_name(message)),
+        HandlerKind::Timer if work.content == 0 => "a timer",
+        HandlerKind::Timer => "a reminder",
+        HandlerKind::Start => "its start",
+        HandlerKind::HandOver => "its handover",
+        HandlerKind::Stop => "its stop",
+        HandlerKind::Other => "a hook",
     }
     .to_owned()
 }

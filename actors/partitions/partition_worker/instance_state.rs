@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{Activity, Supervision, Trouble};
+use tumen_core::supervision::{HandlerKind, Supervision, Trouble};
 
 use super::{PartitionWorker, PartitionWorkerState, log_changes, panic_text};
 use crate::calls::{RunningWorker, WorkerFactory, WorkerInfo};
@@ -149,7 +149,7 @@ impl PartitionWorker {
                 Ok::<_, Failure>(worker)
             });
 
-            let run = watched.run(Activity::Start, hooks).within(limit);
+            let run = watched.run(HandlerKind::Start, hooks).within(limit);
             let run = if group == GroupId::Users { run } else { run.without_lease() };
             run.await?.map_err(Interrupted::from)
         });
@@ -316,7 +316,7 @@ impl PartitionWorker {
         if is_writable && matches!(state.instance_state, InstanceState::Running { .. }) && !self.watched.is_replaced() {
             let worker = &mut state.worker;
             // The watchdog logs an interruption.
-            drop(self.watched.run(Activity::HandOver, pin!(async { worker.hand_over().await })).await);
+            drop(self.watched.run(HandlerKind::HandOver, pin!(async { worker.hand_over().await })).await);
             if let Err(error) = log_changes(&mut **worker, state.log.as_ref()) {
                 tracing::warn!(
                     worker = &*state.label,
@@ -335,7 +335,7 @@ impl PartitionWorker {
             let worker = &mut state.worker;
             let tasks = &state.tasks;
             drop(
-                self.watched.run(Activity::Stop, pin!(tasks.stop_after(async { worker.stop().await }))).await,
+                self.watched.run(HandlerKind::Stop, pin!(tasks.stop_after(async { worker.stop().await }))).await,
             );
         }
         drop_instance(state);

@@ -4,7 +4,7 @@
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
-use tumen_core::supervision::{Activity, Role};
+use tumen_core::supervision::{HandlerKind, Role};
 
 use super::{Guard, Interrupted, Run};
 use crate::supervision::explorer::{Choice, CodeMoment};
@@ -81,7 +81,7 @@ impl Guard<'_> {
         }
 
         let work = match instance.link.as_ref().map(|link| &link.part) {
-            Some(Part::Task { name, .. }) if self.activity == Activity::Other => format!("task {name}"),
+            Some(Part::Task { name, .. }) if self.activity == HandlerKind::Other => format!("task {name}"),
             _ if self.explored.is_attempt => {
                 overseer.describe(self.activity).replacen("message", "effect", 1)
             }

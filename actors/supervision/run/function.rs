@@ -5,7 +5,7 @@ use std::future::ready;
 
 use tokio::time::Instant;
 use tumen_core::partitions::request::MessageId;
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::HandlerKind;
 
 use super::{Interrupted, Run, catch_panic};
 use crate::supervision::Watched;
@@ -42,24 +42,24 @@ impl Watched {
             return Err(Interrupted::Replaced);
         }
 
-        let activity = Activity::Message(method);
+        let handler_kind = HandlerKind::Message(method);
         let usage = self.overseer().usage();
-        let sample = usage.sample(activity);
-        let result = self.instance().polls.record(activity, None, || catch_panic(function));
+        let sample = usage.sample(handler_kind);
+        let result = self.instance().polls.record(handler_kind, None, || catch_panic(function));
         if let Some(sample) = sample {
             usage.record(
-                Receiver { actor: Some(self.actor()), entity: None, method: activity },
+                Receiver { actor: Some(self.actor()), entity: None, method: handler_kind },
                 sample,
                 arrived_at,
             );
         }
-        result.map_err(|panic| self.record_panic(activity, panic))
+        result.map_err(|panic| self.record_panic(handler_kind, panic))
     }
 
     #[cold]
-    fn record_panic(&self, activity: Activity, Panic(text): Panic) -> Interrupted {
+    fn record_panic(&self, handler_kind: HandlerKind, Panic(text): Panic) -> Interrupted {
         let interrupted = Interrupted::Panicked(text);
-        Run::new(self, activity, ready(())).guard.record(&interrupted);
+        Run::new(self, handler_kind, ready(())).guard.record(&interrupted);
         interrupted
     }
 }

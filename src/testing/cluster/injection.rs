@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tumen_actors::supervision::Fault;
-use tumen_core::supervision::{Activity, ActorName};
+use tumen_core::supervision::{HandlerKind, ActorName};
 use tumen_core::wire::stable_hash;
 
 use super::TestCluster;
@@ -79,7 +79,7 @@ impl TestCluster {
             return;
         }
         let injections = Arc::clone(&self.injections);
-        let injector = move |actor: &ActorName, activity: Activity| {
+        let injector = move |actor: &ActorName, activity: HandlerKind| {
             let injections = injections.lock();
             let applying = injections.iter().filter(|it| it.0.failure.applies_to(number, actor, activity));
             applying.map(|it| &it.0).find_map(|rule| rule.next_fault())

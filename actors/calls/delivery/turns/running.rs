@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use tumen_core::call_chain::CallChain;
 use tumen_core::crashes::fingerprint;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::Activity;
+use tumen_core::supervision::HandlerKind;
 
 use super::Turn;
 use crate::caller::changes::HandlerChanges;
@@ -158,7 +158,7 @@ impl Turn<'_> {
             let handler = caller::scope(caller, &mut changes, handler);
             let mut run = self
                 .watched
-                .run(Activity::Message(self.method), handler)
+                .run(HandlerKind::Message(self.method), handler)
                 .content(content)
                 .behind(gate)
                 .arrived_at(arrived_at)
@@ -189,7 +189,7 @@ impl Turn<'_> {
         let failure = {
             let handler = pin!(async { failure_of(handlers.begin_cast(self.method, input).await) });
             let mut run =
-                self.watched.run(Activity::Message(self.method), handler).content(content).behind(gate);
+                self.watched.run(HandlerKind::Message(self.method), handler).content(content).behind(gate);
             announcing_wait(&mut run, before_wait).await?
         };
 

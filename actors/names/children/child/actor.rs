@@ -27,7 +27,7 @@ use tumen_core::names::children::running_children::ChildStartError;
 use tumen_core::names::registry::claim::Blameless;
 use tumen_core::overload::CastPace;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{Activity, Exit};
+use tumen_core::supervision::{HandlerKind, Exit};
 
 use self::batches::Lease;
 use super::{ChildControl, ChildFactory, ChildHost, ChildStartInfo, FactoryError};
@@ -350,7 +350,7 @@ impl ChildActor {
             (self.factory)(ChildStartInfo { fence, handed, ..start_info }).await
         };
         let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
-        let why = match watched.run(Activity::Start, made).await {
+        let why = match watched.run(HandlerKind::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handed = Bytes::new();
                 watched.overseer().own_starts().handle_started(&self.kind, &self.name);
@@ -415,13 +415,13 @@ impl ChildActor {
         state.alarm.handle_received();
         if !is_timer_due(state.host.next_timer(), &self.lease_guard)
             || self.control.is_stopping()
-            || watched.is_suspended(Activity::Timer)
+            || watched.is_suspended(HandlerKind::Timer)
         {
             return Ok(());
         }
         let gate = watched.gate_of_timer(state.host.limit_of_next_timer());
         let timer = state.host.name_of_next_timer();
-        let handled = watched.run(Activity::Timer, state.host.handle_timer()).behind(gate).await;
+        let handled = watched.run(HandlerKind::Timer, state.host.handle_timer()).behind(gate).await;
         if let Some(timer) = timer {
             watched.record_timer(&timer, &handled);
         }
@@ -441,8 +441,8 @@ impl ChildActor {
     /// Runs the part of a handler that follows its reply.
     async fn finish_work(&self, host: &mut dyn ChildHost) -> Result<(), Interrupted> {
         let Some(work) = host.remaining_work() else { return Ok(()) };
-        // Run it as `Activity::Other`. As a message, it would be admitted and counted a second time.
-        match Box::pin(self.control.watched.run(Activity::Other, work)).await {
+        // Run it as `HandlerKind::Other`. As a message, it would be admitted and counted a second time.
+        match Box::pin(self.control.watched.run(HandlerKind::Other, work)).await {
             // The work was not polled, because of a crash or an injected error. The message has its reply.
             Err(Interrupted::Failed(_)) => Ok(()),
             result => result,
@@ -451,7 +451,7 @@ impl ChildActor {
 
     fn set_alarm(&self, state: &mut ChildState) {
         let due = state.host.next_timer();
-        if due.is_some() && self.control.watched.is_suspended(Activity::Timer) {
+        if due.is_some() && self.control.watched.is_suspended(HandlerKind::Timer) {
             state.alarm.set_for_upkeep(CHECK_AGAIN_EVERY);
         } else {
             state.alarm.set_for_timer(due, &self.lease_guard);
@@ -479,7 +479,7 @@ impl ChildActor {
         self.tasks.close();
         // A successor must not continue with memory from before a restore.
         if moves && !self.lease_guard.restore_pause().blocks_calls() {
-            match watched.run(Activity::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
+            match watched.run(HandlerKind::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
                 Ok(Some(handed)) => {
                     let within = self.control.stop_limit();
                     let logged =
@@ -492,7 +492,7 @@ impl ChildActor {
         }
         drop(
             watched
-                .run(Activity::Stop, Box::pin(self.tasks.stop_after(host.stop())))
+                .run(HandlerKind::Stop, Box::pin(self.tasks.stop_after(host.stop())))
                 .within(self.control.stop_limit())
                 .await,
         );

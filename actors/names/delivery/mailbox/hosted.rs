@@ -24,7 +24,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use tumen_core::names::Name;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::supervision::{Activity, ActorName, Role, Supervision};
+use tumen_core::supervision::{HandlerKind, ActorName, Role, Supervision};
 
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
@@ -152,13 +152,13 @@ impl Hosted {
     async fn follow(self: Arc<Self>, mut messages: mpsc::UnboundedReceiver<Followed>) {
         while let Some(mut message) = messages.recv().await {
             let watched = self.watched.lock().clone();
-            let activity = Activity::Message(message.message);
+            let handler_kind = HandlerKind::Message(message.message);
             let outcome = if self.cell.get_status() >= ActorStatus::Stopping {
                 Ok(())
             } else {
                 let deadline = message.deadline;
                 let handled = pin!(self.wait_until_handled(&mut message));
-                watched.run(activity, handled).answering_by(deadline).without_lease().await
+                watched.run(handler_kind, handled).answering_by(deadline).without_lease().await
             };
             drop(message.place.take());
             match outcome {

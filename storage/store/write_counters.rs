@@ -7,7 +7,7 @@ use tumen_core::storage::{WriteTimes, Writes};
 
 /// Numbers of started and completed writes.
 #[derive(Debug, Default)]
-pub(crate) struct Activity {
+pub(crate) struct WriteCounters {
     begun: AtomicU64,
     ended: AtomicU64,
     /// Durations of the writes with an fsync, if the writer measures them.
@@ -15,9 +15,9 @@ pub(crate) struct Activity {
 }
 
 /// A write that is in progress until this is dropped.
-pub(crate) struct RunningWrite<'a>(&'a Activity);
+pub(crate) struct RunningWrite<'a>(&'a WriteCounters);
 
-impl Activity {
+impl WriteCounters {
     pub(crate) fn begin(&self) -> RunningWrite<'_> {
         self.begun.fetch_add(1, Ordering::SeqCst);
         RunningWrite(self)
