@@ -24,7 +24,7 @@ use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
 use tumen_core::partitions::refusal::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::partitions::request_stats::Ending;
+use tumen_core::partitions::request_stats::RequestOutcome;
 use tumen_core::partitions::session::RequestVerdict;
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::keys::KeyNote;
@@ -123,13 +123,13 @@ impl AttemptOutcome {
     }
 
     /// Classifies the attempt for the request counters.
-    pub const fn ending(&self) -> Ending {
+    pub const fn ending(&self) -> RequestOutcome {
         match self {
-            Self::Reply(reply) => Ending::of(reply),
-            Self::ReplyWithPosition { .. } => Ending::Answered,
-            Self::Running => Ending::of_failure(&CallError::NotReady),
-            Self::Final(failure) => Ending::of_failure(failure),
-            Self::SessionExpired | Self::SessionLost => Ending::Expired,
+            Self::Reply(reply) => RequestOutcome::of(reply),
+            Self::ReplyWithPosition { .. } => RequestOutcome::Answered,
+            Self::Running => RequestOutcome::of_failure(&CallError::NotReady),
+            Self::Final(failure) => RequestOutcome::of_failure(failure),
+            Self::SessionExpired | Self::SessionLost => RequestOutcome::Expired,
         }
     }
 

@@ -179,7 +179,7 @@ fn check_observation(
 #[cfg(test)]
 mod tests {
     use tumen_core::ids::{Boot, Epoch, Generation, NodeName};
-    use tumen_core::partitions::request_stats::Ending;
+    use tumen_core::partitions::request_stats::RequestOutcome;
 
     use super::*;
 
@@ -217,7 +217,7 @@ mod tests {
             Observation::WorkersEnded(PartitionId::user(0), counts),
         );
         assert_eq!(invariants.violations(), 2, "nobody is left to answer it");
-        counts.end(Ending::Answered);
+        counts.end(RequestOutcome::Answered);
         check_observation(
             &me,
             &mut cluster,

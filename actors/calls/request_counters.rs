@@ -14,7 +14,7 @@ use dashmap::DashMap;
 use parking_lot::Mutex;
 use tumen_core::ids::{Epoch, PartitionId};
 use tumen_core::partitions::request::CallError;
-use tumen_core::partitions::request_stats::{Account, Counts, Ending, RequestStats};
+use tumen_core::partitions::request_stats::{Account, Counts, RequestOutcome, RequestStats};
 use tumen_core::sorting::SharedSort;
 
 /// Request counts of all partitions that this node has served since it started. Cheap to clone.
@@ -27,7 +27,7 @@ pub struct RequestCounters {
 #[derive(Debug, Default)]
 pub struct PartitionCounters {
     sent: AtomicU64,
-    ended: [AtomicU64; Ending::COUNT],
+    ended: [AtomicU64; RequestOutcome::COUNT],
     unknown: AtomicU64,
     account: Mutex<Account>,
 }
@@ -58,16 +58,16 @@ impl RequestCounters {
 
 impl PartitionCounters {
     /// Counts the outcome of a request that was accepted earlier.
-    pub fn record_ended(&self, ending: Ending) {
+    pub fn record_ended(&self, outcome: RequestOutcome) {
         // `Release`: a reader that sees the end also sees that the request was accepted. Otherwise it could count more
         // endings than requests and report a violation.
-        self.ended[ending.index()].fetch_add(1, Ordering::Release);
+        self.ended[outcome.index()].fetch_add(1, Ordering::Release);
     }
 
     /// Counts an accepted request whose holder was dropped, so that its outcome is unknown.
     pub fn record_lost(&self) {
         self.unknown.fetch_add(1, Ordering::Relaxed);
-        self.record_ended(Ending::Expired);
+        self.record_ended(RequestOutcome::Expired);
     }
 
     /// Number of requests so far, and their outcomes.
@@ -105,7 +105,7 @@ pub struct BatchCounters {
     open: u64,
     /// Number of messages that were added after the start.
     added: u64,
-    ended: [u64; Ending::COUNT],
+    ended: [u64; RequestOutcome::COUNT],
     is_handling: bool,
 }
 
@@ -113,7 +113,7 @@ impl BatchCounters {
     /// Starts a batch of `count` messages.
     pub fn accept(counters: Arc<PartitionCounters>, count: usize) -> Self {
         counters.sent.fetch_add(count as u64, Ordering::Relaxed);
-        Self { counters, open: count as u64, added: 0, ended: [0; Ending::COUNT], is_handling: false }
+        Self { counters, open: count as u64, added: 0, ended: [0; RequestOutcome::COUNT], is_handling: false }
     }
 
     /// Adds one message to the batch.
@@ -126,7 +126,7 @@ impl BatchCounters {
     #[inline]
     pub(crate) const fn record_answered_in_run(&mut self, count: u32) {
         self.added += count as u64;
-        self.ended[Ending::Answered.index()] += count as u64;
+        self.ended[RequestOutcome::Answered.index()] += count as u64;
     }
 
     /// Records that the handler of a message has started.
@@ -135,10 +135,10 @@ impl BatchCounters {
     }
 
     /// Records the outcome of a message.
-    pub const fn record_ended(&mut self, ending: Ending) {
+    pub const fn record_ended(&mut self, outcome: RequestOutcome) {
         self.is_handling = false;
         self.open = self.open.saturating_sub(1);
-        self.ended[ending.index()] += 1;
+        self.ended[outcome.index()] += 1;
     }
 
     /// Removes one message from the batch. The caller must record the message's outcome in the returned counters.
@@ -157,7 +157,7 @@ impl Drop for BatchCounters {
             self.open -= 1;
             self.counters.record_lost();
         }
-        self.ended[Ending::of_failure(&CallError::NotReady).index()] += self.open;
+        self.ended[RequestOutcome::of_failure(&CallError::NotReady).index()] += self.open;
         for (total, count) in self.counters.ended.iter().zip(self.ended).filter(|(_, count)| *count > 0) {
             total.fetch_add(count, Ordering::Release);
         }
@@ -174,7 +174,7 @@ mod tests {
         let partition = PartitionId::user(3);
         let mut batch = BatchCounters::accept(counters.of_partition(partition), 5);
         batch.record_started();
-        batch.record_ended(Ending::Answered);
+        batch.record_ended(RequestOutcome::Answered);
         let detached = batch.detach_request();
         let total = counters.stats().total();
         assert_eq!((total.sent(), total.open()), (5, 5), "counted when the batch ends");
@@ -183,13 +183,13 @@ mod tests {
         let total = counters.stats().total();
         assert_eq!((total.answered(), total.expired(), total.unknown()), (1, 1, 1));
         assert_eq!((total.rejected_total(), total.open()), (2, 1), "two were not looked at");
-        detached.record_ended(Ending::Expired);
+        detached.record_ended(RequestOutcome::Expired);
         assert!(counters.stats().is_closed());
 
         let partition_counters = counters.of_partition(partition);
         partition_counters.handle_handover_begun(Epoch(2));
         let mut batch = BatchCounters::accept(Arc::clone(&partition_counters), 1);
-        batch.record_ended(Ending::Answered);
+        batch.record_ended(RequestOutcome::Answered);
         drop(batch);
         partition_counters.handle_handover_ended();
         let stats = counters.stats();

@@ -26,7 +26,7 @@ const REASONS: [&str; 8] =
 
 /// Outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Ending {
+pub enum RequestOutcome {
     /// The worker replied.
     Answered,
     /// The caller received an error with this reason.
@@ -57,7 +57,7 @@ impl fmt::Display for Reason {
     }
 }
 
-impl Ending {
+impl RequestOutcome {
     /// The outcome that corresponds to this result.
     pub const fn of(reply: &Reply) -> Self {
         match reply {
@@ -110,8 +110,8 @@ pub struct Counts {
 
 impl Counts {
     /// Creates the counters from another component's array: the number of accepted requests, the number of outcomes by
-    /// [`Ending::index`], and the number of expired requests with an unknown outcome.
-    pub fn counted(sent: u64, ended: [u64; Ending::COUNT], unknown: u64) -> Self {
+    /// [`RequestOutcome::index`], and the number of expired requests with an unknown outcome.
+    pub fn counted(sent: u64, ended: [u64; RequestOutcome::COUNT], unknown: u64) -> Self {
         let [answered, expired, rejected @ ..] = ended;
         let excess = ended.iter().sum::<u64>().saturating_sub(sent);
         Self { sent, answered, rejected, expired, unknown, excess }
@@ -123,15 +123,15 @@ impl Counts {
     }
 
     /// Counts the outcome of an open request.
-    pub const fn end(&mut self, ending: Ending) {
+    pub const fn end(&mut self, outcome: RequestOutcome) {
         if self.open() == 0 {
             self.excess += 1;
             return;
         }
-        match ending {
-            Ending::Answered => self.answered += 1,
-            Ending::Rejected(reason) => self.rejected[reason.0 as usize] += 1,
-            Ending::Expired => self.expired += 1,
+        match outcome {
+            RequestOutcome::Answered => self.answered += 1,
+            RequestOutcome::Rejected(reason) => self.rejected[reason.0 as usize] += 1,
+            RequestOutcome::Expired => self.expired += 1,
         }
     }
 
@@ -476,32 +476,32 @@ mod tests {
         ];
         for failure in failures {
             let code = failure.code();
-            let Ending::Rejected(reason) = Ending::of(&Err(failure)) else {
+            let RequestOutcome::Rejected(reason) = RequestOutcome::of(&Err(failure)) else {
                 panic!("{code} is no rejection")
             };
             assert_eq!(reason.code(), code);
         }
-        let all = [Ending::Answered, Ending::Expired].into_iter().chain(Reason::all().map(Ending::Rejected));
-        assert!(all.map(Ending::index).eq(0..Ending::COUNT), "each has a place of its own");
-        assert_eq!(Ending::of(&Ok(Bytes::new())), Ending::Answered);
-        assert_eq!(Ending::of(&Err(CallError::Timeout { maybe_applied: true })), Ending::Expired);
+        let all = [RequestOutcome::Answered, RequestOutcome::Expired].into_iter().chain(Reason::all().map(RequestOutcome::Rejected));
+        assert!(all.map(RequestOutcome::index).eq(0..RequestOutcome::COUNT), "each has a place of its own");
+        assert_eq!(RequestOutcome::of(&Ok(Bytes::new())), RequestOutcome::Answered);
+        assert_eq!(RequestOutcome::of(&Err(CallError::Timeout { maybe_applied: true })), RequestOutcome::Expired);
     }
 
     #[test]
     fn a_handover_counts_open_and_new_requests() {
         let mut account = Account::default();
         (0..5).for_each(|_| account.counts_mut().accept());
-        account.counts_mut().end(Ending::Answered);
+        account.counts_mut().end(RequestOutcome::Answered);
         account.handle_handover_begun(Epoch(3));
         account.counts_mut().accept();
-        account.counts_mut().end(Ending::of(&Err(CallError::Fenced { changed: false })));
-        account.counts_mut().end(Ending::Answered);
+        account.counts_mut().end(RequestOutcome::of(&Err(CallError::Fenced { changed: false })));
+        account.counts_mut().end(RequestOutcome::Answered);
         account.handle_handover_ended(Some(Epoch(4)));
         let handover = account.handovers().next().unwrap();
         assert_eq!((handover.open_before, handover.open_after), (4, 3));
         assert!(handover.is_balanced());
         // A request that completes twice is detected.
-        (0..4).for_each(|_| account.counts_mut().end(Ending::Answered));
+        (0..4).for_each(|_| account.counts_mut().end(RequestOutcome::Answered));
         assert!(!account.is_balanced());
     }
 
@@ -510,7 +510,7 @@ mod tests {
         let mut stats = RequestStats::default();
         let partition = PartitionId::user(3);
         (0..3).for_each(|_| stats.account_mut(partition).counts_mut().accept());
-        stats.account_mut(partition).counts_mut().end(Ending::of(&Err(CallError::Overloaded)));
+        stats.account_mut(partition).counts_mut().end(RequestOutcome::of(&Err(CallError::Overloaded)));
         stats.handle_crash(partition);
         let json = serde_json::to_value(&stats).unwrap();
         assert_eq!(json["closed"], true);
@@ -547,9 +547,9 @@ mod tests {
                 match step {
                     Step::Accept => account.counts_mut().accept(),
                     Step::End(_) if account.counts().open() == 0 => {}
-                    Step::End(8) => account.counts_mut().end(Ending::Answered),
-                    Step::End(9) => account.counts_mut().end(Ending::Expired),
-                    Step::End(reason) => account.counts_mut().end(Ending::Rejected(Reason(reason))),
+                    Step::End(8) => account.counts_mut().end(RequestOutcome::Answered),
+                    Step::End(9) => account.counts_mut().end(RequestOutcome::Expired),
+                    Step::End(reason) => account.counts_mut().end(RequestOutcome::Rejected(Reason(reason))),
                     Step::Crash => stats.handle_crash(partition),
                     Step::Begin => account.handle_handover_begun(Epoch(at as u64)),
                     Step::Finish => account.handle_handover_ended(None),

@@ -31,7 +31,7 @@ use crate::calls::call_durations::Outcome;
 use crate::calls::worker::panic_text;
 use crate::entities::indexes::changes::IndexChanges;
 use crate::entities::kind::{EncodedState, EntityKind, LiveEntity, Trigger};
-use crate::entities::partition::oversight::{Ending, Failure, Oversight};
+use crate::entities::partition::oversight::{HandlerOutcome, Failure, Oversight};
 use crate::entities::projections::reader;
 use crate::entities::scope::EntityScope;
 use crate::entities::scope::outgoing::{Produced, drop_cancelled_results};
@@ -70,7 +70,7 @@ pub(crate) struct HandlerResult {
     pub(crate) update: Option<Update>,
     /// The object, unless it must be loaded again.
     pub(crate) entity: Option<Object>,
-    pub(crate) ending: Ending,
+    pub(crate) outcome: HandlerOutcome,
     pub(crate) outside: Outside,
 }
 
@@ -108,11 +108,11 @@ impl HandlerRun {
             .unwrap_or_else(|panic| {
                 Err(Failure::rolled_back(&format!("it panicked: {}", panic_text(&*panic))))
             })
-            .unwrap_or_else(|Failure { error, ending }| HandlerResult {
+            .unwrap_or_else(|Failure { error, outcome }| HandlerResult {
                 reply: Err(error),
                 update: None,
                 entity: None,
-                ending,
+                outcome,
                 outside: Outside::Nothing,
             });
         result.outside = changes.outside();
@@ -166,14 +166,14 @@ impl HandlerRun {
         match ended {
             Err(Failure {
                 error: error @ (CallError::Overloaded | CallError::Fenced { changed: false }),
-                ending,
+                outcome,
             }) => {
                 let entity = unused.take_if(|entity| !entity.scope().spawner.has_staged());
                 Ok(HandlerResult {
                     reply: Err(error),
                     update: None,
                     entity,
-                    ending,
+                    outcome,
                     outside: Outside::Nothing,
                 })
             }
@@ -213,10 +213,10 @@ async fn handle(
 
     let reply = entity.handle(trigger).await;
     let scope = entity.scope();
-    let ending = match &reply {
-        Err(_) if !scope.has_handler_begun => Ending::Refused,
-        Err(_) if scope.has_rejected => Ending::Rejected,
-        _ => Ending::Handled,
+    let outcome = match &reply {
+        Err(_) if !scope.has_handler_begun => HandlerOutcome::Refused,
+        Err(_) if scope.has_rejected => HandlerOutcome::Rejected,
+        _ => HandlerOutcome::Handled,
     };
 
     // Appending may read files, so it can't be part of `next_update`, which doesn't wait.
@@ -249,7 +249,7 @@ async fn handle(
                 reply,
                 update: None,
                 entity: None,
-                ending,
+                outcome,
                 outside: Outside::Nothing,
             });
         }
@@ -265,7 +265,7 @@ async fn handle(
     }
 
     let stays = !is_last && (reply.is_ok() || !needs_success) && !entity.scope().is_deleted;
-    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), ending, outside: Outside::Nothing })
+    Ok(HandlerResult { reply, update, entity: stays.then_some(entity), outcome, outside: Outside::Nothing })
 }
 
 /// For tests: runs a handler on a separate object and discards the result. This imitates a primary that fails before

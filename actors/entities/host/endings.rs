@@ -20,7 +20,7 @@ use crate::entities::handlers::run::{HandlerResult, Update};
 use crate::entities::messages::retries;
 use crate::entities::messages::retries::Verdict;
 use crate::entities::messages::store::InboxMessage;
-use crate::entities::partition::oversight::Ending;
+use crate::entities::partition::oversight::HandlerOutcome;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::projections::writes::Additions;
 use crate::supervision::{WorkOutcome, WorkRun, text_of};
@@ -33,11 +33,11 @@ impl EntityHost {
         result: HandlerResult,
         allows_timers: bool,
     ) {
-        let HandlerResult { mut reply, update, entity, mut ending, outside } = result;
+        let HandlerResult { mut reply, update, entity, mut outcome, outside } = result;
         if let Some(Cause::Call(delivery)) = &mut self.active[place].running {
             delivery.outside = outside;
         }
-        if ending == Ending::Abandoned {
+        if outcome == HandlerOutcome::Abandoned {
             return self.handle_abandoned(place, reply, entity);
         }
 
@@ -68,7 +68,7 @@ impl EntityHost {
         if let Some(update) = update {
             if let Err(why) = self.write_update(&mut ended, update, taken) {
                 reply = Err(why.clone());
-                ending = Ending::Refused;
+                outcome = HandlerOutcome::Refused;
                 ended.refusal = Some(why);
             }
         } else {
@@ -76,11 +76,11 @@ impl EntityHost {
         }
 
         if !matches!(self.active[place].running, Some(Cause::Call(_))) {
-            self.record_work(place, &reply, ending);
+            self.record_work(place, &reply, outcome);
         }
         match &message {
-            Some(message) => self.conclude_message(&mut ended, message, &reply, ending),
-            None => self.conclude_call_or_timer(&mut ended, reply, ending),
+            Some(message) => self.conclude_message(&mut ended, message, &reply, outcome),
+            None => self.conclude_call_or_timer(&mut ended, reply, outcome),
         }
         self.batch.push_ended(ended);
     }
@@ -96,11 +96,11 @@ impl EntityHost {
     }
 
     /// Counts the outcome of a handler that no caller waits for.
-    fn record_work(&self, place: ActivationPlace, reply: &Reply, ending: Ending) {
+    fn record_work(&self, place: ActivationPlace, reply: &Reply, ending: HandlerOutcome) {
         let activation = &self.active[place];
         let outcome = match reply {
             Ok(_) => WorkOutcome::Succeeded,
-            Err(why) if ending == Ending::Rejected || Refusal::of(why) == Some(Refusal::NoSuchEntity) => {
+            Err(why) if ending == HandlerOutcome::Rejected || Refusal::of(why) == Some(Refusal::NoSuchEntity) => {
                 WorkOutcome::Rejected(text_of(why))
             }
             Err(why) => WorkOutcome::Failed(text_of(why)),
@@ -190,13 +190,13 @@ impl EntityHost {
     /// If the handler of a sent message failed, decides what happens to the message. Counts the message as delivered if
     /// it was handled or rejected.
     #[inline]
-    fn conclude_message(&mut self, ended: &mut Ended, message: &InboxMessage, reply: &Reply, ending: Ending) {
+    fn conclude_message(&mut self, ended: &mut Ended, message: &InboxMessage, reply: &Reply, outcome: HandlerOutcome) {
         if let Err(why) = reply {
-            let verdict = Verdict::of(why, ending, self.active[ended.place].kind.retry_messages_for);
+            let verdict = Verdict::of(why, outcome, self.active[ended.place].kind.retry_messages_for);
             ended.moves = retries::judge(&self.partition, &mut self.messages, message, verdict).map(Box::new);
         }
 
-        let is_rejected = ending == Ending::Rejected;
+        let is_rejected = outcome == HandlerOutcome::Rejected;
         if ended.moves.is_some() && (reply.is_ok() || is_rejected) {
             self.count_delivered(ended.place, is_rejected);
         }
@@ -204,7 +204,7 @@ impl EntityHost {
 
     /// Adds the reply of a call to its entry. Reminders, timers and hooks have no caller, so only their errors matter.
     #[inline]
-    fn conclude_call_or_timer(&mut self, ended: &mut Ended, reply: Reply, ending: Ending) {
+    fn conclude_call_or_timer(&mut self, ended: &mut Ended, reply: Reply, outcome: HandlerOutcome) {
         let activation = &mut self.active[ended.place];
         let call = activation.running.take_if(|cause| matches!(cause, Cause::Call(_)));
 
@@ -212,8 +212,8 @@ impl EntityHost {
             let took = self.partition.now.instant - activation.used_at;
             let entity = activation.for_turn();
             let turn = Turn::new(&self.partition.watched, activation.method).of_entity(&entity);
-            delivery.is_refused = matches!(ending, Ending::Refused | Ending::Blocked);
-            if ending == Ending::Refused && matches!(reply, Err(CallError::Overloaded)) {
+            delivery.is_refused = matches!(outcome, HandlerOutcome::Refused | HandlerOutcome::Blocked);
+            if outcome == HandlerOutcome::Refused && matches!(reply, Err(CallError::Overloaded)) {
                 turn.handle_refused_at_gate(&mut delivery);
             }
             turn.measure(&mut delivery, took);

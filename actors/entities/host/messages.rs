@@ -21,7 +21,7 @@ use crate::entities::messages::outbox::OutboxSender;
 use crate::entities::messages::retries;
 use crate::entities::messages::retries::Verdict;
 use crate::entities::messages::store::InboxMessage;
-use crate::entities::partition::oversight::Ending;
+use crate::entities::partition::oversight::HandlerOutcome;
 use crate::entities::partition::place::ActivationPlace;
 use crate::entities::partition::suspects::HELD_CHECK_EVERY;
 
@@ -155,7 +155,7 @@ impl EntityHost {
             match self.activate(&id, kind) {
                 Ok(place) => self.advance(place, true),
                 Err(why) => {
-                    let verdict = Verdict::of(&why, Ending::Refused, Duration::ZERO);
+                    let verdict = Verdict::of(&why, HandlerOutcome::Refused, Duration::ZERO);
                     let moves = retries::judge(&self.partition, &mut self.messages, &message, verdict);
                     if moves.is_some_and(|moves| self.messages.log_moves(&self.partition, moves, &id).is_ok())
                     {

@@ -21,7 +21,7 @@ use super::store::InboxMessage;
 use super::store::MessageStore;
 use crate::clock;
 use crate::entities::partition::Partition;
-use crate::entities::partition::oversight::Ending;
+use crate::entities::partition::oversight::HandlerOutcome;
 
 /// Minimum time for which a message is retried if the runtime rejects it, for example until a deploy adds its handler.
 pub(crate) const RETRY_REFUSED_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -40,23 +40,23 @@ pub(crate) enum Verdict {
 }
 
 impl Verdict {
-    pub(crate) fn of(error: &CallError, ending: Ending, retry_for: Duration) -> Self {
+    pub(crate) fn of(error: &CallError, outcome: HandlerOutcome, retry_for: Duration) -> Self {
         let failure = error.failure();
         let why =
             failure.map_or_else(|| error.to_string(), |it| with_details(&spell(it), it.details.as_deref()));
-        match ending {
+        match outcome {
             _ if Refusal::of(error) == Some(Refusal::NodeFull) => Self::LacksRoom(why),
-            Ending::Refused if Refusal::of(error) == Some(Refusal::NoSuchEntity) => Self::NoReceiver,
-            Ending::Refused if Refusal::of(error) == Some(Refusal::Invalid) => {
+            HandlerOutcome::Refused if Refusal::of(error) == Some(Refusal::NoSuchEntity) => Self::NoReceiver,
+            HandlerOutcome::Refused if Refusal::of(error) == Some(Refusal::Invalid) => {
                 let text = failure.map_or("", |failure| &failure.text);
                 Self::Rejected(spell(&Failure::new(Cause::Plain, text)))
             }
-            Ending::Refused | Ending::Abandoned => {
+            HandlerOutcome::Refused | HandlerOutcome::Abandoned => {
                 Self::Failed { why, retry_for: retry_for.max(RETRY_REFUSED_FOR) }
             }
-            Ending::Blocked => Self::Failed { why, retry_for: Duration::ZERO },
-            Ending::Rejected => Self::Rejected(why),
-            Ending::Handled => Self::Failed { why, retry_for },
+            HandlerOutcome::Blocked => Self::Failed { why, retry_for: Duration::ZERO },
+            HandlerOutcome::Rejected => Self::Rejected(why),
+            HandlerOutcome::Handled => Self::Failed { why, retry_for },
         }
     }
 }

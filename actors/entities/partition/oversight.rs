@@ -33,12 +33,12 @@ pub(crate) struct Oversight {
 /// Why an entity's code has no result.
 pub(crate) struct Failure {
     pub(crate) error: CallError,
-    pub(crate) ending: Ending,
+    pub(crate) outcome: HandlerOutcome,
 }
 
 /// The outcome of a handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum HandlerOutcome {
     /// The application's handler has returned, panicked or timed out.
     Handled,
     /// The handler has rejected its message, so a retry would be useless.
@@ -54,7 +54,7 @@ pub(crate) enum Ending {
 
 impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
-        Self { error, ending: Ending::Refused }
+        Self { error, outcome: HandlerOutcome::Refused }
     }
 }
 
@@ -139,19 +139,19 @@ impl Oversight {
     fn interrupted(&self, handler_kind: HandlerKind, why: Interrupted) -> Failure {
         let why = match why {
             Interrupted::Replaced | Interrupted::Killed => {
-                return Failure { error: CallError::Fenced { changed: true }, ending: Ending::Abandoned };
+                return Failure { error: CallError::Fenced { changed: true }, outcome: HandlerOutcome::Abandoned };
             }
             Interrupted::Refused if self.watched.stop_signal().is_stopping() => {
-                return Failure { error: CallError::Fenced { changed: false }, ending: Ending::Abandoned };
+                return Failure { error: CallError::Fenced { changed: false }, outcome: HandlerOutcome::Abandoned };
             }
             Interrupted::Refused => return why.call_error().into(),
-            Interrupted::LeaseLost => return Failure { error: why.call_error(), ending: Ending::Abandoned },
+            Interrupted::LeaseLost => return Failure { error: why.call_error(), outcome: HandlerOutcome::Abandoned },
             Interrupted::Failed(why) if handler_kind == HandlerKind::Start => {
                 self.record_failed_start(&why);
                 return CallError::Rejected(why.into()).into();
             }
             Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
-                return Failure { error: CallError::Rejected(why.into()), ending: Ending::Handled };
+                return Failure { error: CallError::Rejected(why.into()), outcome: HandlerOutcome::Handled };
             }
             Interrupted::TimedOut(_) => format!("{why} ({})", self.limit_of(handler_kind).name),
             Interrupted::Panicked(_) | Interrupted::Restarted => why.to_string(),
@@ -164,7 +164,7 @@ impl Failure {
     /// Creates the failure for a handler that started but did not return.
     pub(crate) fn rolled_back(why: &str) -> Self {
         let error = CallError::WorkerFailed(format!("{why}; the entity's own state is unchanged").into());
-        Self { error, ending: Ending::Handled }
+        Self { error, outcome: HandlerOutcome::Handled }
     }
 }
 
@@ -181,6 +181,6 @@ fn suspended(handler_kind: HandlerKind, why: &Suspension) -> Failure {
     match (handler_kind, why) {
         (HandlerKind::Start, _) => refused(format!("the entity is not activated: {why}")).into(),
         (_, Suspension::SameCode(_)) => refused(why.to_string()).into(),
-        (_, Suspension::Culprit(_)) => Failure { error: refused(why.to_string()), ending: Ending::Blocked },
+        (_, Suspension::Culprit(_)) => Failure { error: refused(why.to_string()), outcome: HandlerOutcome::Blocked },
     }
 }

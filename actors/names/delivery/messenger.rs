@@ -450,7 +450,7 @@ impl Messenger {
         let receipt =
             CastReceipt::new(self.shared.lease_guard.overseer().clone(), Arc::new(hosted_receiver(holder)));
         let of_result = Arc::clone(&receipt);
-        let on_end = move |Ending { reply, cause }| {
+        let on_end = move |AttemptResult { reply, cause }| {
             if let Err(why) = reply {
                 let reason = cause.unwrap_or(DropReason::of(&why));
                 of_result.fail(why.into(), reason);
@@ -479,7 +479,7 @@ impl Messenger {
         match way {
             Way::Local => {
                 let Parcel { message, body, deadline, is_cast } = parcel;
-                let callback = Box::new(|outcome: AttemptOutcome| on_end(Ending::of(outcome.into_reply())));
+                let callback = Box::new(|outcome: AttemptOutcome| on_end(AttemptResult::of(outcome.into_reply())));
                 let now = Instant::now();
                 let mut delivery = if is_cast {
                     Delivery::cast(message, body, now, callback)
@@ -499,7 +499,7 @@ impl Messenger {
                     buffer.put_slice(&parcel.body);
                 };
                 let within = parcel.deadline.saturating_duration_since(Instant::now());
-                let done = |answer| on_end(Ending::of_request(answer));
+                let done = |answer| on_end(AttemptResult::of_request(answer));
                 self.shared.transport.request(&holder.node.node, Service::Application, within, encode, done);
             }
         }
@@ -561,7 +561,7 @@ impl Messenger {
                 holder.actor,
                 parcel,
                 Entry::Send,
-                Box::new(|ending: Ending| drop(to.send(ending.reply))),
+                Box::new(|outcome: AttemptResult| drop(to.send(outcome.reply))),
             );
             let reply = Box::pin(tokio::time::timeout_at(deadline.instant(), reply));
             let reply = reply.await.ok().and_then(Result::ok);
@@ -793,7 +793,7 @@ impl Messenger {
     }
 
     /// Queues a message again, or passes the result of the attempt to the sender.
-    fn handle_ending(&self, in_flight: InFlight, item: NameMessage, Ending { reply, cause }: Ending) {
+    fn handle_ending(&self, in_flight: InFlight, item: NameMessage, AttemptResult { reply, cause }: AttemptResult) {
         let reply = match reply {
             // The sender was told that this cast is queued, so it stays queued. Calls aren't retried, because that
             // would add to the overload.
@@ -839,16 +839,16 @@ struct Parcel {
 }
 
 /// Runs on the task that receives the response, so it must be fast and must not block.
-type OnEnd = Box<dyn FnOnce(Ending) + Send + Sync>;
+type OnEnd = Box<dyn FnOnce(AttemptResult) + Send + Sync>;
 
 /// The result of one attempt.
-struct Ending {
+struct AttemptResult {
     reply: Reply,
     /// Set if the error does not come from the receiver's node.
     cause: Option<DropReason>,
 }
 
-impl Ending {
+impl AttemptResult {
     const fn of(reply: Reply) -> Self {
         Self { reply, cause: None }
     }

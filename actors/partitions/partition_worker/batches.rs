@@ -15,7 +15,7 @@ use tumen_core::MonotonicTime;
 use tumen_core::call_chain::CallChain;
 use tumen_core::overload::SLOW_FROM;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
-use tumen_core::partitions::request_stats::Ending;
+use tumen_core::partitions::request_stats::RequestOutcome;
 
 use super::instance_state::InstanceState;
 use super::{PartitionWorker, PartitionWorkerState};
@@ -216,7 +216,7 @@ impl PartitionWorker {
                 let reply = failure.map_or(Ok(Bytes::new()), |failure| Err(*failure));
                 return context.reply(run, permission.apply(reply));
             }
-            context.counters.record_ended(Ending::Answered);
+            context.counters.record_ended(RequestOutcome::Answered);
             context.counters.accept_one();
             if steps.count(count, context.now) {
                 context.share_thread(&self.lease_guard).await;
@@ -544,7 +544,7 @@ impl BatchContext {
     }
 
     fn reply(&mut self, delivery: &mut Delivery, reply: Reply) {
-        self.counters.record_ended(Ending::of(&reply));
+        self.counters.record_ended(RequestOutcome::of(&reply));
         delivery.reply_in_place(reply);
     }
 }

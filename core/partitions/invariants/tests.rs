@@ -3,7 +3,7 @@ use crate::cluster::membership::member::NodeInfo;
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode};
 use crate::ids::{Boot, ClusterId, ClusterName, GroupId, Term};
 use crate::partitioner::Partitioner;
-use crate::partitions::request_stats::Ending;
+use crate::partitions::request_stats::RequestOutcome;
 use crate::time::UnixMillis;
 
 fn name(node: &str) -> NodeName {
@@ -153,7 +153,7 @@ fn the_report_lists_every_invariant_by_name() {
     assert_eq!(json["violations"], 0);
     assert_eq!(json["invariants"]["ledger_closed"]["observations"], 1);
     assert_eq!(json["invariants"].as_object().unwrap().len(), Invariant::ALL.len());
-    counts.end(Ending::Answered);
+    counts.end(RequestOutcome::Answered);
     counts.accept();
     for _ in 0..100 {
         checker.handle_counts(PartitionId::user(0), &counts, true);

@@ -72,14 +72,14 @@ fn partitions_are_listed_as_the_guide_shows_them() {
 #[test]
 fn a_ledger_is_told_with_its_sums() {
     use tumen_core::partitions::request::CallError;
-    use tumen_core::partitions::request_stats::{Counts, Ending};
+    use tumen_core::partitions::request_stats::{Counts, RequestOutcome};
 
     let mut stats = RequestStats::default();
     let mut counts = Counts::default();
     (0..4).for_each(|_| counts.accept());
-    counts.end(Ending::Answered);
-    counts.end(Ending::of_failure(&CallError::NotReady));
-    counts.end(Ending::Expired);
+    counts.end(RequestOutcome::Answered);
+    counts.end(RequestOutcome::of_failure(&CallError::NotReady));
+    counts.end(RequestOutcome::Expired);
     stats.account_mut("partition-0".parse().unwrap()).observe(counts);
     let counts =
         r#"{"sent":4,"answered":1,"rejected":{"not_ready":1},"expired":1,"unknown":0,"open":1,"excess":0}"#;

@@ -7,7 +7,7 @@ use tumen_core::names::queue::SendPermit;
 use tumen_core::overload::CastPace;
 use tumen_core::partitions::request::{CallError, MessageId};
 
-use super::Ending;
+use super::AttemptResult;
 use super::arrivals::Inbound;
 use super::direct_casts::{DirectCast, Origin};
 use crate::calls::body::Body;
@@ -131,7 +131,7 @@ impl CastBatch {
             (Source::Here(_), Ok(())) => drop(cast.body.take()),
             (Source::Here(origin), Err(failure)) => {
                 if let Some(permit) = stub.take_permit() {
-                    origin.fail(permit, cast.take_encoded(), Ending::of(Err(failure)));
+                    origin.fail(permit, cast.take_encoded(), AttemptResult::of(Err(failure)));
                 }
             }
             (Source::Link(link), result) => {

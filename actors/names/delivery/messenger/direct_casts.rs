@@ -14,7 +14,7 @@ use tumen_core::partitions::request::{BODY_LEN_MAX, MessageId};
 
 use super::cast_batch::{CastBatch, Source, Stub};
 use super::dropped::CastReceipt;
-use super::{Ending, Messenger, MessengerParts, Recipient};
+use super::{AttemptResult, Messenger, MessengerParts, Recipient};
 use crate::calls::body::Body;
 use crate::calls::cast_bursts::release_in_long_burst;
 use crate::calls::inbox::Undelivered;
@@ -193,7 +193,7 @@ impl Origin {
 
     /// Lets the messenger queue a cast again, or count it as dropped.
     #[cold]
-    pub(super) fn fail(&self, permit: SendPermit, cast: DirectCast<Bytes>, ending: Ending) {
+    pub(super) fn fail(&self, permit: SendPermit, cast: DirectCast<Bytes>, outcome: AttemptResult) {
         let in_flight = InFlight::of_cast(Arc::clone(&self.queue), permit);
         let overseer = self.messenger.shared.lease_guard.overseer().clone();
         let receipt = CastReceipt::accepted(overseer, self.messenger.receiver_of(&self.queue));
@@ -204,6 +204,6 @@ impl Origin {
         let mut item = NameMessage::new(cast.message, cast.body, deadline, &options, Sender::Cast(receipt));
         item.shard = cast.shard;
         item.keeps_place = true;
-        self.messenger.handle_ending(in_flight, item, ending);
+        self.messenger.handle_ending(in_flight, item, outcome);
     }
 }

@@ -30,7 +30,7 @@ use super::counted_outbox::CountedOutbox;
 use super::direct_casts::{DirectCast, Origin};
 use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
-use super::{ActorHeader, Ending, OnEnd, Parcel};
+use super::{ActorHeader, AttemptResult, OnEnd, Parcel};
 use crate::clock::Clock;
 use crate::overload::queue_budget::{Entry, QueueBudget};
 use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
@@ -81,13 +81,13 @@ enum Pending {
 
 impl Pending {
     #[inline]
-    fn end(self, ending: Ending) {
+    fn end(self, outcome: AttemptResult) {
         match self {
-            Self::Parcel(_, on_end) => on_end(ending),
-            Self::Direct(origin, permit, _) if ending.reply.is_ok() => {
+            Self::Parcel(_, on_end) => on_end(outcome),
+            Self::Direct(origin, permit, _) if outcome.reply.is_ok() => {
                 origin.queue.complete_casts(std::iter::once(permit));
             }
-            Self::Direct(origin, permit, cast) => origin.fail(permit, cast, ending),
+            Self::Direct(origin, permit, cast) => origin.fail(permit, cast, outcome),
         }
     }
 
@@ -244,11 +244,11 @@ impl Link {
         let mut guard = self.outbox.lock();
         let Some(outbox) = guard.as_mut() else {
             drop(guard);
-            return item.end(Ending::lost(CallError::NotReady, DropReason::NodeLost));
+            return item.end(AttemptResult::lost(CallError::NotReady, DropReason::NodeLost));
         };
         if !outbox.has_room(actor, entry, bytes) {
             drop(guard);
-            return item.end(Ending::of(Err(CallError::Overloaded)));
+            return item.end(AttemptResult::of(Err(CallError::Overloaded)));
         }
 
         outbox.add(Outgoing { actor, bytes, is_cast, item });
@@ -356,7 +356,7 @@ impl Link {
     fn end(&self, number: u64, reply: Reply) -> Option<()> {
         let ended = self.outbox.lock().as_mut()?.end(number);
         if let Some(pending) = ended {
-            pending.end(Ending::of(reply));
+            pending.end(AttemptResult::of(reply));
         }
         Some(())
     }
@@ -394,15 +394,15 @@ impl Link {
         let Some(outbox) = self.outbox.lock().take() else { return };
         self.wake_offers.notify_one();
         for Unfinished { maybe_delivered, item } in outbox.close() {
-            let ending = if !maybe_delivered {
-                Ending::lost(CallError::NotReady, reason)
+            let outcome = if !maybe_delivered {
+                AttemptResult::lost(CallError::NotReady, reason)
             } else if item.is_cast() && reason == DropReason::SenderStopped {
                 // A cast in a mailbox is handled without its sender.
-                Ending::of(Ok(Bytes::new()))
+                AttemptResult::of(Ok(Bytes::new()))
             } else {
-                Ending::lost(CallError::Timeout { maybe_applied: true }, reason)
+                AttemptResult::lost(CallError::Timeout { maybe_applied: true }, reason)
             };
-            item.end(ending);
+            item.end(outcome);
         }
     }
 
