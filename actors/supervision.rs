@@ -24,7 +24,7 @@ mod stop_signal;
 mod survey;
 mod tree;
 mod watchdog;
-mod watched;
+mod supervised_instance;
 mod work;
 
 #[cfg(feature = "testing")]
@@ -42,8 +42,8 @@ pub use self::stop_signal::StopSignal;
 pub use self::survey::{DEFAULT_LIMIT, ENTRIES_MAX};
 pub use self::tree::{TreeEntry, TreeQuery, TreeRole};
 pub use self::watchdog::Watchdog;
-pub(crate) use self::watched::KeptCall;
-pub use self::watched::Watched;
+pub(crate) use self::supervised_instance::KeptCall;
+pub use self::supervised_instance::SupervisedInstance;
 pub(crate) use self::work::KindUpdate;
 pub use self::work::text_of;
 pub use self::work::{WorkOutcome, WorkOutcomes, WorkRun, WorkTotals};

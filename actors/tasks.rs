@@ -41,7 +41,7 @@ use self::members::Member;
 pub use self::spawn_error::SpawnError;
 pub use self::spawner::Spawner;
 pub use self::watchdog::Watchdog;
-use crate::supervision::{Count, Interrupted, StopSignal, Watched};
+use crate::supervision::{Count, Interrupted, StopSignal, SupervisedInstance};
 
 /// Number of messages that an owner takes from its tasks before it reads its mailbox again.
 pub(crate) const NEWS_AT_ONCE: usize = 16;
@@ -91,7 +91,7 @@ enum Stop {
 /// The instance to which tasks are linked.
 #[derive(Clone)]
 pub(crate) struct Owner {
-    pub(crate) watched: Watched,
+    pub(crate) supervised: SupervisedInstance,
     /// Its name in call chains. That of an entity is its id.
     pub(crate) label: ActorLabel,
     /// Set for an entity: the policy of its kind, which `watched` doesn't have.
@@ -121,7 +121,7 @@ impl Tasks {
     /// Names the owner. No task begins before this call.
     pub(crate) fn attach(&self, owner: Owner) {
         let mut state = self.0.state.lock();
-        state.inbox.count_against(owner.watched.overseer().queue_budget());
+        state.inbox.count_against(owner.supervised.overseer().queue_budget());
         state.owner = Some(owner);
     }
 
@@ -258,13 +258,13 @@ impl State {
     fn count_dropped_casts(&self) {
         if let Some(owner) = &self.owner {
             let count = Count::DroppedCast("receiver_ended");
-            owner.watched.overseer().count_many(&owner.name(), count, self.inbox.casts() as u64);
+            owner.supervised.overseer().count_many(&owner.name(), count, self.inbox.casts() as u64);
         }
     }
 
     fn report_inbox(&mut self) {
         if let Some(owner) = &self.owner {
-            self.inbox.report_to(&owner.watched);
+            self.inbox.report_to(&owner.supervised);
         }
     }
 
@@ -289,6 +289,6 @@ impl Owner {
     }
 
     fn name(&self) -> ActorName {
-        if self.is_entity() { ActorName::entity(&self.label) } else { self.watched.actor().clone() }
+        if self.is_entity() { ActorName::entity(&self.label) } else { self.supervised.actor().clone() }
     }
 }

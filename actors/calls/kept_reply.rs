@@ -20,7 +20,7 @@ use tumen_core::supervision::Role;
 
 use super::delivery::Delivery;
 use crate::cluster::LeaseGuard;
-use crate::supervision::{KeptCall, Watched};
+use crate::supervision::{KeptCall, SupervisedInstance};
 use crate::task;
 
 /// Maximum number of callers that can wait for one actor's kept replies. This is half the number of messages that a
@@ -53,7 +53,7 @@ enum Stage {
 #[derive(Debug)]
 struct WaitingCall {
     delivery: Delivery,
-    watched: Watched,
+    supervised: SupervisedInstance,
     lease_guard: LeaseGuard,
     _room: Option<OwnedSemaphorePermit>,
     _counted: KeptCall,
@@ -128,7 +128,7 @@ impl KeptReply {
     }
 
     /// Takes over the call after the handler has returned without replying. The holder replies later.
-    pub(crate) fn attach(self: Arc<Self>, delivery: Delivery, watched: &Watched, lease_guard: &LeaseGuard) {
+    pub(crate) fn attach(self: Arc<Self>, delivery: Delivery, supervised: &SupervisedInstance, lease_guard: &LeaseGuard) {
         if delivery.is_cast() {
             return delivery.reply(self.end_cast());
         }
@@ -137,10 +137,10 @@ impl KeptReply {
         let caller = delivery.caller();
         let call = WaitingCall {
             delivery,
-            watched: watched.clone(),
+            supervised: supervised.clone(),
             lease_guard: lease_guard.clone(),
             _room: None,
-            _counted: watched.keep_call(),
+            _counted: supervised.keep_call(),
         };
         let mut stage = self.stage.lock();
         match std::mem::replace(&mut *stage, Stage::Over) {
@@ -157,7 +157,7 @@ impl KeptReply {
 
         // The holder may never use the reply again, or may outlive the instance, so a task watches for the deadline and
         // for the caller leaving.
-        let overseer = watched.overseer().clone();
+        let overseer = supervised.overseer().clone();
         task::spawn(async move {
             let reported = OptionFuture::from(caller.map(|caller| overseer.callers().gone(caller)));
             tokio::select! {
@@ -191,7 +191,7 @@ impl KeptReply {
 
 impl WaitingCall {
     fn is_abandoned(&self) -> bool {
-        let callers = self.watched.overseer().callers();
+        let callers = self.supervised.overseer().callers();
         self.delivery.is_abandoned() || self.delivery.caller().is_some_and(|caller| callers.is_gone(caller))
     }
 
@@ -199,17 +199,17 @@ impl WaitingCall {
     /// is marked as replaced before the node's next lease becomes valid.
     fn answer(self, reply: Reply) -> bool {
         let may_reply = self.lease_guard.is_open()
-            && !self.watched.is_replaced()
+            && !self.supervised.is_replaced()
             && !self.is_abandoned()
-            && (self.watched.actor().role != Role::Worker || self.lease_guard.mark_relied_on());
+            && (self.supervised.actor().role != Role::Worker || self.lease_guard.mark_relied_on());
         self.delivery.reply(if may_reply { reply } else { Err(CallError::Timeout { maybe_applied: true }) });
         may_reply
     }
 
     /// Fails the call. After a move, the caller's node retries an idempotent call on the next instance.
     fn fail(self) {
-        let actor = self.watched.actor();
-        let is_stopping = self.watched.stop_signal().is_stopping();
+        let actor = self.supervised.actor();
+        let is_stopping = self.supervised.stop_signal().is_stopping();
         let failure = if is_stopping && actor.role == Role::Worker {
             CallError::Fenced { changed: true }
         } else if is_stopping || self.is_abandoned() {

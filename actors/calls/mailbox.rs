@@ -13,7 +13,7 @@ use tumen_core::supervision::ActorName;
 use super::delivery::Delivery;
 use crate::overload::backlog::Backlog;
 use crate::overload::queue_budget::{Entry, QueueLoad, queued_size};
-use crate::supervision::{Overseer, Watched};
+use crate::supervision::{Overseer, SupervisedInstance};
 use crate::usage::Limit;
 
 /// Counts the messages that wait for one actor.
@@ -38,11 +38,11 @@ pub(crate) struct MailboxPlace {
 
 impl Mailbox {
     /// Reports the mailbox's length in this actor's metrics, and any overload in the actor's health.
-    pub(crate) fn report_to(self: &Arc<Self>, watched: &Watched) {
-        *self.owner.lock() = Some(watched.actor().clone());
-        self.backlog.get_or_init(|| Arc::clone(watched.backlog()));
+    pub(crate) fn report_to(self: &Arc<Self>, supervised: &SupervisedInstance) {
+        *self.owner.lock() = Some(supervised.actor().clone());
+        self.backlog.get_or_init(|| Arc::clone(supervised.backlog()));
         let mailbox = Arc::clone(self);
-        watched.set_mailbox(move || mailbox.load.messages());
+        supervised.set_mailbox(move || mailbox.load.messages());
     }
 
     /// Reserves a slot for a call with this deadline, or for a cast. Returns `None` if the mailbox is full.

@@ -128,8 +128,8 @@ impl EntityHost {
             long_queries: LongQueries::new(),
             woken: Arc::default(),
             phase: Phase::Serving,
-            stop_signal: partition.watched.stop_signal(),
-            restarts: stopping::subscribe_restarts(&partition.watched, &alarm),
+            stop_signal: partition.supervised.stop_signal(),
+            restarts: stopping::subscribe_restarts(&partition.supervised, &alarm),
             alarm,
             partition,
         }
@@ -235,7 +235,7 @@ impl EntityHost {
         // Calls are still accepted while effects are finishing, because there is no next primary yet.
         if self.phase == Phase::Finishing
             && delivery.message == CALL
-            && !self.partition.slot.admits_during_stop(&self.partition.watched, delivery)
+            && !self.partition.slot.admits_during_stop(&self.partition.supervised, delivery)
             && !self.effects.are_running()
         {
             return Err(CallError::Fenced { changed: false });

@@ -43,7 +43,7 @@ use crate::cluster::LeaseGuard;
 use crate::partitions::Router;
 use crate::partitions::worker_table::WorkerSlot;
 use crate::replication::{LockedLog, WorkerLog};
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 use crate::upkeep;
 
 /// Longest sleep before a reminder or a deactivation. It is limited because the wall clock may be adjusted during the
@@ -56,7 +56,7 @@ pub(crate) struct Partition {
     pub(crate) slot: Arc<WorkerSlot>,
     pub(super) lease_guard: LeaseGuard,
     pub(super) router: Router,
-    pub(super) watched: Watched,
+    pub(super) supervised: SupervisedInstance,
     /// Once the node's active entities use more bytes than this, an entity without timers is deactivated after each
     /// message.
     pub(super) active_len_max: u64,

@@ -88,12 +88,12 @@ impl EntityWorker {
             (PartitionWorkerMsg::AssignSlot(slot), host) => {
                 slot.handle_started(Some(&state.log));
                 let Some(mut records) = state.records.take() else { return Ok(()) };
-                let watched = slot.entity_watched().ok_or("the slot has no worker for entities")?.clone();
-                records.store.worker = Some(Arc::new(watched.actor().clone()));
+                let supervised = slot.entity_watched().ok_or("the slot has no worker for entities")?.clone();
+                records.store.worker = Some(Arc::new(supervised.actor().clone()));
                 let partition = Partition {
                     records,
                     now: Now::read(&self.lease_guard),
-                    watched,
+                    supervised,
                     log: Arc::new(state.log.clone()),
                     slot,
                     lease_guard: self.lease_guard.clone(),

@@ -42,7 +42,7 @@ use crate::calls::worker::{KindsByGroup, WorkerInfo, WorkerKind};
 use crate::clock::random_u64;
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::replication::Replication;
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 use crate::task;
 use crate::watch;
 
@@ -235,7 +235,7 @@ impl PartitionManager {
             let index = KindIndex(replicated);
             replicated += u16::from(kind.is_replicated());
             let waiting = Arc::new(AtomicUsize::new(0));
-            let watched = self.watch(kind, partition, Arc::clone(&waiting));
+            let supervised = self.watch(kind, partition, Arc::clone(&waiting));
 
             let has_hooks = held(kind).is_none() && !kind.runs_entities();
             let needs_log = held(kind).is_none() && kind.is_replicated();
@@ -248,7 +248,7 @@ impl PartitionManager {
                     worker_info.clone(),
                     receiver,
                     Arc::clone(&waiting),
-                    &watched,
+                    &supervised,
                 ),
                 Some(why) => {
                     let worker = HeldWorker {
@@ -277,7 +277,7 @@ impl PartitionManager {
                         inbox,
                         actor,
                         waiting,
-                        watched,
+                        supervised,
                         load: (partition.group == GroupId::Users).then(Arc::default),
                         needs_log,
                         receiver_key: ReceiverKey::new(
@@ -326,15 +326,15 @@ impl PartitionManager {
         self.update_complete(state, partition);
     }
 
-    fn watch(&self, kind: &WorkerKind, partition: PartitionId, waiting: Arc<AtomicUsize>) -> Watched {
+    fn watch(&self, kind: &WorkerKind, partition: PartitionId, waiting: Arc<AtomicUsize>) -> SupervisedInstance {
         let name = if kind.runs_entities() {
             ActorName::entities(partition)
         } else {
             ActorName::worker(&kind.name, partition)
         };
-        let watched = self.lease_guard.overseer().watch(name, kind.supervision);
-        watched.set_mailbox(move || waiting.load(Ordering::Relaxed));
-        watched
+        let supervised = self.lease_guard.overseer().watch(name, kind.supervision);
+        supervised.set_mailbox(move || waiting.load(Ordering::Relaxed));
+        supervised
     }
 
     /// Spawns a worker without waiting for its start, so a slow one doesn't delay the others. Messages wait in its mailbox.
@@ -350,7 +350,7 @@ impl PartitionManager {
         info: WorkerInfo,
         receiver: WorkerReceiver,
         waiting: Arc<AtomicUsize>,
-        watched: &Watched,
+        supervised: &SupervisedInstance,
     ) -> Result<(ActorRef<ServeInbox>, WorkerStart), SpawnErr> {
         if kind.runs_entities() {
             return (self.spawn_entity_worker)(info, kind_index, receiver, waiting, myself.get_cell());
@@ -369,8 +369,8 @@ impl PartitionManager {
             merge_counters,
             merge_message: merging::message_id(),
             manager: myself.clone(),
-            watched: watched.clone(),
-            stop_signal: watched.stop_signal(),
+            supervised: supervised.clone(),
+            stop_signal: supervised.stop_signal(),
         };
         ractor::ActorRuntime::spawn_linked_instant(None, worker, info, myself.get_cell())
     }

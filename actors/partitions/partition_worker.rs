@@ -31,7 +31,7 @@ use crate::calls::worker::{RunningWorker, WorkerFactory, WorkerInfo, WorkerKind}
 use crate::cluster::lease_guard::LeaseGuard;
 use crate::replication::{Replication, WorkerLog};
 use crate::supervision::panic_text;
-use crate::supervision::{Failure, Interrupted, StopSignal, Watched};
+use crate::supervision::{Failure, Interrupted, StopSignal, SupervisedInstance};
 use crate::task::boxed_in_place;
 use crate::tasks::Tasks;
 
@@ -52,7 +52,7 @@ pub struct PartitionWorker {
     pub(super) merge_counters: MergeCounters,
     pub(super) merge_message: MessageId,
     pub(super) manager: ActorRef<PartitionManagerMsg>,
-    pub(super) watched: Watched,
+    pub(super) supervised: SupervisedInstance,
     pub(super) stop_signal: StopSignal,
 }
 
@@ -140,7 +140,7 @@ impl PartitionWorker {
         if let Err(why) = handled {
             self.handle_failure(state, &why);
         }
-        if self.watched.take_restart() && !self.stop_signal.is_stopping() {
+        if self.supervised.take_restart() && !self.stop_signal.is_stopping() {
             Box::pin(self.end(state)).await;
             self.handle_failure(state, &Interrupted::Restarted);
         }
@@ -158,12 +158,12 @@ impl PartitionWorker {
             return Ok(());
         }
         let worker = &mut state.worker;
-        let gate = self.watched.gate_of_timer(worker.limit_of_next_timer());
+        let gate = self.supervised.gate_of_timer(worker.limit_of_next_timer());
         let timer = worker.name_of_next_timer();
         let handled =
-            self.watched.run(HandlerKind::Timer, pin!(async { worker.handle_timer().await })).behind(gate).await;
+            self.supervised.run(HandlerKind::Timer, pin!(async { worker.handle_timer().await })).behind(gate).await;
         if let Some(timer) = timer {
-            self.watched.record_timer(&timer, &handled);
+            self.supervised.record_timer(&timer, &handled);
         }
 
         match handled {
@@ -216,7 +216,7 @@ impl Actor for PartitionWorker {
         };
 
         let inbox = self.receiver.inbox().clone();
-        self.watched.on_restart(move |_| {
+        self.supervised.on_restart(move |_| {
             inbox.send(PartitionWorkerMsg::Alarm);
         });
 

@@ -46,7 +46,7 @@ pub(super) async fn hand_over(slot: &Arc<WorkerSlot>) {
 async fn finish_work(slots: &[Arc<WorkerSlot>]) {
     let hold_calls = |holds| slots.iter().for_each(|slot| slot.hold_calls(holds));
     finish_tasks(slots).await;
-    finish_workers(slots, |worker| worker.watched().is_busy()).await;
+    finish_workers(slots, |worker| worker.supervised().is_busy()).await;
 
     for resumptions in 0..=RESUMPTIONS_MAX {
         hold_calls(true);
@@ -93,7 +93,7 @@ pub(crate) async fn stop_remaining(table: &WorkerTable, lease_guard: &LeaseGuard
         () = drop_handlers_without_lease(table, lease_guard) => {}
         () = tokio::time::sleep_until(deadline) => {
             for slot in table.slots() {
-                let busy = slot.workers().iter().filter(|worker| worker.watched().is_busy());
+                let busy = slot.workers().iter().filter(|worker| worker.supervised().is_busy());
                 busy.for_each(|worker| kill(worker, "its node has reached its stop_deadline"));
             }
         }
@@ -103,8 +103,8 @@ pub(crate) async fn stop_remaining(table: &WorkerTable, lease_guard: &LeaseGuard
 /// Drops the handlers that still run, so that the other workers of their partitions have time for their hooks.
 pub(crate) fn end_handlers(table: &WorkerTable) {
     for slot in table.slots() {
-        let busy = slot.workers().iter().filter(|worker| worker.watched().is_busy());
-        busy.for_each(|worker| worker.watched().kill_at(Instant::now()));
+        let busy = slot.workers().iter().filter(|worker| worker.supervised().is_busy());
+        busy.for_each(|worker| worker.supervised().kill_at(Instant::now()));
         slot.tasks().close_finishing();
     }
 }
@@ -162,7 +162,7 @@ async fn deactivate_entities(slots: &[Arc<WorkerSlot>]) {
 }
 
 async fn finish(worker: &Mailbox) {
-    worker.watched().kill_at(Instant::now() + stop_limit(worker));
+    worker.supervised().kill_at(Instant::now() + stop_limit(worker));
     take_step(worker, PartitionWorkerMsg::Finish, stop_limit(worker)).await;
 }
 
@@ -189,7 +189,7 @@ fn notify(worker: &Mailbox, step: fn(oneshot::Sender<()>) -> PartitionWorkerMsg)
 }
 
 fn kill(worker: &Mailbox, why: &str) {
-    worker.watched().record_kill(why);
+    worker.supervised().record_kill(why);
     worker.kill();
 }
 
@@ -199,5 +199,5 @@ fn reachable(slot: &WorkerSlot) -> std::vec::IntoIter<&Mailbox> {
 }
 
 fn stop_limit(worker: &Mailbox) -> Duration {
-    worker.watched().policy().stop_limit()
+    worker.supervised().policy().stop_limit()
 }

@@ -38,7 +38,7 @@ use crate::cluster::lease_guard::LeaseGuard;
 use crate::cluster::serving_log::ServingLog;
 use crate::overload::queue_budget::QueueLoad;
 use crate::replication::WorkerLog;
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 use crate::tasks::TaskGroup;
 
 /// Number of messages that can wait for one worker. Further ones return `Overloaded`.
@@ -145,7 +145,7 @@ pub struct Mailbox {
     pub(super) waiting: Arc<AtomicUsize>,
     /// `None` for a name directory, whose messages aren't charged to the budget.
     pub(super) load: Option<Arc<QueueLoad>>,
-    pub(super) watched: Watched,
+    pub(super) supervised: SupervisedInstance,
     pub(super) needs_log: bool,
     /// The key under which calls from this node count their outcomes.
     pub(super) receiver_key: ReceiverKey,
@@ -155,8 +155,8 @@ pub struct Mailbox {
 
 impl Mailbox {
     /// The watchdog's record of the worker.
-    pub(super) const fn watched(&self) -> &Watched {
-        &self.watched
+    pub(super) const fn supervised(&self) -> &SupervisedInstance {
+        &self.supervised
     }
 
     /// Number of messages that wait.
@@ -209,12 +209,12 @@ impl Mailbox {
         // A cast from this node already counts in its sender's queue.
         let needs_room = delivery.needs_room(ahead) && !delivery.is_cast();
         if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(delivery)) {
-            self.watched.record_overload();
-            delivery.count_refusal(&self.watched);
+            self.supervised.record_overload();
+            delivery.count_refusal(&self.supervised);
             return false;
         }
-        if delivery.must_enter(self.watched.backlog()) && !self.admits(delivery) {
-            delivery.count_refusal(&self.watched);
+        if delivery.must_enter(self.supervised.backlog()) && !self.admits(delivery) {
+            delivery.count_refusal(&self.supervised);
             return false;
         }
 
@@ -230,9 +230,9 @@ impl Mailbox {
         let mut refused = if batch.len() > room { batch.split_off(room) } else { Vec::new() };
         refused.extend(batch.extract_if(.., |it| it.needs_room(ahead) && !self.find_room(it)));
         if !refused.is_empty() {
-            self.watched.record_overload();
+            self.supervised.record_overload();
         }
-        let backlog = self.watched.backlog();
+        let backlog = self.supervised.backlog();
         if batch.iter().any(|delivery| delivery.must_enter(backlog)) {
             refused.extend(batch.extract_if(.., |delivery| !self.admits(delivery)));
         }
@@ -241,7 +241,7 @@ impl Mailbox {
             // A worker that has just stopped drops the batch, and each dropped delivery responds to its caller.
             drop(self.inbox.put(batch));
         }
-        refused.iter().for_each(|delivery| delivery.count_refusal(&self.watched));
+        refused.iter().for_each(|delivery| delivery.count_refusal(&self.supervised));
         refused
     }
 
@@ -249,7 +249,7 @@ impl Mailbox {
     #[cold]
     fn find_room(&self, delivery: &mut Delivery) -> bool {
         let Some(load) = &self.load else { return true };
-        self.is_from_runtime(delivery) || delivery.take_room(load, self.watched.overseer().queue_budget())
+        self.is_from_runtime(delivery) || delivery.take_room(load, self.supervised.overseer().queue_budget())
     }
 
     /// Returns whether tumen itself has sent this message. Such messages are limited where they are sent.
@@ -265,12 +265,12 @@ impl Mailbox {
     /// Returns whether a worker with slow handlers can handle this message in time.
     #[cold]
     fn admits(&self, delivery: &mut Delivery) -> bool {
-        let backlog = self.watched.backlog();
-        let overseer = self.watched.overseer();
+        let backlog = self.supervised.backlog();
+        let overseer = self.supervised.overseer();
         if self.kind.as_str() != WORKER_KIND {
             return delivery
                 .enter(backlog, delivery.message, || overseer.sheds(self.kind.as_str()))
-                .inspect_err(|_| self.watched.record_overload())
+                .inspect_err(|_| self.supervised.record_overload())
                 .is_ok();
         }
         // The entity worker itself never waits for a permit, so a permit holder's call counts only in its entity's
@@ -324,8 +324,8 @@ impl WorkerSlot {
     }
 
     /// The watchdog's record of the worker that runs entities.
-    pub fn entity_watched(&self) -> Option<&Watched> {
-        self.entity_worker().map(Mailbox::watched)
+    pub fn entity_watched(&self) -> Option<&SupervisedInstance> {
+        self.entity_worker().map(Mailbox::supervised)
     }
 
     /// The worker that runs entities.
@@ -421,9 +421,9 @@ impl WorkerSlot {
         self.postponed_release.lock()
     }
 
-    /// See [`Watched::has_work_since`].
+    /// See [`SupervisedInstance::has_work_since`].
     pub(crate) fn has_work_since(&self, time: Duration) -> bool {
-        self.workers.iter().any(|worker| worker.watched.has_work_since(time))
+        self.workers.iter().any(|worker| worker.supervised.has_work_since(time))
     }
 
     pub(super) fn hold_calls(&self, holds: bool) {
@@ -432,7 +432,7 @@ impl WorkerSlot {
 
     /// Returns whether a worker whose stop signal is raised still begins this call.
     #[cold]
-    pub(crate) fn admits_during_stop(&self, worker: &Watched, delivery: &Delivery) -> bool {
+    pub(crate) fn admits_during_stop(&self, worker: &SupervisedInstance, delivery: &Delivery) -> bool {
         delivery.is_from_actor()
             || !(self.holds_calls.load(Ordering::SeqCst) || worker.kills_within(LAST_CALL_NEEDS))
     }
@@ -447,7 +447,7 @@ impl WorkerSlot {
     pub fn close(&self) {
         self.stop_admitting();
         self.may_reply.store(false, Ordering::SeqCst);
-        self.workers.iter().for_each(|worker| worker.watched.replace());
+        self.workers.iter().for_each(|worker| worker.supervised.replace());
     }
 
     /// Returns whether the slot's workers may still reply.

@@ -27,7 +27,7 @@ use super::reported::{Reported, ReportedTroubles};
 use super::run::catch_panic;
 use super::stop_signal::StopSignal;
 use super::tree::{TreeEntry, TreeRole};
-use super::watched::{Instance, Watched};
+use super::supervised_instance::{Instance, SupervisedInstance};
 use super::work::WorkOutcomes;
 use crate::caller::Callers;
 use crate::clock::Clock;
@@ -184,13 +184,13 @@ impl Overseer {
     }
 
     /// Registers one instance of an actor.
-    pub fn watch(&self, actor: ActorName, policy: Supervision) -> Watched {
+    pub fn watch(&self, actor: ActorName, policy: Supervision) -> SupervisedInstance {
         self.watch_with(actor, policy, StopSignal::default())
     }
 
     /// As [`Self::watch`], with a signal that exists already.
-    pub fn watch_with(&self, actor: ActorName, policy: Supervision, signal: StopSignal) -> Watched {
-        Watched::register(self.clone(), actor, policy, signal, None)
+    pub fn watch_with(&self, actor: ActorName, policy: Supervision, signal: StopSignal) -> SupervisedInstance {
+        SupervisedInstance::register(self.clone(), actor, policy, signal, None)
     }
 
     /// Calls a function of the application that belongs to no actor. Health names it if it blocks or keeps panicking.
@@ -198,8 +198,8 @@ impl Overseer {
     /// # Errors
     /// It panicked with this text.
     pub fn call<T>(&self, name: &ActorName, function: impl FnOnce() -> T) -> Result<T, Panic> {
-        let watched = self.watch(name.clone(), Supervision::new());
-        watched.instance().polls.record(HandlerKind::Other, None, || catch_panic(function)).inspect_err(|why| {
+        let supervised = self.watch(name.clone(), Supervision::new());
+        supervised.instance().polls.record(HandlerKind::Other, None, || catch_panic(function)).inspect_err(|why| {
             self.count(name, Count::Panic);
             self.record_failure(name, &format!("it panicked: {why}"));
         })
@@ -428,7 +428,7 @@ impl Overseer {
         self.0.injector.get_or_init(|| injector);
     }
 
-    /// The injector, for code that runs without a [`Watched`].
+    /// The injector, for code that runs without a [`SupervisedInstance`].
     pub(crate) fn injector(&self) -> Option<&Injector> {
         self.0.injector.get()
     }

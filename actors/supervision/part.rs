@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicBool;
 
 use ractor::ActorCell;
 
-use super::watched::Instance;
+use super::supervised_instance::Instance;
 
 /// Code that runs alongside an actor's handlers, and stops with the actor.
 #[derive(Clone, Debug)]

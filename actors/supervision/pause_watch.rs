@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::overseer::Overseer;
 use super::watchdog::Watchdog;
-use super::watched::{Instance, InterruptReason};
+use super::supervised_instance::{Instance, InterruptReason};
 
 /// The default limit, unless the grace of silent nodes needs a longer one.
 const DEFAULT_LIMIT_MIN: Duration = Duration::from_secs(5);

@@ -32,7 +32,7 @@ use tumen_core::supervision::{HandlerKind, Supervision, shortened};
 use super::failure::{Failure, Panic};
 use super::ledger::Count;
 use super::overseer::{Fault, Injector};
-use super::watched::{InterruptReason, Waiter, Watched};
+use super::supervised_instance::{InterruptReason, Waiter, SupervisedInstance};
 use crate::overload::gate::{Gate, Held};
 use crate::overload::threads::{Handler, RunQueueId};
 use crate::usage::{COUNTED_FROM, Receiver, Sample};
@@ -100,7 +100,7 @@ impl From<Interrupted> for Failure {
     }
 }
 
-/// The future of [`Watched::run`].
+/// The future of [`SupervisedInstance::run`].
 #[must_use = "a future does nothing unless it is polled"]
 pub struct Run<'a, F> {
     /// `None` after an interruption.
@@ -110,7 +110,7 @@ pub struct Run<'a, F> {
 
 /// The part of a run that does not depend on the future's type.
 struct Guard<'a> {
-    watched: &'a Watched,
+    supervised: &'a SupervisedInstance,
     activity: HandlerKind,
     entity: Option<&'a Arc<str>>,
     limit: Option<Duration>,
@@ -148,13 +148,13 @@ struct Turn {
 
 impl<'a, F: Future + Unpin> Run<'a, F> {
     #[inline]
-    pub(super) fn new(watched: &'a Watched, handler_kind: HandlerKind, future: F) -> Self {
+    pub(super) fn new(supervised: &'a SupervisedInstance, handler_kind: HandlerKind, future: F) -> Self {
         let guard = Guard {
-            watched,
+            supervised,
             activity: handler_kind,
             entity: None,
-            limit: limit_of(handler_kind, watched.policy()),
-            policy: watched.policy(),
+            limit: limit_of(handler_kind, supervised.policy()),
+            policy: supervised.policy(),
             needs_lease: handler_kind != HandlerKind::Stop,
             has_begun: false,
             call_deadline: None,
@@ -220,7 +220,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
 
     /// Makes it the run of a linked task or actor, which its owner's kind may allow without a lease.
     pub(crate) fn linked(self) -> Self {
-        if self.guard.watched.policy().runs_without_lease() { self.without_lease() } else { self }
+        if self.guard.supervised.policy().runs_without_lease() { self.without_lease() } else { self }
     }
 
     /// Makes it the run of a linked task. That has no time limit, and owns what its handler has moved into it.
@@ -247,7 +247,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         }
 
         let may_begin = self.guard.waiter.is_none() && self.guard.begin()?;
-        let has_gate = self.guard.gate.is_some() || self.guard.watched.overseer().threads().are_full();
+        let has_gate = self.guard.gate.is_some() || self.guard.supervised.overseer().threads().are_full();
         let is_open = !has_gate || self.guard.pass_gate(cx)?;
         let polls_at_once = may_begin && is_open;
         if polls_at_once && let Poll::Ready(output) = self.poll_future(cx) {
@@ -278,11 +278,11 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         let _holding = guard.held.as_ref().map(|held| held.permit.hold());
         let future = self.future.as_mut().expect("a run is not polled after its end");
         let attributed = || match guard.work() {
-            Some(work) => guard.watched.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
+            Some(work) => guard.supervised.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
             None => future.poll_unpin(cx),
         };
         let poll = || catch_panic(attributed);
-        let polled = guard.watched.instance().polls.record(guard.activity, guard.entity, poll);
+        let polled = guard.supervised.instance().polls.record(guard.activity, guard.entity, poll);
         if let Some((line, begun_at)) = timed {
             guard.record_step(line, begun_at.elapsed());
         }
@@ -321,21 +321,21 @@ impl Guard<'_> {
             _ if !self.needs_lease => true,
             HandlerKind::Message(_) | HandlerKind::Timer => true,
             // Entities start by the thousand and rarely wait, so they become waiters only when they do.
-            HandlerKind::Start => self.entity.is_some() && self.watched.overseer().has_or_awaits_lease(),
+            HandlerKind::Start => self.entity.is_some() && self.supervised.overseer().has_or_awaits_lease(),
             HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => false,
         };
 
         // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
         self.check_replaced()?;
-        if self.watched.overseer().crashes().is_alert() {
+        if self.supervised.overseer().crashes().is_alert() {
             self.check_crashes()?;
         }
 
-        if let Some(injector) = self.watched.overseer().0.injector.get() {
+        if let Some(injector) = self.supervised.overseer().0.injector.get() {
             self.inject(injector)?;
         }
         if matches!(self.activity, HandlerKind::Message(_) | HandlerKind::Timer)
-            && let Some(sample) = self.watched.overseer().usage().sample(self.activity)
+            && let Some(sample) = self.supervised.overseer().usage().sample(self.activity)
         {
             self.sample = Some(Box::new(sample));
         }
@@ -346,7 +346,7 @@ impl Guard<'_> {
     #[cold]
     fn pass_gate(&mut self, cx: &mut Context<'_>) -> Result<bool, Interrupted> {
         // The runtime's own actors never wait.
-        if self.entity.is_none() && self.watched.actor().is_built_in() {
+        if self.entity.is_none() && self.supervised.actor().is_built_in() {
             self.gate = None;
             return Ok(true);
         }
@@ -367,7 +367,7 @@ impl Guard<'_> {
                 self.sample = None;
                 self.held = None;
                 if let Some(key) = self.waiter.take() {
-                    self.watched.instance().remove_waiter(key);
+                    self.supervised.instance().remove_waiter(key);
                 }
                 Err(Interrupted::Refused)
             }
@@ -390,7 +390,7 @@ impl Guard<'_> {
         // The handler may have begun before the threads became saturated.
         if self.handler.is_none() && (self.has_begun || turn == Poll::Ready(true)) {
             let deadline = self.gate.as_ref().and_then(|gate| gate.deadline());
-            self.handler = self.watched.overseer().threads().count_handler(line, deadline);
+            self.handler = self.supervised.overseer().threads().count_handler(line, deadline);
         }
         if self.has_begun
             && turn.is_pending()
@@ -402,7 +402,7 @@ impl Guard<'_> {
 
     #[cold]
     fn record_step(&mut self, line: RunQueueId, took: Duration) {
-        self.watched.overseer().threads().record(line, took);
+        self.supervised.overseer().threads().record(line, took);
         if let Some(handler) = &mut self.handler {
             handler.record(line, took);
         }
@@ -410,8 +410,8 @@ impl Guard<'_> {
 
     /// Waits for the permit, and then for a thread. `false`: the handler never begins.
     fn poll_gate(&mut self, cx: &mut Context<'_>, line: RunQueueId) -> Poll<bool> {
-        let overseer = self.watched.overseer();
-        let signal = self.watched.stop_signal();
+        let overseer = self.supervised.overseer();
+        let signal = self.supervised.stop_signal();
         let gate = self.gate.get_or_insert_default();
 
         match gate.poll_permit(cx) {
@@ -436,20 +436,20 @@ impl Guard<'_> {
     #[cold]
     fn check_crashes(&self) -> Result<(), Interrupted> {
         let Some(work) = self.work() else { return Ok(()) };
-        self.watched.overseer().crashes().check(&work).map_err(|why| Interrupted::Failed(why.to_string()))
+        self.supervised.overseer().crashes().check(&work).map_err(|why| Interrupted::Failed(why.to_string()))
     }
 
     /// Returns the work while the node looks for the cause of a crash. The worker of entities does that itself.
     #[inline]
     fn work(&self) -> Option<Work<'_>> {
-        let actor = self.watched.actor();
-        (self.watched.overseer().crashes().is_alert() && !actor.is_built_in())
+        let actor = self.supervised.actor();
+        (self.supervised.overseer().crashes().is_alert() && !actor.is_built_in())
             .then(|| Work::of(actor, self.activity, self.content))
     }
 
     #[inline]
     fn check_replaced(&self) -> Result<(), Interrupted> {
-        if self.watched.is_replaced() && self.activity != HandlerKind::Stop {
+        if self.supervised.is_replaced() && self.activity != HandlerKind::Stop {
             return Err(Interrupted::Replaced);
         }
         Ok(())
@@ -457,7 +457,7 @@ impl Guard<'_> {
 
     #[cold]
     fn inject(&mut self, injector: &Injector) -> Result<(), Interrupted> {
-        let actor = self.watched.instance().name_of(self.entity);
+        let actor = self.supervised.instance().name_of(self.entity);
         if actor.is_built_in() {
             return Ok(());
         }
@@ -472,7 +472,7 @@ impl Guard<'_> {
 
     /// Registers the waker for later commands, and reads the current commands.
     fn take_turn(&mut self, cx: &Context<'_>, is_open: bool) -> Result<Turn, Interrupted> {
-        let instance = self.watched.instance();
+        let instance = self.supervised.instance();
         let key = *self.waiter.get_or_insert_with(|| {
             instance.add_waiter(Waiter {
                 activity: self.activity,
@@ -494,20 +494,20 @@ impl Guard<'_> {
         waiter.waker.clone_from(cx.waker());
 
         // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
-        let may_poll = is_open && (!self.needs_lease || self.watched.overseer().has_or_awaits_lease());
+        let may_poll = is_open && (!self.needs_lease || self.supervised.overseer().has_or_awaits_lease());
         self.check_replaced()?;
         match waiter.order {
             Some(InterruptReason::Restart) => return Err(Interrupted::Restarted),
             Some(InterruptReason::Drop) => return Err(Interrupted::LeaseLost),
             None => {}
         }
-        if !is_stop_hook && self.entity.is_none() && self.watched.take_restart() {
+        if !is_stop_hook && self.entity.is_none() && self.supervised.take_restart() {
             return Err(Interrupted::Restarted);
         }
 
         self.has_begun |= may_poll;
         if !waiter.may_hold && self.has_begun && self.needs_lease {
-            waiter.may_hold = self.entity.is_some() || !self.watched.actor().is_built_in();
+            waiter.may_hold = self.entity.is_some() || !self.supervised.actor().is_built_in();
         }
 
         // Time without a lease or at the gate doesn't count against the handler's limit. A stop must still finish in
@@ -554,8 +554,8 @@ impl Guard<'_> {
             Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed => Count::Kill,
         };
 
-        let overseer = self.watched.overseer();
-        let actor = self.watched.instance().name_of(self.entity);
+        let overseer = self.supervised.overseer();
+        let actor = self.supervised.instance().name_of(self.entity);
         let running = overseer.describe(self.activity);
         let error = shortened(&why.to_string());
 
@@ -596,21 +596,21 @@ impl Guard<'_> {
     fn end_sample(&mut self) {
         let Some(sample) = self.sample.take() else { return };
         let entity = self.entity.map(|id| &**id);
-        let receiver = Receiver { actor: Some(self.watched.actor()), entity, method: self.activity };
-        self.watched.overseer().usage().record(receiver, *sample, self.arrived_at);
+        let receiver = Receiver { actor: Some(self.supervised.actor()), entity, method: self.activity };
+        self.supervised.overseer().usage().record(receiver, *sample, self.arrived_at);
     }
 
     #[inline(never)]
     fn end_wait(&mut self, key: usize) {
-        let since = self.watched.instance().remove_waiter(key).since;
+        let since = self.supervised.instance().remove_waiter(key).since;
         let now = Instant::now();
         if self.has_begun && now - since >= COUNTED_FROM {
             let begun_at = self.sample.as_ref().map_or(since, |sample| sample.begun_at);
             self.sample = Some(Box::new(Sample { weight: 1, begun_at }));
         }
 
-        if self.call_deadline.is_some_and(|deadline| now > deadline) && !self.watched.is_replaced() {
-            self.watched.overseer().record_late_reply(self.watched.actor());
+        if self.call_deadline.is_some_and(|deadline| now > deadline) && !self.supervised.is_replaced() {
+            self.supervised.overseer().record_late_reply(self.supervised.actor());
         }
     }
 }

@@ -21,7 +21,7 @@ use super::observed::RuntimeActor;
 use super::overseer::Overseer;
 use super::part::Part;
 use super::tree::{TreeEntry, TreeQuery, TreeRole};
-use super::watched::{Handling, Instance};
+use super::supervised_instance::{Handling, Instance};
 
 /// Number of entries below one entry, unless the query sets another.
 pub const DEFAULT_LIMIT: usize = 5;

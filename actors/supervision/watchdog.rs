@@ -8,7 +8,7 @@ use tumen_core::supervision::{Case, Finding, Trouble, TroubleReport, TroubledKin
 
 use super::overseer::Overseer;
 use super::part::Part;
-use super::watched::Instance;
+use super::supervised_instance::Instance;
 
 /// A poll of this length counts as blocking its thread. A node whose threads are all blocked closes its sessions after
 /// 10 s, and the report must be sent before that.

@@ -16,7 +16,7 @@ use super::Tasks;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::caller::changes;
 use crate::overload::queue_budget::{Entry, PAGE, QueueBudget, queued_size};
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 use crate::{call_chain, task, upkeep};
 
 /// Number of messages that can wait for one owner. Further ones return `Overloaded`.
@@ -176,7 +176,7 @@ impl Tasks {
             (Some(caller), reply) => drop(caller.send(reply)),
             (None, Err(error)) => {
                 let Some(owner) = self.0.state.lock().owner.clone() else { return };
-                let message_type = owner.watched.overseer().message_name(sent.message);
+                let message_type = owner.supervised.overseer().message_name(sent.message);
                 tracing::warn!(actor = %owner.name(), message_type, %error, "message of a task failed");
             }
             (None, Ok(_)) => {}
@@ -239,7 +239,7 @@ impl Inbox {
         pauses
     }
 
-    pub(super) fn report_to(&mut self, owner: &Watched) {
+    pub(super) fn report_to(&mut self, owner: &SupervisedInstance) {
         owner.count_task_messages(self.reported_len, self.waiting.len());
         self.reported_len = self.waiting.len();
     }

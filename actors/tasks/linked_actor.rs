@@ -1,5 +1,5 @@
 //! Runs an unchanged ractor actor below an owner. A wrapper with the same types passes each of its functions through
-//! [`Watched::run`], so it pauses without a lease.
+//! [`SupervisedInstance::run`], so it pauses without a lease.
 //!
 //! The actors that the linked actor spawns itself have no such wrapper. So if it has any, it is killed together with
 //! them when the lease expires.
@@ -24,7 +24,7 @@ use super::inbox::SENDER;
 use super::{Owner, SpawnError};
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::call_chain::as_part_of;
-use crate::supervision::{Count, Failure, Interrupted, NamedCell, Part, StopSignal, Watched};
+use crate::supervision::{Count, Failure, Interrupted, NamedCell, Part, StopSignal, SupervisedInstance};
 use crate::{task, upkeep};
 
 type Exit = Result<(), Interrupted>;
@@ -51,10 +51,10 @@ pub(super) struct KillOnDrop {
 
 struct LinkState {
     name: Arc<str>,
-    owner: Watched,
+    owner: SupervisedInstance,
     owner_label: ActorLabel,
     /// Set by the start, which is the first to know the cell.
-    watched: OnceLock<Watched>,
+    supervised: OnceLock<SupervisedInstance>,
     /// Stays empty if the actor is killed.
     exit: OnceLock<Exit>,
     named_below: NamedActors,
@@ -87,9 +87,9 @@ impl<M: ractor::Message> LinkedActor<M> {
 
         let shared = Arc::new(LinkState {
             name: name.into(),
-            owner: owner.watched,
+            owner: owner.supervised,
             owner_label: owner.label,
-            watched: OnceLock::new(),
+            supervised: OnceLock::new(),
             exit: OnceLock::new(),
             named_below: NamedActors::default(),
             calls: AbortHandle::new_pair().0,
@@ -153,7 +153,7 @@ impl KillOnDrop {
         async move {
             if shared.owner.is_replaced() || shared.owner.overseer().lease_left().is_zero() {
                 // This aborts a handler that is waiting for the lease.
-                shared.watched(&cell).replace();
+                shared.supervised(&cell).replace();
             } else {
                 wait_until_handled(cell.clone()).await;
             }
@@ -172,8 +172,8 @@ impl Drop for KillOnDrop {
 }
 
 impl LinkState {
-    fn watched(&self, cell: &ActorCell) -> &Watched {
-        self.watched.get_or_init(|| {
+    fn supervised(&self, cell: &ActorCell) -> &SupervisedInstance {
+        self.supervised.get_or_init(|| {
             self.owner.watch_part(
                 Part::Linked(NamedCell { name: Arc::clone(&self.name), cell: cell.clone() }),
                 StopSignal::default(),
@@ -222,7 +222,7 @@ impl<A> Wrapper<A> {
             self.guard_actors_below(&cell);
             polled
         });
-        let result = self.shared.watched(&cell).run(handler_kind, guarded).linked().await;
+        let result = self.shared.supervised(&cell).run(handler_kind, guarded).linked().await;
 
         // The record of the start serves if the application kills the actor, which runs no further function.
         if handler_kind != HandlerKind::Other || !matches!(result, Ok(Ok(_))) {

@@ -50,7 +50,7 @@ impl Tasks {
 
     /// Returns whether another instance may run in the owner's place.
     pub(crate) fn is_replaced(&self) -> bool {
-        self.0.state.lock().owner.as_ref().is_some_and(|owner| owner.watched.is_replaced())
+        self.0.state.lock().owner.as_ref().is_some_and(|owner| owner.supervised.is_replaced())
     }
 }
 

@@ -145,9 +145,9 @@ impl Alive {
         // The task that this one replaces may be in a poll on another thread.
         self.tasks.wait_for_aborted().await;
         let actor = owner.name();
-        let Owner { watched, label, entity_policy, .. } = owner;
+        let Owner { supervised, label, entity_policy, .. } = owner;
         // A stream's task serves a call, so it isn't background work and isn't paused.
-        let pause = watched.overseer().restore_pause();
+        let pause = supervised.overseer().restore_pause();
         if pause.holds_work() && stream_of_task(&self.name).is_none() {
             tokio::select! {
                 biased;
@@ -158,8 +158,8 @@ impl Alive {
 
         let entity = entity_policy.is_some().then(|| Arc::clone(&label));
         let part = Part::Task { name: Arc::clone(&self.name), entity };
-        let own = watched.watch_part(part, StopSignal::default());
-        drop(watched);
+        let own = supervised.watch_part(part, StopSignal::default());
+        drop(supervised);
 
         let overseer = own.overseer().clone();
         let has_watchdog = watchdog.is_some();
@@ -301,7 +301,7 @@ impl State {
         let actor = owner.name();
         self.members.retain(|name, member| {
             if !member.is_actor() {
-                owner.watched.overseer().count(&actor, Count::Kill);
+                owner.supervised.overseer().count(&actor, Count::Kill);
                 tracing::warn!(%actor, name = &**name, "task aborted, it did not finish in time");
             }
             member.is_actor()

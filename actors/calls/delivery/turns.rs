@@ -28,14 +28,14 @@ use crate::calls::cast_bursts::release_receiver;
 use crate::overload::backlog::{Backlog, LONG_FROM};
 use crate::overload::gate::{Claim, Gate};
 use crate::overload::limits::{LimitedMethod, Watch};
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 use crate::usage::Limit;
 
 /// The actor and the method that handle one message.
 #[derive(Clone, Copy)]
 pub(crate) struct Turn<'a> {
     /// The supervised instance. For an entity, this is the worker of the entity's partition.
-    watched: &'a Watched,
+    supervised: &'a SupervisedInstance,
     /// The type of the application's message. A call to an entity carries this type inside its envelope.
     method: MessageId,
     entity: Option<&'a TurnEntity<'a>>,
@@ -62,7 +62,7 @@ impl Delivery {
     /// Counts a call that a worker or one of its entities has shed before the call's turn. Casts are not counted,
     /// because the sender retries them automatically.
     #[cold]
-    pub(crate) fn count_refusal(&self, worker: &Watched) {
+    pub(crate) fn count_refusal(&self, worker: &SupervisedInstance) {
         if self.is_cast {
             return;
         }
@@ -101,8 +101,8 @@ impl Delivery {
 impl<'a> Turn<'a> {
     /// Creates the turn of a worker, a child or a shard.
     #[inline]
-    pub(crate) const fn new(watched: &'a Watched, method: MessageId) -> Self {
-        Self { watched, method, entity: None }
+    pub(crate) const fn new(supervised: &'a SupervisedInstance, method: MessageId) -> Self {
+        Self { supervised, method, entity: None }
     }
 
     /// Assigns the turn to one of the worker's entities.
@@ -114,7 +114,7 @@ impl<'a> Turn<'a> {
     /// Admits the message when it reaches the front of the queue. If this returns an error, the handler must not run.
     #[inline]
     pub(crate) fn admit(self, delivery: &mut Delivery) -> Result<(), CallError> {
-        let overseer = self.watched.overseer();
+        let overseer = self.supervised.overseer();
         if delivery.turn.is_none()
             && self.measured_backlog().is_none()
             && !overseer.callers().has_ending_methods()
@@ -134,7 +134,7 @@ impl<'a> Turn<'a> {
 
     /// Returns an error if the caller is gone and the method has opted in to being cancelled in that case.
     fn check_caller(self, delivery: &mut Delivery) -> Result<(), CallError> {
-        let callers = self.watched.overseer().callers();
+        let callers = self.supervised.overseer().callers();
         delivery.ends_with_caller = callers.ends_with_caller(self.method);
         if delivery.ends_with_caller
             && delivery.caller().is_some_and(|it| delivery.is_abandoned() || callers.is_gone(it))
@@ -165,7 +165,7 @@ impl<'a> Turn<'a> {
     /// Returns an error if calls to this method keep timing out, and the node already runs as many of them as it
     /// allows.
     fn check_last_resort(self, delivery: &mut Delivery) -> Result<(), CallError> {
-        let last_resorts = self.watched.overseer().limits().last_resorts();
+        let last_resorts = self.supervised.overseer().limits().last_resorts();
         if last_resorts.may_watch(self.method) && delivery.caller().is_some() && self.sheds() {
             let watch = last_resorts.enter(self.kind(), self.method, &delivery.callers);
             delivery.watch = Some(Box::new(watch.inspect_err(|_| self.record_refusal(Limit::Node))?));
@@ -176,7 +176,7 @@ impl<'a> Turn<'a> {
     /// Returns a gate if the handler needs a permit, or may be shed while the threads are saturated.
     #[inline]
     pub(crate) fn gate(self, delivery: &Delivery) -> Option<Box<Gate>> {
-        let overseer = self.watched.overseer();
+        let overseer = self.supervised.overseer();
         let method = overseer.limits().of_method(self.method);
         if method.is_none() && !overseer.threads().are_full() {
             return None;
@@ -187,7 +187,7 @@ impl<'a> Turn<'a> {
     /// Like `gate`, for a cast or a sent message that has no `Delivery`. A cast to a worker may have a key.
     #[inline]
     pub(crate) fn gate_without_caller(self, key: Option<&[u8]>) -> Option<Box<Gate>> {
-        let method = self.watched.overseer().limits().of_method(self.method)?;
+        let method = self.supervised.overseer().limits().of_method(self.method)?;
         Some(Gate::of_claim(Claim::without_caller(&method.limit, self.key(key), self.backlog())))
     }
 
@@ -212,7 +212,7 @@ impl<'a> Turn<'a> {
     #[cold]
     pub(crate) fn record_refusal(self, limit: Limit) {
         let entity = self.entity.map(|entity| entity.id);
-        self.watched.overseer().record_refusal(self.watched.actor(), entity, self.method, limit);
+        self.supervised.overseer().record_refusal(self.supervised.actor(), entity, self.method, limit);
     }
 
     /// Records that the call was shed at its gate.
@@ -245,7 +245,7 @@ impl<'a> Turn<'a> {
         self.record_outcome(watch.as_deref(), took, delivery.deadline);
         if let Some(mut place) = place {
             place.end(false);
-        } else if took >= SLOW_FROM && (self.entity.is_some() || !self.watched.actor().is_built_in()) {
+        } else if took >= SLOW_FROM && (self.entity.is_some() || !self.supervised.actor().is_built_in()) {
             self.backlog().record(self.method, took);
         }
     }
@@ -253,7 +253,7 @@ impl<'a> Turn<'a> {
     /// Tells the last-resort limiter whether a handler finished in time. Skips methods with a declared limit, tumen's
     /// own methods, and delays that saturated threads explain.
     fn record_outcome(self, watch: Option<&Watch>, took: Duration, deadline: Instant) {
-        let overseer = self.watched.overseer();
+        let overseer = self.supervised.overseer();
         let limits = overseer.limits();
         let late_by = deadline.elapsed();
         if (limits.last_resorts().may_watch(self.method) || LastResort::is_far_too_late(took, late_by))
@@ -267,7 +267,7 @@ impl<'a> Turn<'a> {
     }
 
     fn sheds(self) -> bool {
-        self.watched.overseer().sheds(self.kind())
+        self.supervised.overseer().sheds(self.kind())
     }
 
     /// Returns the key of an entity, the name of a child, or else the key of a worker's message.
@@ -277,25 +277,25 @@ impl<'a> Turn<'a> {
     {
         match self.entity {
             Some(entity) => split_id(entity.id).map(|(_, key)| key),
-            None => self.watched.key().or_else(|| str::from_utf8(of_message?).ok()),
+            None => self.supervised.key().or_else(|| str::from_utf8(of_message?).ok()),
         }
     }
 
     fn kind(self) -> &'a str {
         match self.entity {
             Some(entity) => entity.kind,
-            None => &self.watched.actor().kind,
+            None => &self.supervised.actor().kind,
         }
     }
 
     fn backlog(self) -> &'a Arc<Backlog> {
         let own = self.entity.and_then(|entity| entity.backlog);
-        own.map_or(self.watched.backlog(), |own| own.get_or_init(Arc::default))
+        own.map_or(self.supervised.backlog(), |own| own.get_or_init(Arc::default))
     }
 
     #[inline]
     fn measured_backlog(self) -> Option<&'a Arc<Backlog>> {
         let own = self.entity.and_then(|entity| entity.backlog);
-        own.map_or(Some(self.watched.backlog()), OnceLock::get).filter(|backlog| backlog.is_measured())
+        own.map_or(Some(self.supervised.backlog()), OnceLock::get).filter(|backlog| backlog.is_measured())
     }
 }

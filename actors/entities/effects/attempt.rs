@@ -30,7 +30,7 @@ use crate::entities::projections::reader::Reader;
 use crate::entities::scope::outgoing::SharedMessages;
 use crate::entities::{AttemptInfo, EffectError};
 use crate::overload::limits::Permit;
-use crate::supervision::{Interrupted, StopSignal, Watched};
+use crate::supervision::{Interrupted, StopSignal, SupervisedInstance};
 use crate::trace::{self, Outcome, Step};
 
 pub(super) struct Attempt {
@@ -77,7 +77,7 @@ impl Attempt {
     pub(crate) fn run(
         self,
         partition: &Partition,
-        watched: Watched,
+        supervised: SupervisedInstance,
     ) -> impl Future<Output = Ended> + Send + use<> {
         let quorum = partition.log.wait_for_quorum(None).ok().flatten();
         let lease_guard = partition.lease_guard.clone();
@@ -85,7 +85,7 @@ impl Attempt {
         async move {
             let may_run = may_run(quorum, &lease_guard, false).await;
             let end =
-                if may_run { self.run_traced(watched, Batch::default()).await } else { End::FalseStart };
+                if may_run { self.run_traced(supervised, Batch::default()).await } else { End::FalseStart };
             Ended { attempt: self, end }
         }
     }
@@ -102,7 +102,7 @@ impl Attempt {
         let table = partition.records.table().clone();
         let log = Arc::clone(&partition.log);
         let lease_guard = partition.lease_guard.clone();
-        let watched = partition.watched.clone();
+        let supervised = partition.supervised.clone();
 
         async move {
             let attempt = self.id().attempt;
@@ -121,7 +121,7 @@ impl Attempt {
                 // Events are missing, so the projection has to start over, which needs a logged attempt. The outcome
                 // logs this attempt, and the next attempt runs (J9).
                 Ok(batch) if !is_counted && !batch.has_only_events() => End::Dropped,
-                Ok(batch) => self.deliver(watched, batch, limit).await,
+                Ok(batch) => self.deliver(supervised, batch, limit).await,
                 Err(why) => End::Returned {
                     result: Err(EffectError::Failed(why.to_string())),
                     next_pause: None,
@@ -132,22 +132,22 @@ impl Attempt {
         }
     }
 
-    async fn deliver(&self, watched: Watched, batch: Batch, limit: u32) -> End {
+    async fn deliver(&self, supervised: SupervisedInstance, batch: Batch, limit: u32) -> End {
         let delivered = End::Delivered(batch.delivered(limit));
         if batch.changes.is_empty() {
             return delivered;
         }
-        match self.run_traced(watched, batch).await {
+        match self.run_traced(supervised, batch).await {
             End::Returned { result: Ok(_), .. } => delivered,
             other => other,
         }
     }
 
-    async fn run_traced(&self, watched: Watched, batch: Batch) -> End {
+    async fn run_traced(&self, supervised: SupervisedInstance, batch: Batch) -> End {
         let info = Arc::new(AttemptInfo {
             id: self.id(),
             cancelled: self.cancelled.clone(),
-            stop_signal: watched.stop_signal(),
+            stop_signal: supervised.stop_signal(),
             next_pause: Mutex::new(None),
             details: Mutex::new(None),
             batch,
@@ -159,7 +159,7 @@ impl Attempt {
         // The effect has its own label in the call chain, because a call from the effect to its entity is not a cycle.
         let label = format!("effect {}", message.name);
         let scoped =
-            call_chain::scope(label.into(), callers, self.run_watched(message, watched, Arc::clone(&info)));
+            call_chain::scope(label.into(), callers, self.run_watched(message, supervised, Arc::clone(&info)));
         let span = scoped.span().clone();
         // The watchdog catches panics during polls. This catches panics in the destructors of a dropped attempt.
         let result = AssertUnwindSafe(scoped).catch_unwind().await.ok().flatten();
@@ -174,11 +174,11 @@ impl Attempt {
     async fn run_watched(
         &self,
         message: DurableMessage<'_>,
-        watched: Watched,
+        supervised: SupervisedInstance,
         info: Arc<AttemptInfo>,
     ) -> Option<Result<Option<Bytes>, EffectError>> {
         let Turn { entity, kind, permits } = &self.turn;
-        let crashes = watched.overseer().crashes();
+        let crashes = supervised.overseer().crashes();
         let noting = crashes.is_alert().then_some(Noting::Always);
         let work = work_of(&message);
         match noting.and_then(|_| crashes.check(&work).err()) {
@@ -191,7 +191,7 @@ impl Attempt {
         #[cfg(not(feature = "testing"))]
         let mut code = kind.code.run(message, info);
         #[cfg(feature = "testing")]
-        let mut code = super::explored::code_of(kind, &self.effect, info, watched.overseer());
+        let mut code = super::explored::code_of(kind, &self.effect, info, supervised.overseer());
         let handler_kind = work.activity;
         let noted = poll_fn(move |cx| {
             let _holding = permits.declared.as_ref().map(Permit::hold);
@@ -202,7 +202,7 @@ impl Attempt {
         });
 
         let oversight = Oversight {
-            watched: watched.clone(),
+            supervised: supervised.clone(),
             kind: Arc::clone(entity),
             id: message.from.into(),
             arrived_at: None,
@@ -211,7 +211,7 @@ impl Attempt {
         };
         // Nothing is queued behind an effect, so it never counts as stuck before its time limit.
         let policy = entity.supervision.stuck_after(Duration::MAX).restart_after(kind.policy.within);
-        let run = watched.run(handler_kind, noted).of_entity(&oversight.id, &policy);
+        let run = supervised.run(handler_kind, noted).of_entity(&oversight.id, &policy);
         #[cfg(feature = "testing")]
         let run = run.of_attempt();
         let ended = tokio::select! {

@@ -26,7 +26,7 @@ use crate::entities::partition::Partition;
 use crate::entities::replies::encode_reply;
 use crate::partitions::Router;
 use crate::partitions::router::CallOptions;
-use crate::supervision::{Part, StopSignal, Watched};
+use crate::supervision::{Part, StopSignal, SupervisedInstance};
 
 /// How long an acknowledged report allows the attempt to run, counted from when the report was sent. The extra second
 /// covers clock drift (O21).
@@ -40,7 +40,7 @@ pub(super) struct Detachable {
     pub(crate) id: AttemptId,
     future: BoxFuture<'static, Ended>,
     /// The attempt is supervised separately, so that stopping the partition doesn't stop it.
-    watched: Watched,
+    supervised: SupervisedInstance,
     cancelled: StopSignal,
     counted: TaskTrackerToken,
 }
@@ -50,13 +50,13 @@ impl Detachable {
         let per_node = Arc::clone(&partition.records.kinds().per_node);
         let message = attempt.effect.letter();
         let part = Part::Task { name: message.name.into(), entity: Some(message.from.into()) };
-        let watched = partition.watched.watch_part(part, StopSignal::default());
+        let supervised = partition.supervised.watch_part(part, StopSignal::default());
 
         let id = attempt.id();
         let cancelled = attempt.cancelled.clone();
         let counted = per_node.in_place.enter();
-        let stop = stop_with_node(per_node, watched.clone(), attempt.turn.entity.supervision.stop_limit());
-        let run = attempt.run(partition, watched.clone());
+        let stop = stop_with_node(per_node, supervised.clone(), attempt.turn.entity.supervision.stop_limit());
+        let run = attempt.run(partition, supervised.clone());
         let future = async move {
             tokio::select! {
                 biased;
@@ -64,18 +64,18 @@ impl Detachable {
                 never = stop => never,
             }
         };
-        Self { id, future: future.boxed(), watched, cancelled, counted }
+        Self { id, future: future.boxed(), supervised, cancelled, counted }
     }
 
     /// Makes the attempt stop with its partition, like an ordinary attempt.
     pub(super) fn into_stopping(self) -> BoxFuture<'static, Ended> {
-        self.watched.request_stop();
+        self.supervised.request_stop();
         self.future
     }
 
     /// Lets the attempt continue without its host. The effect's stored message must already be marked as detached.
     pub(super) fn detach(self, partition: &Partition) {
-        self.watched.detach();
+        self.supervised.detach();
         let primary = Primary {
             router: partition.router.clone(),
             partition: partition.slot.fence().partition,
@@ -85,13 +85,13 @@ impl Detachable {
     }
 
     async fn run_detached(self, primary: Primary, since: Instant) {
-        let Self { id, future, watched, cancelled, counted } = self;
+        let Self { id, future, supervised, cancelled, counted } = self;
         tracing::debug!(?id, partition = %primary.partition, "attempt of an effect continues without its partition");
 
         let end = tokio::select! {
             biased;
             why = primary.follow(&cancelled, since) => {
-                watched.record_kill(why);
+                supervised.record_kill(why);
                 End::Dropped
             }
             ended = future => ended.end,
@@ -114,10 +114,10 @@ impl Future for Detachable {
 
 /// Raises the attempt's stop signal when only `stop_limit` is left of the node's shutdown, and then drops the attempt.
 /// Never returns.
-async fn stop_with_node(per_node: Arc<PerNode>, watched: Watched, stop_limit: Duration) -> Ended {
+async fn stop_with_node(per_node: Arc<PerNode>, supervised: SupervisedInstance, stop_limit: Duration) -> Ended {
     let deadline = per_node.in_place.deadline().await;
     sleep(deadline.saturating_duration_since(Instant::now()).saturating_sub(stop_limit)).await;
-    watched.kill_at(deadline);
+    supervised.kill_at(deadline);
     std::future::pending().await
 }
 

@@ -213,7 +213,7 @@ fn record_work(partition: &Partition, effect: &Effect, end: &End) {
     } else {
         WorkRun::of_entity(Work::Effect, entity, name)
     };
-    partition.watched.record_work(run, &outcome);
+    partition.supervised.record_work(run, &outcome);
 }
 
 fn of_failure(

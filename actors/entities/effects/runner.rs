@@ -108,7 +108,7 @@ impl Effects {
         let mut ledger = messages.shared.effects();
         while let Some((entity_kind, name)) = ledger.kind(self.queues.len()) {
             let queue = Queue::new(partition.records.kinds(), entity_kind, name);
-            let limit = queue.limit(partition.watched.overseer().limits());
+            let limit = queue.limit(partition.supervised.overseer().limits());
             let tenants = limit.map(|limit| Arc::clone(limit) as Arc<dyn Tenants>);
             ledger.set_policy(self.queues.len(), &queue.policy(), tenants);
             self.queues.push(queue);
@@ -140,7 +140,7 @@ impl Effects {
     ) {
         for _ in 0..STEPS_AT_ONCE {
             let queue = &mut self.queues[kind];
-            let limits = partition.watched.overseer().limits();
+            let limits = partition.supervised.overseer().limits();
             let polled =
                 queue.poll_turn(&mut messages.shared.effects(), kind, rank, limits, &alarm.context());
             let Poll::Ready((effect, turn)) = polled else { return };
@@ -195,7 +195,7 @@ impl Effects {
         } else if attempt.turn.kind.policy.finishes_in_place {
             self.detachable.push(Detachable::new(attempt, partition));
         } else {
-            self.running.push(attempt.run(partition, partition.watched.clone()).boxed());
+            self.running.push(attempt.run(partition, partition.supervised.clone()).boxed());
         }
     }
 
@@ -205,7 +205,7 @@ impl Effects {
         while let Poll::Ready(Some(ended)) = self.detachable.poll_next_unpin(&mut alarm.context()) {
             self.handle_ended(partition, messages, ended);
         }
-        if !self.detachable.is_empty() && partition.watched.stop_signal().is_stopping() {
+        if !self.detachable.is_empty() && partition.supervised.stop_signal().is_stopping() {
             self.detach(partition, messages);
         }
         while let Poll::Ready(Some(ended)) = self.running.poll_next_unpin(&mut alarm.context()) {
@@ -254,7 +254,7 @@ impl Effects {
     /// later primary will wait for them (O21).
     fn detach(&mut self, partition: &Partition, messages: &mut MessageStore) {
         let may_detach =
-            !partition.watched.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
+            !partition.supervised.is_replaced() && partition.router.routing_table().all_know_detached_attempts();
         for attempt in std::mem::take(&mut self.detachable) {
             let number = attempt.id.number;
             let mark =

@@ -44,9 +44,9 @@ impl EntityHost {
         let start = delivery.body.len() - envelope.body.len();
 
         let entity = self.active[place].for_turn();
-        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
+        let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
         let kind = self.active[place].kind.name;
-        let has_room = self.lanes.admits_call(kind, self.partition.watched.overseer().threads())
+        let has_room = self.lanes.admits_call(kind, self.partition.supervised.overseer().threads())
             && !self.would_prolong_stop(kind, message, &delivery);
         let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
         let allowed = self.admit(&delivery).and(room).inspect_err(|refusal| turn.note_refusal(refusal));
@@ -121,7 +121,7 @@ impl EntityHost {
         let runs_twice = self.partition.records.kinds().per_node.runs_twice;
         let noting = self.suspects.crashes().is_alert().then_some(noting);
         let oversight =
-            Oversight { watched: self.partition.watched.clone(), kind, id, arrived_at, gate, noting };
+            Oversight { supervised: self.partition.supervised.clone(), kind, id, arrived_at, gate, noting };
         let mut handler = HandlerRun { instance, stored, trigger, runs_twice }
             .run(Running { place, lane }, oversight, callers, caller)
             .boxed();
@@ -140,13 +140,13 @@ impl EntityHost {
         let Trigger::Message(method, _) = trigger else { return self.gate_of_timer(activation, trigger) };
 
         let entity = activation.for_turn();
-        let turn = Turn::new(&self.partition.watched, *method).of_entity(&entity);
+        let turn = Turn::new(&self.partition.supervised, *method).of_entity(&entity);
         if let Cause::Call(delivery) = cause { turn.gate(delivery) } else { turn.gate_without_caller(None) }
     }
 
     /// Like `gate`, for a timer or a schedule. Hooks need no permit.
     fn gate_of_timer(&self, activation: &Activation, trigger: &Trigger) -> Option<Box<Gate>> {
-        let limits = self.partition.watched.overseer().limits();
+        let limits = self.partition.supervised.overseer().limits();
         let name = match trigger {
             _ if limits.declared().is_empty() => None,
             Trigger::Timer => {

@@ -18,7 +18,7 @@ impl EntityHost {
     #[inline]
     pub(super) fn notice_long_batch(&mut self, begun_at: Instant, len: usize) {
         let Some(method) = self.last_method.take() else { return };
-        let backlog = self.partition.watched.backlog();
+        let backlog = self.partition.supervised.backlog();
         if backlog.is_measured() || (len == 1 && !self.mailboxes.has_waiting()) {
             return;
         }
@@ -37,7 +37,7 @@ impl EntityHost {
             return self.handle_call(delivery);
         };
         let entity = TurnEntity { id, kind, backlog: None };
-        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
+        let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
         if let Err(refusal) = turn.leave_queue(&mut delivery) {
             return delivery.reply(Err(refusal));
         }
@@ -52,7 +52,7 @@ impl EntityHost {
         // Shorter handlers count as free, because for them batching is worth more than measuring.
         let took = self.partition.now.instant - begun_at;
         let is_long = took >= LONG_FROM;
-        self.partition.watched.backlog().record(message, if is_long { took } else { Duration::ZERO });
+        self.partition.supervised.backlog().record(message, if is_long { took } else { Duration::ZERO });
         if is_long {
             self.partition.log.flush();
         }

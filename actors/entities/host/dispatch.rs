@@ -45,11 +45,11 @@ impl EntityHost {
         if delivery.callers.holders() > 0 {
             activation.backlog.get_or_init(Arc::default);
         }
-        let sheds = || self.partition.watched.overseer().sheds(activation.kind.name);
+        let sheds = || self.partition.supervised.overseer().sheds(activation.kind.name);
         if let Some(backlog) = activation.backlog.get()
             && let Err(refusal) = delivery.enter(backlog, method, sheds)
         {
-            Turn::new(&self.partition.watched, method)
+            Turn::new(&self.partition.supervised, method)
                 .of_entity(&activation.for_turn())
                 .note_refusal(&refusal);
             return delivery.reply(Err(refusal));

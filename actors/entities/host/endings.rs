@@ -107,7 +107,7 @@ impl EntityHost {
         };
         let record = |work, name: Option<&str>| {
             let run = WorkRun::of_entity(work, &activation.id, name.unwrap_or_default());
-            self.partition.watched.record_work(run, &outcome);
+            self.partition.supervised.record_work(run, &outcome);
         };
 
         // The handler isn't logged yet, so the stored record and the checkpoint still contain the reminder or timer
@@ -211,7 +211,7 @@ impl EntityHost {
         if let Some(Cause::Call(mut delivery)) = call {
             let took = self.partition.now.instant - activation.used_at;
             let entity = activation.for_turn();
-            let turn = Turn::new(&self.partition.watched, activation.method).of_entity(&entity);
+            let turn = Turn::new(&self.partition.supervised, activation.method).of_entity(&entity);
             delivery.is_refused = matches!(outcome, HandlerOutcome::Refused | HandlerOutcome::Blocked);
             if outcome == HandlerOutcome::Refused && matches!(reply, Err(CallError::Overloaded)) {
                 turn.handle_refused_at_gate(&mut delivery);
@@ -219,7 +219,7 @@ impl EntityHost {
             turn.measure(&mut delivery, took);
 
             if self.partition.now.instant > delivery.deadline {
-                self.partition.watched.overseer().record_late_reply(&ActorName::entity(&activation.id));
+                self.partition.supervised.overseer().record_late_reply(&ActorName::entity(&activation.id));
             }
             ended.request = Some(EndedCall { delivery, reply });
             activation.running = Some(Cause::Logging);

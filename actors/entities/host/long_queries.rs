@@ -37,14 +37,14 @@ impl EntityHost {
         let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else {
             return delivery.reply(Err(malformed()));
         };
-        let overseer = self.partition.watched.overseer();
+        let overseer = self.partition.supervised.overseer();
         let line = RunQueueId::of(message, false);
         if !overseer.threads().is_long(line) {
             return self.run_query(delivery, message);
         }
 
         let entity = TurnEntity { id, kind, backlog: None };
-        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
+        let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
         if self.long_queries.len() >= WAITING_MAX {
             turn.record_refusal(Limit::Node);
             return delivery.reply(Err(CallError::Overloaded));
@@ -72,7 +72,7 @@ impl EntityHost {
         let body = delivery.body.clone();
         let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else { return };
         let entity = TurnEntity { id, kind, backlog: None };
-        let turn = Turn::new(&self.partition.watched, message).of_entity(&entity);
+        let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
 
         if !may_run {
             turn.record_refusal(Limit::Node);
@@ -88,7 +88,7 @@ impl EntityHost {
     fn run_query(&self, delivery: Delivery, method: MessageId) {
         let begun_at = Instant::now();
         let reply = self.partition.records.query_all(std::slice::from_ref(&delivery)).pop().flatten();
-        self.partition.watched.overseer().threads().record(RunQueueId::of(method, false), begun_at.elapsed());
+        self.partition.supervised.overseer().threads().record(RunQueueId::of(method, false), begun_at.elapsed());
 
         match reply {
             Some(reply) => self.partition.log.finish_reads(vec![Answer { delivery, reply }]),

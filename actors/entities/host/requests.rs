@@ -38,7 +38,7 @@ impl EntityHost {
         self.mailboxes.handle_received(batch.len());
         let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
 
-        let is_timed = self.partition.watched.overseer().threads().are_full();
+        let is_timed = self.partition.supervised.overseer().threads().are_full();
         if !is_timed && batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok())
         {
             return self.handle_queries(batch, counters);
@@ -70,12 +70,12 @@ impl EntityHost {
             match (self.admit(&delivery), delivery.message) {
                 (Err(refusal), _) => {
                     if matches!(refusal, CallError::Timeout { .. }) {
-                        delivery.count_refusal(&self.partition.watched);
+                        delivery.count_refusal(&self.partition.supervised);
                     }
                     delivery.reply(Err(refusal));
                 }
                 (Ok(()), CALL)
-                    if delivery.turn.is_some() || self.partition.watched.backlog().is_measured() =>
+                    if delivery.turn.is_some() || self.partition.supervised.backlog().is_measured() =>
                 {
                     self.handle_measured_call(delivery);
                 }

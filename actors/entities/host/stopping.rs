@@ -20,7 +20,7 @@ use crate::calls::delivery::Delivery;
 use crate::entities::handlers::activations::Cause;
 use crate::entities::kind::Trigger;
 use crate::entities::partition::place::ActivationPlace;
-use crate::supervision::{Count, Watched};
+use crate::supervision::{Count, SupervisedInstance};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -33,10 +33,10 @@ pub(super) enum Phase {
 }
 
 /// Returns a channel with the entities that an operator restarts. Each restart triggers the alarm.
-pub(super) fn subscribe_restarts(watched: &Watched, alarm: &Alarm) -> UnboundedReceiver<ActorName> {
+pub(super) fn subscribe_restarts(supervised: &SupervisedInstance, alarm: &Alarm) -> UnboundedReceiver<ActorName> {
     let (sender, restarts) = unbounded_channel();
     let waker = alarm.context().waker().clone();
-    watched.on_restart(move |entity| {
+    supervised.on_restart(move |entity| {
         if sender.send(entity.clone()).is_ok() {
             waker.wake_by_ref();
         }
@@ -68,7 +68,7 @@ impl EntityHost {
         self.phase == Phase::Finishing
             && !delivery.is_cast()
             && !delivery.is_from_actor()
-            && self.partition.watched.overseer().usage().is_full_for(kind, method)
+            && self.partition.supervised.overseer().usage().is_full_for(kind, method)
     }
 
     /// Called when the node is stopping. Deactivates each active entity once it is free, and then drops `done`.
@@ -118,7 +118,7 @@ impl EntityHost {
     pub(super) fn take_restarts(&mut self) {
         while let Ok(entity) = self.restarts.try_recv() {
             let id = entity.entity_id();
-            self.partition.watched.overseer().count(&entity, Count::Restart);
+            self.partition.supervised.overseer().count(&entity, Count::Restart);
             self.messages.inboxes.resume(&id, None);
             self.active.find(&id).into_iter().for_each(|place| self.active[place].interrupt_tasks());
             if let Some(place) = self.active.find(&id)

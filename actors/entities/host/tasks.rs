@@ -52,9 +52,9 @@ impl EntityHost {
         let host = self.alarm.context().waker().clone();
         let waker =
             Waker::from(Arc::new(EntityWaker { id: Arc::clone(id), woken: Arc::clone(&self.woken), host }));
-        let watched = self.partition.watched.clone();
+        let supervised = self.partition.supervised.clone();
         let entity_policy = Some(Box::new(kind.supervision));
-        tasks.attach(Owner { watched, label: Arc::clone(id), entity_policy, waker: waker.clone() });
+        tasks.attach(Owner { supervised, label: Arc::clone(id), entity_policy, waker: waker.clone() });
         self.partition.slot.tasks().add(&tasks, kind.supervision.stop_limit());
         let since = self.partition.now.instant;
         Box::new(EntityTasks { tasks, waker, in_row: 0, failures: 0, since, restart_at: None })
@@ -83,7 +83,7 @@ impl EntityHost {
                 News::Message(message) => self.admit_from_task(place, message.into()),
                 News::Exit(exit) => {
                     let entity = ActorName::entity(&self.active[place].id);
-                    let overseer = self.partition.watched.overseer();
+                    let overseer = self.partition.supervised.overseer();
                     // An operator's restart is counted when it arrives.
                     overseer.count_many(
                         &entity,

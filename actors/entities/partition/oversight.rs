@@ -15,11 +15,11 @@ use tumen_core::supervision::{HandlerKind, ActorName, Supervision};
 use crate::crashes::Noting;
 use crate::entities::kind::EntityKind;
 use crate::overload::gate::Gate;
-use crate::supervision::{Count, Interrupted, Watched};
+use crate::supervision::{Count, Interrupted, SupervisedInstance};
 
 /// The entity whose code runs.
 pub(crate) struct Oversight {
-    pub(crate) watched: Watched,
+    pub(crate) supervised: SupervisedInstance,
     pub(crate) kind: Arc<EntityKind>,
     pub(crate) id: Arc<str>,
     /// When the call arrived.
@@ -66,7 +66,7 @@ impl Oversight {
         content: u64,
         mut code: impl Future<Output = T> + Unpin,
     ) -> Result<T, Failure> {
-        let crashes = self.watched.overseer().crashes();
+        let crashes = self.supervised.overseer().crashes();
         let work = || Work::of_entity(&self.id, handler_kind, content);
         if self.noting.is_some() {
             crashes.check(&work()).map_err(|why| suspended(handler_kind, &why))?;
@@ -77,7 +77,7 @@ impl Oversight {
             Some(noting) => crashes.note(&work(), noting, || code.poll_unpin(cx)),
         });
         let mut run = self
-            .watched
+            .supervised
             .run(handler_kind, noted)
             .of_entity(&self.id, &self.kind.supervision)
             .arrived_at(self.arrived_at)
@@ -100,8 +100,8 @@ impl Oversight {
     /// Records a failed activation, so that health can report a kind whose activations keep failing.
     pub(crate) fn record_failed_start(&self, why: &dyn std::fmt::Display) {
         let actor = ActorName::entity(&self.id);
-        self.watched.overseer().count(&actor, Count::FailedStart);
-        self.watched.overseer().record_failure(&actor, &format!("on_activate failed: {why}"));
+        self.supervised.overseer().count(&actor, Count::FailedStart);
+        self.supervised.overseer().record_failure(&actor, &format!("on_activate failed: {why}"));
     }
 
     fn limit_of(&self, handler_kind: HandlerKind) -> Limit {
@@ -112,7 +112,7 @@ impl Oversight {
             (HandlerKind::Start, _) if has_start_limit => {
                 Limit { within: policy.start_limit(), name: "Supervision::start_within" }
             }
-            (HandlerKind::Stop, _) if self.watched.stop_signal().is_stopping() => {
+            (HandlerKind::Stop, _) if self.supervised.stop_signal().is_stopping() => {
                 Limit { within: policy.stop_limit(), name: "Supervision::stop_within" }
             }
             (_, Some(within)) => Limit { within, name: "Supervision::restart_after" },
@@ -123,15 +123,15 @@ impl Oversight {
     /// Returns whether this activity needs its own stop timeout. The partition aborts handlers only after the longest
     /// stop timeout among its kinds, and that doesn't cover a deactivation that started before the partition's stop.
     fn has_own_stop_time(&self, handler_kind: HandlerKind) -> bool {
-        handler_kind == HandlerKind::Stop || self.kind.supervision.stop_limit() < self.watched.policy().stop_limit()
+        handler_kind == HandlerKind::Stop || self.kind.supervision.stop_limit() < self.supervised.policy().stop_limit()
     }
 
     pub(crate) async fn wait_for_kill(&self) {
         let within = self.kind.supervision.stop_limit();
-        self.watched.stop_signal().stopping().await;
+        self.supervised.stop_signal().stopping().await;
         tokio::time::sleep(within).await;
         let actor = ActorName::entity(&self.id);
-        self.watched.overseer().count(&actor, Count::Kill);
+        self.supervised.overseer().count(&actor, Count::Kill);
         tracing::warn!(%actor, ?within, "handler killed, it did not stop in time");
     }
 
@@ -141,7 +141,7 @@ impl Oversight {
             Interrupted::Replaced | Interrupted::Killed => {
                 return Failure { error: CallError::Fenced { changed: true }, outcome: HandlerOutcome::Abandoned };
             }
-            Interrupted::Refused if self.watched.stop_signal().is_stopping() => {
+            Interrupted::Refused if self.supervised.stop_signal().is_stopping() => {
                 return Failure { error: CallError::Fenced { changed: false }, outcome: HandlerOutcome::Abandoned };
             }
             Interrupted::Refused => return why.call_error().into(),

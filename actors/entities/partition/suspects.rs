@@ -13,7 +13,7 @@ use tumen_core::{MonotonicTime, UnixMillis};
 use super::Partition;
 use crate::clock::Clock;
 use crate::crashes::Crashes;
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 
 /// Interval at which deferred work is checked again.
 pub(crate) const HELD_CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -21,7 +21,7 @@ pub(crate) const HELD_CHECK_EVERY: Duration = Duration::from_millis(250);
 const PASSED_MAX: usize = 8;
 
 pub(crate) struct Suspects {
-    watched: Watched,
+    supervised: SupervisedInstance,
     clock: Clock,
     /// When this primary started. Work that was due before then may have crashed the previous primary.
     started_at: MonotonicTime,
@@ -30,14 +30,14 @@ pub(crate) struct Suspects {
 impl Suspects {
     pub(crate) fn new(partition: &Partition) -> Self {
         Self {
-            watched: partition.watched.clone(),
+            supervised: partition.supervised.clone(),
             clock: partition.lease_guard.clock(),
             started_at: partition.now.lease,
         }
     }
 
     pub(crate) fn crashes(&self) -> &Crashes {
-        self.watched.overseer().crashes()
+        self.supervised.overseer().crashes()
     }
 
     pub(crate) fn holds_message(&self, message: &DurableMessage<'_>) -> bool {

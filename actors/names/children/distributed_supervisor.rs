@@ -299,13 +299,13 @@ impl DistributedSupervisor {
         let lease_guard = self.shared.context.lease_guard.clone();
         let name = start_info.name.clone();
         let policy = self.shared.kinds.policy(&spec.kind);
-        let watched = lease_guard.overseer().watch_with(
+        let supervised = lease_guard.overseer().watch_with(
             actor_name(&name, spec),
             policy,
             start_info.stop_signal.clone(),
         );
         let job = self.shared.kinds.job(&spec.kind);
-        let control = Arc::new(ChildControl::new(watched, self.shared.node_deadline.clone(), job));
+        let control = Arc::new(ChildControl::new(supervised, self.shared.node_deadline.clone(), job));
         let tasks = start_info.tasks.clone();
         let table = self.shared.context.table.clone();
         let epoch = self.with_children(|children| children.epoch_of(instance.directory));
@@ -328,13 +328,13 @@ impl DistributedSupervisor {
         let actor = start_info.actor;
 
         let woken = inbox.clone();
-        control.watched.on_restart(move |_| {
+        control.supervised.on_restart(move |_| {
             woken.send(ChildMsg::Alarm);
         });
 
         // The child becomes a local actor before its task runs, because its start may join a group.
         let local = LocalActor::of_child(inbox.clone(), self.shared.context.clock.unix());
-        self.shared.actors.add(actor, local.watched_by(&control.watched));
+        self.shared.actors.add(actor, local.watched_by(&control.supervised));
         state.child_tasks.spawn(myself, instance, child, receiver, start_info);
 
         state.by_actor.insert(actor, instance);
@@ -414,7 +414,7 @@ impl DistributedSupervisor {
     fn replace_all(&self, state: &DistributedSupervisorState) {
         for (id, running) in &state.instances {
             if !self.with_children(|children| children.is_orphan(*id)) {
-                running.control.watched.replace();
+                running.control.supervised.replace();
             }
         }
     }
@@ -544,7 +544,7 @@ impl DistributedSupervisor {
         for effect in &effects {
             if let Effect::Stop { instance, actor, .. } = effect {
                 if let Some(running) = state.instances.get(instance) {
-                    running.control.watched.replace();
+                    running.control.supervised.replace();
                 }
                 // Tell the watchers the reason before the child exits.
                 self.shared.actors.remove(*actor, why.clone());

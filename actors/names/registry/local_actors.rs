@@ -28,7 +28,7 @@ use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
 use crate::names::children::child::{Arrival, ChildInbox};
 use crate::overload::queue_budget::Entry;
-use crate::supervision::{Overseer, Watched};
+use crate::supervision::{Overseer, SupervisedInstance};
 use crate::watch;
 
 /// Number of exited actors whose exit reason is kept for later requests.
@@ -94,8 +94,8 @@ impl LocalActor {
     }
 
     /// Reports the length of its mailbox, and overloads.
-    pub(crate) fn watched_by(self, watched: &Watched) -> Self {
-        self.mailbox.report_to(watched);
+    pub(crate) fn watched_by(self, supervised: &SupervisedInstance) -> Self {
+        self.mailbox.report_to(supervised);
         self
     }
 

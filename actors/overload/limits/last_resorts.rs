@@ -18,7 +18,7 @@ use super::{BUCKETS, bucket_of};
 pub(crate) struct LastResorts {
     origin: Instant,
     /// Number of entries, by the bucket of their method.
-    watched: [AtomicU16; BUCKETS],
+    supervised: [AtomicU16; BUCKETS],
     /// By method and kind. Only registered methods get an entry, and [`Self::end_round`] removes it.
     entries: Mutex<SortedMap<(MessageId, String), Entry>>,
 }
@@ -39,7 +39,7 @@ impl Default for LastResorts {
     fn default() -> Self {
         Self {
             origin: Instant::now(),
-            watched: [const { AtomicU16::new(0) }; BUCKETS],
+            supervised: [const { AtomicU16::new(0) }; BUCKETS],
             entries: Mutex::default(),
         }
     }
@@ -49,7 +49,7 @@ impl LastResorts {
     /// Returns whether a call of this method has to [enter](Self::enter).
     #[inline]
     pub(crate) fn may_watch(&self, method: MessageId) -> bool {
-        self.watched[bucket_of(method)].load(Ordering::Relaxed) > 0
+        self.supervised[bucket_of(method)].load(Ordering::Relaxed) > 0
     }
 
     /// Admits a call that is next in its actor's queue, or sheds it immediately. Calls from work that has already begun
@@ -91,7 +91,7 @@ impl LastResorts {
             if !LastResort::is_far_too_late(took, late_by) {
                 return;
             }
-            self.watched[bucket_of(method)].fetch_add(1, Ordering::Relaxed);
+            self.supervised[bucket_of(method)].fetch_add(1, Ordering::Relaxed);
         }
 
         let entry = entries.entry(key).or_default();
@@ -113,7 +113,7 @@ impl LastResorts {
                 limit.end_round();
             }
             let is_over = entry.state.is_over(now);
-            self.watched[bucket_of(*method)].fetch_sub(is_over.into(), Ordering::Relaxed);
+            self.supervised[bucket_of(*method)].fetch_sub(is_over.into(), Ordering::Relaxed);
             !is_over
         });
     }

@@ -100,9 +100,9 @@ impl PartitionWorker {
 
             // Handlers that don't wait share one reading of the clock, so only their mean shows that they are slow.
             let took = context.now.since(begun_at);
-            if took >= SLOW_FROM && !self.watched.backlog().is_measured() {
+            if took >= SLOW_FROM && !self.supervised.backlog().is_measured() {
                 let mean = took / group.len() as u32;
-                Turn::new(&self.watched, group[0].message).measure_slow(&mut group[0], mean);
+                Turn::new(&self.supervised, group[0].message).measure_slow(&mut group[0], mean);
             }
         }
         context.failure.take().map_or(Ok(()), Err)
@@ -131,7 +131,7 @@ impl PartitionWorker {
                 continue;
             }
 
-            let turn = Turn::new(&self.watched, delivery.message);
+            let turn = Turn::new(&self.supervised, delivery.message);
             if let Err(refusal) = self.admit(slot, delivery, context).and_then(|()| turn.admit(delivery)) {
                 context.reply(delivery, Err(refusal));
                 continue;
@@ -166,7 +166,7 @@ impl PartitionWorker {
 
             if let Some(kept) = failure.and_then(|failure| turn.handle_failure(worker, failure)) {
                 delivery.count_with(context.counters.detach_request());
-                kept.attach(delivery.detach(), &self.watched, &self.lease_guard);
+                kept.attach(delivery.detach(), &self.supervised, &self.lease_guard);
                 continue;
             }
             let reply = handled.unwrap_or_else(|why| Err(context.handle_interrupted(why)));
@@ -195,7 +195,7 @@ impl PartitionWorker {
 
             context.counters.record_started();
             let message = run.message;
-            let turn = Turn::new(&self.watched, message);
+            let turn = Turn::new(&self.supervised, message);
             let mut count = 1;
             let handled = match turn.function(worker, &CallChain::EMPTY) {
                 Some(function) => {
@@ -239,7 +239,7 @@ impl PartitionWorker {
         count: &mut u32,
     ) -> Result<Option<Box<CallError>>, Interrupted> {
         let message = run.message;
-        let turn = Turn::new(&self.watched, message);
+        let turn = Turn::new(&self.supervised, message);
         let horizon = self.lease_guard.horizon();
         loop {
             let failure = turn.call_cast(worker, function, run.take_cast())?;
@@ -261,7 +261,7 @@ impl PartitionWorker {
     fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
         let has_expired = self.lease_guard.has_passed(delivery.deadline);
         if let Err(refusal) = slot.admit(&self.lease_guard, delivery, has_expired, context.now) {
-            Turn::new(&self.watched, delivery.message).note_refusal(&refusal);
+            Turn::new(&self.supervised, delivery.message).note_refusal(&refusal);
             return Err(refusal);
         }
 
@@ -270,7 +270,7 @@ impl PartitionWorker {
         }
         // Return the queued calls to their callers, so that the stop doesn't have to wait for them.
         if self.stop_signal.is_stopping()
-            && (!context.has_finished || !slot.admits_during_stop(&self.watched, delivery))
+            && (!context.has_finished || !slot.admits_during_stop(&self.supervised, delivery))
         {
             return Err(CallError::Fenced { changed: false });
         }
@@ -330,7 +330,7 @@ impl PartitionWorker {
     ) -> Result<(), Interrupted> {
         for mut delivery in batch {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
-            let turn = Turn::new(&self.watched, delivery.message);
+            let turn = Turn::new(&self.supervised, delivery.message);
             if let Err(refusal) =
                 self.admit(slot, &delivery, context).and_then(|()| turn.admit(&mut delivery))
             {

@@ -130,7 +130,7 @@ impl PartitionWorker {
         let factory = self.kind.factory.clone();
         let info = state.info.clone();
         let log = state.log.clone();
-        let watched = self.watched.clone();
+        let supervised = self.supervised.clone();
         let limit = self.start_limit(&state.failures);
         let tasks = self.new_tasks(state);
         let former_tasks = std::mem::replace(&mut state.tasks, tasks.clone());
@@ -143,13 +143,13 @@ impl PartitionWorker {
                     WorkerFactory::Unreplicated(starter) => starter(info).await?,
                     WorkerFactory::Replicated(_) => create(info, log.as_ref())?,
                 };
-                worker.connect(watched.stop_signal(), tasks);
+                worker.connect(supervised.stop_signal(), tasks);
                 worker.promote().await?;
                 log_changes(&mut *worker, log.as_ref()).map_err(Failure::of)?;
                 Ok::<_, Failure>(worker)
             });
 
-            let run = watched.run(HandlerKind::Start, hooks).within(limit);
+            let run = supervised.run(HandlerKind::Start, hooks).within(limit);
             let run = if group == GroupId::Users { run } else { run.without_lease() };
             run.await?.map_err(Interrupted::from)
         });
@@ -193,7 +193,7 @@ impl PartitionWorker {
             }
         };
 
-        self.watched.overseer().count(self.watched.actor(), Count::FailedStart);
+        self.supervised.overseer().count(self.supervised.actor(), Count::FailedStart);
         let pause = self.pause(state, &why);
         if state.failures.starts_fail_since.is_none() {
             tracing::warn!(
@@ -240,16 +240,16 @@ impl PartitionWorker {
             return;
         }
 
-        let overseer = self.watched.overseer();
-        overseer.count(self.watched.actor(), Count::Restart);
-        self.watched.record_restart(why);
+        let overseer = self.supervised.overseer();
+        overseer.count(self.supervised.actor(), Count::Restart);
+        self.supervised.record_restart(why);
         match why {
             Interrupted::Restarted | Interrupted::LeaseLost => {
                 state.instance_state = InstanceState::Pausing { until: Instant::now() };
                 return;
             }
             Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
-                overseer.record_failure(self.watched.actor(), why);
+                overseer.record_failure(self.supervised.actor(), why);
             }
             _ => {}
         }
@@ -272,7 +272,7 @@ impl PartitionWorker {
     }
 
     fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, why: &str) {
-        let reported = self.watched.overseer().report(self.watched.actor().clone(), trouble, why);
+        let reported = self.supervised.overseer().report(self.supervised.actor().clone(), trouble, why);
         state.failures.reported.replace(reported);
     }
 
@@ -313,10 +313,10 @@ impl PartitionWorker {
     /// Runs the `hand_over` hook, logs what it commits, and stops the instance. The partition moves even if this fails.
     pub(super) async fn hand_over(&self, state: &mut PartitionWorkerState) {
         let is_writable = state.log.is_some() && !self.lease_guard.restore_pause().blocks_calls();
-        if is_writable && matches!(state.instance_state, InstanceState::Running { .. }) && !self.watched.is_replaced() {
+        if is_writable && matches!(state.instance_state, InstanceState::Running { .. }) && !self.supervised.is_replaced() {
             let worker = &mut state.worker;
             // The watchdog logs an interruption.
-            drop(self.watched.run(HandlerKind::HandOver, pin!(async { worker.hand_over().await })).await);
+            drop(self.supervised.run(HandlerKind::HandOver, pin!(async { worker.hand_over().await })).await);
             if let Err(error) = log_changes(&mut **worker, state.log.as_ref()) {
                 tracing::warn!(
                     worker = &*state.label,
@@ -335,7 +335,7 @@ impl PartitionWorker {
             let worker = &mut state.worker;
             let tasks = &state.tasks;
             drop(
-                self.watched.run(HandlerKind::Stop, pin!(tasks.stop_after(async { worker.stop().await }))).await,
+                self.supervised.run(HandlerKind::Stop, pin!(tasks.stop_after(async { worker.stop().await }))).await,
             );
         }
         drop_instance(state);

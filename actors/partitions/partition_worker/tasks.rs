@@ -12,12 +12,12 @@ impl PartitionWorker {
     pub(super) fn new_tasks(&self, state: &PartitionWorkerState) -> Tasks {
         let tasks = Tasks::default();
         tasks.attach(Owner {
-            watched: self.watched.clone(),
+            supervised: self.supervised.clone(),
             label: state.label.clone(),
             entity_policy: None,
             waker: state.alarm.context().waker().clone(),
         });
-        state.slot.iter().for_each(|slot| slot.tasks().add(&tasks, self.watched.policy().stop_limit()));
+        state.slot.iter().for_each(|slot| slot.tasks().add(&tasks, self.supervised.policy().stop_limit()));
         tasks
     }
 

@@ -66,9 +66,9 @@ impl Guard<'_> {
     }
 
     fn ask_explorer(&self, step: Option<u32>) -> Option<Choice> {
-        let overseer = self.watched.overseer();
+        let overseer = self.supervised.overseer();
         let explorer = overseer.explorer()?;
-        let instance = self.watched.instance();
+        let instance = self.supervised.instance();
         let actor = instance.name_of(self.entity);
         // The run of a hosted actor only waits for code that runs elsewhere.
         if matches!(actor.role, Role::Hosted | Role::Callback) {

@@ -8,11 +8,11 @@ use tumen_core::partitions::request::MessageId;
 use tumen_core::supervision::HandlerKind;
 
 use super::{Interrupted, Run, catch_panic};
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 use crate::supervision::failure::Panic;
 use crate::usage::Receiver;
 
-impl Watched {
+impl SupervisedInstance {
     /// Returns whether [`Self::run_function`] may run this method now. Otherwise the handler needs a [`Run`], because it may
     /// have to wait for a permit or a thread, the node is looking for the cause of a crash, or a test injects faults.
     #[inline]

@@ -86,7 +86,7 @@ impl Turn<'_> {
     #[inline]
     pub(crate) fn function(self, handlers: &impl Handlers, callers: &CallChain) -> Option<FunctionIndex> {
         let function = handlers.function(self.method)?;
-        (callers.trace().is_none() && self.watched.allows_function(self.method)).then_some(function)
+        (callers.trace().is_none() && self.supervised.allows_function(self.method)).then_some(function)
     }
 
     /// Runs the handler that [`Self::function`] has returned.
@@ -103,7 +103,7 @@ impl Turn<'_> {
         let handler = || handlers.call(function, input, delivery.key.take(), delivery.is_cast);
 
         let mut changes = HandlerChanges::default();
-        let handled = self.watched.run_function(self.method, arrived_at, || {
+        let handled = self.supervised.run_function(self.method, arrived_at, || {
             caller::sync_scope(caller, &mut changes, || {
                 call_chain::function_called_by(&delivery.callers, handler)
             })
@@ -121,7 +121,7 @@ impl Turn<'_> {
         CastInput { encoded, plain, key }: CastInput<'_>,
     ) -> Result<Option<Box<CallError>>, Interrupted> {
         let handler = || failure_of(handlers.call(function, Input::new(encoded, plain), key, true));
-        let failure = self.watched.run_function(self.method, None, handler)?;
+        let failure = self.supervised.run_function(self.method, None, handler)?;
         Ok(self.unless_kept(handlers, failure))
     }
 
@@ -157,7 +157,7 @@ impl Turn<'_> {
             });
             let handler = caller::scope(caller, &mut changes, handler);
             let mut run = self
-                .watched
+                .supervised
                 .run(HandlerKind::Message(self.method), handler)
                 .content(content)
                 .behind(gate)
@@ -189,7 +189,7 @@ impl Turn<'_> {
         let failure = {
             let handler = pin!(async { failure_of(handlers.begin_cast(self.method, input).await) });
             let mut run =
-                self.watched.run(HandlerKind::Message(self.method), handler).content(content).behind(gate);
+                self.supervised.run(HandlerKind::Message(self.method), handler).content(content).behind(gate);
             announcing_wait(&mut run, before_wait).await?
         };
 
@@ -228,7 +228,7 @@ impl Turn<'_> {
     /// needed only after a crash.
     #[inline]
     fn content_of(self, encoded: &[u8], plain: Option<&mut PlainBody>) -> u64 {
-        if !self.watched.overseer().crashes().is_alert() {
+        if !self.supervised.overseer().crashes().is_alert() {
             return 0;
         }
         // All nodes must compute the same fingerprint, also those that receive the message encoded.

@@ -196,7 +196,7 @@ impl ChildActor {
             inbox.send(ChildMsg::Alarm);
         });
         self.tasks.attach(Owner {
-            watched: self.control.watched.clone(),
+            supervised: self.control.supervised.clone(),
             label: label.clone(),
             entity_policy: None,
             waker: alarm.context().waker().clone(),
@@ -258,14 +258,14 @@ impl ChildActor {
         }
         if self.control.offers.is_open() && matches!(exit, Ok(None)) {
             *lease = Lease::default();
-            Box::pin(self.control.offers.consider(&self.control.watched, &self.tasks)).await;
+            Box::pin(self.control.offers.consider(&self.control.supervised, &self.tasks)).await;
         }
 
         match exit {
             Err(why) => Next::Interrupted(why),
             Ok(Some(result)) => Next::Exit(result),
             Ok(None) if self.control.is_stopping() => Next::Continue,
-            Ok(None) if self.control.watched.take_restart() => Next::Restart,
+            Ok(None) if self.control.supervised.take_restart() => Next::Restart,
             Ok(None) => {
                 self.set_alarm(state);
                 Next::Continue
@@ -275,14 +275,14 @@ impl ChildActor {
 
     /// Takes the last steps of an instance. `Next::Continue` means that its inbox was told to stop, so no hook runs.
     async fn end(&self, state: &mut ChildState, next: Next) -> Result<(), Crash> {
-        let watched = &self.control.watched;
+        let supervised = &self.control.supervised;
         match next {
             Next::Continue => Ok(()),
             Next::Stop { moves } => {
                 call_chain::as_part_of(state.label.clone(), self.stop(state, moves)).await
             }
             Next::Restart => {
-                watched.request_stop();
+                supervised.request_stop();
                 self.run_hooks(&mut *state.host, false).await;
                 self.end_tasks().await;
                 Err(self.end_with(&Interrupted::Restarted))
@@ -294,12 +294,12 @@ impl ChildActor {
             Next::Exit(Err(Failure { text: why, is_refusal })) => {
                 self.control.outcome.lock().is_refused = is_refusal;
                 self.end_tasks().await;
-                watched.overseer().record_failure(watched.actor(), &why);
-                watched.record_restart(&Failure { text: why.clone(), is_refusal }.into());
+                supervised.overseer().record_failure(supervised.actor(), &why);
+                supervised.record_restart(&Failure { text: why.clone(), is_refusal }.into());
                 Err(Blameless::escape(why).into())
             }
             Next::Interrupted(why) => {
-                watched.record_restart(&why);
+                supervised.record_restart(&why);
                 self.end_tasks().await;
                 Err(self.end_with(&why))
             }
@@ -332,8 +332,8 @@ impl ChildActor {
         label: &ActorLabel,
         start_info: ChildStartInfo,
     ) -> Result<Box<dyn ChildHost>, ChildStartError> {
-        let watched = &self.control.watched;
-        let _place = match watched.policy().concurrent_starts() {
+        let supervised = &self.control.supervised;
+        let _place = match supervised.policy().concurrent_starts() {
             Some(limit) => Some(Box::pin(self.wait_for_place(label, limit)).await?),
             None => None,
         };
@@ -345,15 +345,15 @@ impl ChildActor {
             let fence = fence.ok_or_else(|| FactoryError::Failed(Interrupted::Replaced.to_string()))?;
             self.control.fence.get_or_init(|| fence);
 
-            let fetched = Box::pin(self.handovers.fetch(watched.actor(), &self.name)).await;
+            let fetched = Box::pin(self.handovers.fetch(supervised.actor(), &self.name)).await;
             let handed = fetched.unwrap_or_else(|| start_info.handed.clone());
             (self.factory)(ChildStartInfo { fence, handed, ..start_info }).await
         };
         let made = Box::pin(call_chain::scope(label.clone(), CallChain::EMPTY, made));
-        let why = match watched.run(HandlerKind::Start, made).await {
+        let why = match supervised.run(HandlerKind::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handed = Bytes::new();
-                watched.overseer().own_starts().handle_started(&self.kind, &self.name);
+                supervised.overseer().own_starts().handle_started(&self.kind, &self.name);
                 self.tasks.handle_owner_started();
                 Box::pin(self.handovers.handle_started(&self.name)).await;
                 return Ok(host);
@@ -376,16 +376,16 @@ impl ChildActor {
         // A start that the cluster has aborted reveals nothing about this node's program.
         let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
         if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
-            watched.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
+            supervised.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
         }
-        watched.overseer().record_failed_start(watched.actor(), &why.to_string());
+        supervised.overseer().record_failed_start(supervised.actor(), &why.to_string());
         Err(why)
     }
 
     async fn wait_for_place(&self, label: &ActorLabel, limit: u32) -> Result<Place, ChildStartError> {
         tokio::select! {
             biased;
-            () = self.control.watched.stop_signal().stopping() => {
+            () = self.control.supervised.stop_signal().stopping() => {
                 // Like an operator's restart, this counts as no failure.
                 self.control.outcome.lock().is_restarted = true;
                 Err(ChildStartError::Failed("it was stopped before its turn to start".to_owned()))
@@ -411,19 +411,19 @@ impl ChildActor {
     }
 
     async fn handle_alarm(&self, state: &mut ChildState) -> Result<(), Interrupted> {
-        let watched = &self.control.watched;
+        let supervised = &self.control.supervised;
         state.alarm.handle_received();
         if !is_timer_due(state.host.next_timer(), &self.lease_guard)
             || self.control.is_stopping()
-            || watched.is_suspended(HandlerKind::Timer)
+            || supervised.is_suspended(HandlerKind::Timer)
         {
             return Ok(());
         }
-        let gate = watched.gate_of_timer(state.host.limit_of_next_timer());
+        let gate = supervised.gate_of_timer(state.host.limit_of_next_timer());
         let timer = state.host.name_of_next_timer();
-        let handled = watched.run(HandlerKind::Timer, state.host.handle_timer()).behind(gate).await;
+        let handled = supervised.run(HandlerKind::Timer, state.host.handle_timer()).behind(gate).await;
         if let Some(timer) = timer {
-            watched.record_timer(&timer, &handled);
+            supervised.record_timer(&timer, &handled);
         }
 
         let reply = match handled {
@@ -442,7 +442,7 @@ impl ChildActor {
     async fn finish_work(&self, host: &mut dyn ChildHost) -> Result<(), Interrupted> {
         let Some(work) = host.remaining_work() else { return Ok(()) };
         // Run it as `HandlerKind::Other`. As a message, it would be admitted and counted a second time.
-        match Box::pin(self.control.watched.run(HandlerKind::Other, work)).await {
+        match Box::pin(self.control.supervised.run(HandlerKind::Other, work)).await {
             // The work was not polled, because of a crash or an injected error. The message has its reply.
             Err(Interrupted::Failed(_)) => Ok(()),
             result => result,
@@ -451,7 +451,7 @@ impl ChildActor {
 
     fn set_alarm(&self, state: &mut ChildState) {
         let due = state.host.next_timer();
-        if due.is_some() && self.control.watched.is_suspended(HandlerKind::Timer) {
+        if due.is_some() && self.control.supervised.is_suspended(HandlerKind::Timer) {
             state.alarm.set_for_upkeep(CHECK_AGAIN_EVERY);
         } else {
             state.alarm.set_for_timer(due, &self.lease_guard);
@@ -475,15 +475,15 @@ impl ChildActor {
 
     /// Runs the stop hooks. The watchdog logs a hook that panics or times out.
     async fn run_hooks(&self, host: &mut dyn ChildHost, moves: bool) {
-        let watched = &self.control.watched;
+        let supervised = &self.control.supervised;
         self.tasks.close();
         // A successor must not continue with memory from before a restore.
         if moves && !self.lease_guard.restore_pause().blocks_calls() {
-            match watched.run(HandlerKind::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
+            match supervised.run(HandlerKind::HandOver, host.hand_over()).within(self.control.stop_limit()).await {
                 Ok(Some(handed)) => {
                     let within = self.control.stop_limit();
                     let logged =
-                        Box::pin(self.handovers.send(watched.actor(), &self.name, handed, within)).await;
+                        Box::pin(self.handovers.send(supervised.actor(), &self.name, handed, within)).await;
                     self.control.outcome.lock().handed = logged;
                 }
                 Ok(None) | Err(Interrupted::Failed(_)) => {}
@@ -491,7 +491,7 @@ impl ChildActor {
             }
         }
         drop(
-            watched
+            supervised
                 .run(HandlerKind::Stop, Box::pin(self.tasks.stop_after(host.stop())))
                 .within(self.control.stop_limit())
                 .await,

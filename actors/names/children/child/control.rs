@@ -17,7 +17,7 @@ use tumen_core::names::children::running_children::ChildStartError;
 
 use super::JobKind;
 use super::offers::Offers;
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 
 /// A moving child keeps starting queued messages for this long. The rest are returned to their senders, which pass them
 /// to the next instance.
@@ -57,7 +57,7 @@ pub(crate) struct Outcome {
 
 #[derive(Debug)]
 pub(crate) struct ChildControl {
-    pub(crate) watched: Watched,
+    pub(crate) supervised: SupervisedInstance,
     pub(crate) outcome: Mutex<Outcome>,
     /// Set once the instance's claim has appeared in this node's name table.
     pub(crate) fence: OnceLock<FencingToken>,
@@ -70,9 +70,9 @@ pub(crate) struct ChildControl {
 }
 
 impl ChildControl {
-    pub(crate) fn new(watched: Watched, node_deadline: NodeDeadline, job: Option<JobKind>) -> Self {
+    pub(crate) fn new(supervised: SupervisedInstance, node_deadline: NodeDeadline, job: Option<JobKind>) -> Self {
         Self {
-            watched,
+            supervised,
             outcome: Mutex::default(),
             fence: OnceLock::new(),
             offers: Offers::default(),
@@ -96,7 +96,7 @@ impl ChildControl {
             BACKLOG_OF_MOVE_FOR.min(limit / 4)
         };
         self.backlog_until.get_or_init(|| now + backlog_for);
-        self.watched.kill_at(now + limit);
+        self.supervised.kill_at(now + limit);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -104,7 +104,7 @@ impl ChildControl {
     }
 
     pub(super) fn may_begin_handler(&self) -> bool {
-        self.backlog_until.get().is_none_or(|until| Instant::now() < *until) && !self.watched.is_replaced()
+        self.backlog_until.get().is_none_or(|until| Instant::now() < *until) && !self.supervised.is_replaced()
     }
 
     /// Time for the tasks to return, from now on.
@@ -118,6 +118,6 @@ impl ChildControl {
 
     /// Time for a step of the stop that begins now.
     pub(super) fn stop_limit(&self) -> Duration {
-        self.watched.policy().stop_limit().min(self.node_deadline.time_left())
+        self.supervised.policy().stop_limit().min(self.node_deadline.time_left())
     }
 }

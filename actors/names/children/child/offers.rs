@@ -11,7 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::supervision::Watched;
+use crate::supervision::SupervisedInstance;
 use crate::tasks::Tasks;
 
 /// Time for which a paused child waits for its node to order the move.
@@ -83,9 +83,9 @@ impl Offers {
     }
 
     /// Pauses the child until it is stopped, unless it has work. Call it between two handlers.
-    pub(super) async fn consider(&self, watched: &Watched, tasks: &Tasks) {
-        let signal = watched.stop_signal();
-        if signal.is_stopping() || !self.finish_work(watched, tasks).await {
+    pub(super) async fn consider(&self, supervised: &SupervisedInstance, tasks: &Tasks) {
+        let signal = supervised.stop_signal();
+        if signal.is_stopping() || !self.finish_work(supervised, tasks).await {
             return;
         }
 
@@ -106,8 +106,8 @@ impl Offers {
     }
 
     /// Returns whether the child may pause.
-    async fn finish_work(&self, watched: &Watched, tasks: &Tasks) -> bool {
-        let has_work = || watched.has_work_since(Duration::ZERO) || tasks.have_work();
+    async fn finish_work(&self, supervised: &SupervisedInstance, tasks: &Tasks) -> bool {
+        let has_work = || supervised.has_work_since(Duration::ZERO) || tasks.have_work();
         let stage = *self.stage.lock();
         match stage {
             Stage::Working { since } if since.elapsed() < REST => return !has_work(),

@@ -51,17 +51,17 @@ impl DistributedSupervisor {
     /// Returns the children that would probably not accept an offer now.
     pub(super) fn busy_children(&self, state: &DistributedSupervisorState) -> Vec<Name> {
         let busy = state.instances.values().filter(|it| {
-            it.control.watched.has_work_since(LONG_FROM) || it.tasks.have_work() || self.would_lose_data(it)
+            it.control.supervised.has_work_since(LONG_FROM) || it.tasks.have_work() || self.would_lose_data(it)
         });
         busy.take(LISTED_MAX).map(|it| it.name.clone()).collect()
     }
 
     fn would_lose_data(&self, instance: &Instance) -> bool {
         let context = &self.shared.context;
-        let watched = &instance.control.watched;
+        let supervised = &instance.control.supervised;
         // An unhandled cast reaches the next instance only through its sender.
-        (watched.has_messages() && context.messenger.has_casts_without_sender())
-            || context.handovers.has_lost_one_of(&watched.actor().kind)
+        (supervised.has_messages() && context.messenger.has_casts_without_sender())
+            || context.handovers.has_lost_one_of(&supervised.actor().kind)
     }
 }
 

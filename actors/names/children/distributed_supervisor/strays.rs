@@ -25,7 +25,7 @@ impl DistributedSupervisor {
         // Instances that are starting or stopping have no effect.
         let outdated: Vec<InstanceId> = self.with_children(|children| children.outdated().collect());
         for running in outdated.iter().filter_map(|id| state.instances.get(id)) {
-            running.control.watched.replace();
+            running.control.supervised.replace();
         }
         self.end_lost_children(myself, state, effects, &Reason::NodeDown);
     }

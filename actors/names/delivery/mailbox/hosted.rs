@@ -29,7 +29,7 @@ use tumen_core::supervision::{HandlerKind, ActorName, Role, Supervision};
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::names::delivery::messenger::dropped::DropReason;
-use crate::supervision::{Interrupted, Overseer, Watched};
+use crate::supervision::{Interrupted, Overseer, SupervisedInstance};
 use crate::task;
 use crate::tasks::send_marker;
 
@@ -55,7 +55,7 @@ struct Hosted {
     cell: ActorCell,
     mailbox: Arc<Mailbox>,
     overseer: Overseer,
-    watched: Mutex<Watched>,
+    supervised: Mutex<SupervisedInstance>,
     /// The actor's name in reports until it has registered a name.
     unnamed: String,
     /// A sender's thread may have no runtime.
@@ -94,8 +94,8 @@ impl HostedMailbox {
     ) -> Self {
         let unnamed = format!("#{number}");
         let name = ActorName::new(Role::Hosted, kind, unnamed.clone());
-        let watched = Mutex::new(connect(overseer.watch(name, Supervision::new()), &cell, &mailbox));
-        let actor = Arc::new(Hosted { cell, mailbox, overseer, watched, unnamed, runtime });
+        let supervised = Mutex::new(connect(overseer.watch(name, Supervision::new()), &cell, &mailbox));
+        let actor = Arc::new(Hosted { cell, mailbox, overseer, supervised, unnamed, runtime });
         let (followed, messages) = mpsc::unbounded_channel();
         task::spawn_on(&actor.runtime, Arc::clone(&actor).follow(messages));
         Self { actor, followed: Mutex::new(followed) }
@@ -127,18 +127,18 @@ impl HostedMailbox {
 
     /// Sets the policy for the handlers that begin from now on.
     pub fn set_policy(&self, policy: Supervision) {
-        let mut watched = self.actor.watched.lock();
-        let name = watched.actor().clone();
-        self.actor.watch_anew(&mut watched, name, policy);
+        let mut supervised = self.actor.supervised.lock();
+        let name = supervised.actor().clone();
+        self.actor.watch_anew(&mut supervised, name, policy);
     }
 
     /// Called when the actor has registered a name. Reports use the actor's first name.
     pub fn handle_registered(&self, name: &Name) {
-        let mut watched = self.actor.watched.lock();
-        if watched.actor().name == self.actor.unnamed {
-            let name = ActorName::new(Role::Hosted, watched.actor().kind.clone(), name.to_string());
-            let policy = *watched.policy();
-            self.actor.watch_anew(&mut watched, name, policy);
+        let mut supervised = self.actor.supervised.lock();
+        if supervised.actor().name == self.actor.unnamed {
+            let name = ActorName::new(Role::Hosted, supervised.actor().kind.clone(), name.to_string());
+            let policy = *supervised.policy();
+            self.actor.watch_anew(&mut supervised, name, policy);
         }
     }
 
@@ -151,19 +151,19 @@ impl HostedMailbox {
 impl Hosted {
     async fn follow(self: Arc<Self>, mut messages: mpsc::UnboundedReceiver<Followed>) {
         while let Some(mut message) = messages.recv().await {
-            let watched = self.watched.lock().clone();
+            let supervised = self.supervised.lock().clone();
             let handler_kind = HandlerKind::Message(message.message);
             let outcome = if self.cell.get_status() >= ActorStatus::Stopping {
                 Ok(())
             } else {
                 let deadline = message.deadline;
                 let handled = pin!(self.wait_until_handled(&mut message));
-                watched.run(handler_kind, handled).answering_by(deadline).without_lease().await
+                supervised.run(handler_kind, handled).answering_by(deadline).without_lease().await
             };
             drop(message.place.take());
             match outcome {
-                Ok(()) => self.end_cast(message, watched.actor()),
-                Err(why) => Box::pin(self.interrupt(message, watched.actor(), &why)).await,
+                Ok(()) => self.end_cast(message, supervised.actor()),
+                Err(why) => Box::pin(self.interrupt(message, supervised.actor(), &why)).await,
             }
         }
     }
@@ -233,15 +233,15 @@ impl Hosted {
         let _ = self.cell.wait(None).await;
     }
 
-    fn watch_anew(&self, watched: &mut Watched, name: ActorName, policy: Supervision) {
-        *watched = connect(self.overseer.watch(name, policy), &self.cell, &self.mailbox);
+    fn watch_anew(&self, supervised: &mut SupervisedInstance, name: ActorName, policy: Supervision) {
+        *supervised = connect(self.overseer.watch(name, policy), &self.cell, &self.mailbox);
     }
 }
 
 /// Gives the watchdog access to the mailbox's length, and a way to stop the actor for an operator.
-fn connect(watched: Watched, cell: &ActorCell, mailbox: &Arc<Mailbox>) -> Watched {
-    mailbox.report_to(&watched);
+fn connect(supervised: SupervisedInstance, cell: &ActorCell, mailbox: &Arc<Mailbox>) -> SupervisedInstance {
+    mailbox.report_to(&supervised);
     let cell = cell.clone();
-    watched.on_restart(move |_| cell.kill());
-    watched
+    supervised.on_restart(move |_| cell.kill());
+    supervised
 }

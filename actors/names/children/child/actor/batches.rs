@@ -139,7 +139,7 @@ impl ChildActor {
                 continue;
             }
 
-            let turn = Turn::new(&self.control.watched, message);
+            let turn = Turn::new(&self.control.supervised, message);
             let mut count = 1;
             let handled = match turn.function(&state.host, &CallChain::EMPTY) {
                 Some(function) => {
@@ -199,7 +199,7 @@ impl ChildActor {
         len_max: u32,
         count: &mut u32,
     ) -> Result<Option<Box<CallError>>, Interrupted> {
-        let turn = Turn::new(&self.control.watched, message);
+        let turn = Turn::new(&self.control.supervised, message);
         let horizon = self.lease_guard.horizon();
         loop {
             let (encoded, mut plain) = casts.begin_next().into_parts();
@@ -236,7 +236,7 @@ impl ChildActor {
         // shed calls after they have all finished.
         let has_turned_quick = took < SLOW_FROM && !state.cast_pace.cost(message).is_zero();
         if state.cast_pace.handle_ended(message, took) || has_turned_quick {
-            self.control.watched.backlog().record_waiting_casts(took, work(&state.cast_pace));
+            self.control.supervised.backlog().record_waiting_casts(took, work(&state.cast_pace));
         }
     }
 
@@ -246,8 +246,8 @@ impl ChildActor {
         delivery: &mut Delivery,
         lease: &mut Lease,
     ) -> Result<(), Interrupted> {
-        let watched = &self.control.watched;
-        let turn = Turn::new(watched, delivery.message);
+        let supervised = &self.control.supervised;
+        let turn = Turn::new(supervised, delivery.message);
         if let Err(refusal) = self.admit(delivery, lease).and_then(|()| turn.admit(delivery)) {
             delivery.reply_in_place(Err(refusal));
             return Ok(());
@@ -272,7 +272,7 @@ impl ChildActor {
         let failure = reply.as_ref().err();
         if let Some(kept) = failure.and_then(|failure| turn.handle_failure(&mut state.host, failure)) {
             turn.measure(delivery, self.lease_guard.now().since(begun_at));
-            kept.attach(delivery.detach(), watched, &self.lease_guard);
+            kept.attach(delivery.detach(), supervised, &self.lease_guard);
             self.finish_work(&mut *state.host).await?;
             self.stop_if_requested(&mut *state.host).await;
             return Ok(());
@@ -294,7 +294,7 @@ impl ChildActor {
         }
         if self.lease_guard.has_passed(delivery.deadline) {
             let refusal = CallError::Timeout { maybe_applied: false };
-            Turn::new(&self.control.watched, delivery.message).note_refusal(&refusal);
+            Turn::new(&self.control.supervised, delivery.message).note_refusal(&refusal);
             return Err(refusal);
         }
         if !self.may_run(lease) {
@@ -318,7 +318,7 @@ impl ChildActor {
             if is_cast && self.refusal().is_some() {
                 tokio::select! {
                     biased;
-                    () = self.control.watched.stop_signal().stopping() => state.returns_messages = true,
+                    () = self.control.supervised.stop_signal().stopping() => state.returns_messages = true,
                     () = mailbox::wait_until_allowed(&self.lease_guard) => {}
                 }
             }

@@ -22,7 +22,7 @@ impl ChildActor {
         &self,
         state: &mut ChildState,
     ) -> Result<Option<Result<(), Failure>>, Interrupted> {
-        if self.control.watched.is_replaced() {
+        if self.control.supervised.is_replaced() {
             self.tasks.close();
         }
 
@@ -53,7 +53,7 @@ impl ChildActor {
         &self,
         state: &mut ChildState,
     ) -> Result<Option<Result<(), Failure>>, Interrupted> {
-        if self.tasks.is_idle() || self.control.watched.is_replaced() || !self.lease_guard.is_open() {
+        if self.tasks.is_idle() || self.control.supervised.is_replaced() || !self.lease_guard.is_open() {
             return Ok(None);
         }
 
@@ -77,17 +77,17 @@ impl ChildActor {
     pub(super) async fn end_tasks(&self) {
         self.tasks.end();
 
-        let watched = &self.control.watched;
+        let supervised = &self.control.supervised;
         let mut reported = None;
         while timeout(REPORT_DELAY_AFTER, self.tasks.wait_for_aborted()).await.is_err() {
             // The cluster no longer waits for a replaced instance, and this node can serve again only after its exit.
-            if watched.is_replaced() {
+            if supervised.is_replaced() {
                 return;
             }
             let detail = "one of its tasks was aborted, but still blocks a thread. The next instance, and so any move \
                           or drain, waits until that task reaches an `await` or this process exits";
             reported.get_or_insert_with(|| {
-                watched.overseer().report(watched.actor().clone(), Trouble::Blocking, detail.to_owned())
+                supervised.overseer().report(supervised.actor().clone(), Trouble::Blocking, detail.to_owned())
             });
         }
     }

@@ -27,7 +27,7 @@ type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 
 /// One supervised instance of an actor. The watchdog knows it until the last clone is dropped.
 #[derive(Clone)]
-pub struct Watched(Arc<Registration>);
+pub struct SupervisedInstance(Arc<Registration>);
 
 struct Registration {
     overseer: Overseer,
@@ -42,9 +42,9 @@ struct Registration {
 
 /// Counts a caller that waits for a later reply, until it is dropped.
 #[derive(Debug)]
-pub(crate) struct KeptCall(Watched);
+pub(crate) struct KeptCall(SupervisedInstance);
 
-/// The part of a [`Watched`] that the watchdog sees.
+/// The part of a [`SupervisedInstance`] that the watchdog sees.
 pub(super) struct Instance {
     pub(super) actor: ActorName,
     /// Set if this is a task or a linked actor of the actor.
@@ -113,7 +113,7 @@ pub(super) struct Handling {
     pub(super) is_stuck: bool,
 }
 
-impl Watched {
+impl SupervisedInstance {
     pub(super) fn register(
         overseer: Overseer,
         actor: ActorName,
@@ -344,9 +344,9 @@ impl Watched {
     }
 }
 
-impl fmt::Debug for Watched {
+impl fmt::Debug for SupervisedInstance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Watched({})", self.actor())
+        write!(f, "SupervisedInstance({})", self.actor())
     }
 }
 
