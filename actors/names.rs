@@ -66,7 +66,7 @@ use crate::cluster::config_store::ConfigStore;
 use crate::cluster::snapshots::Snapshots;
 use crate::opaque::Opaque;
 use crate::partitions::{Router, WorkerTable};
-use crate::supervision::Overseer;
+use crate::supervision::ActorTracker;
 use crate::transport::{Service, Transport};
 
 /// The cluster's names, as one node serves them. Cheap to clone.
@@ -91,7 +91,7 @@ struct Parts {
     supervision_link: Arc<SupervisionLink>,
     reclaimer: Reclaimer,
     aliases: Aliases,
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
 }
 
 /// The parts of the node that names depend on.
@@ -157,7 +157,7 @@ impl Names {
         // Deadlines of calls and pauses before restarts follow the application's time.
         let clock = clock.running();
         let actors = LocalActors::default();
-        let overseer = lease_guard.overseer().clone();
+        let actor_tracker = lease_guard.actor_tracker().clone();
         let running_children = Arc::default();
         let reclaims = Arc::new(PendingReclaims::default());
 
@@ -190,7 +190,7 @@ impl Names {
             each_side_serves,
         };
 
-        let handovers = Arc::new(Handovers::new(peers.clone(), directories.clone(), overseer.clone()));
+        let handovers = Arc::new(Handovers::new(peers.clone(), directories.clone(), actor_tracker.clone()));
         let registry =
             Registry::new(me.clone(), actors.clone(), directories.clone(), lease_guard.clone(), clock);
         let messenger = Messenger::new(
@@ -288,7 +288,7 @@ impl Names {
             supervision_link,
             reclaimer,
             aliases: Aliases::default(),
-            overseer,
+            actor_tracker,
         };
         Self { parts: Arc::new(parts) }
     }
@@ -324,7 +324,7 @@ impl Names {
         // With an arbiter, a node that is no member can take over too.
         let is_alone =
             snapshot.servers().all(|it| *it.id() == self.parts.peers.me && !it.info.shows(Mark::Arbiter));
-        self.parts.overseer.set_alone(is_alone);
+        self.parts.actor_tracker.set_alone(is_alone);
         self.parts.table.handle_snapshot(snapshot);
         self.parts.reclaimer.handle_snapshot(snapshot);
         self.parts.messenger.handle_snapshot(snapshot);

@@ -121,7 +121,7 @@ impl Tasks {
     /// Names the owner. No task begins before this call.
     pub(crate) fn attach(&self, owner: Owner) {
         let mut state = self.0.state.lock();
-        state.inbox.count_against(owner.supervised.overseer().queue_budget());
+        state.inbox.count_against(owner.supervised.actor_tracker().queue_budget());
         state.owner = Some(owner);
     }
 
@@ -258,7 +258,7 @@ impl State {
     fn count_dropped_casts(&self) {
         if let Some(owner) = &self.owner {
             let count = Count::DroppedCast("receiver_ended");
-            owner.supervised.overseer().count_many(&owner.name(), count, self.inbox.casts() as u64);
+            owner.supervised.actor_tracker().count_many(&owner.name(), count, self.inbox.casts() as u64);
         }
     }
 

@@ -13,7 +13,7 @@ use tumen_core::partitions::refusal::Refusal;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use crate::caller::CallId;
-use crate::supervision::Overseer;
+use crate::supervision::ActorTracker;
 use crate::task;
 use crate::transport::{IncomingRequest, SendError, Service, Transport};
 
@@ -29,7 +29,7 @@ const REPORT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Gives the calls of one node their ids, and reports those that are dropped.
 pub(crate) struct CallIds {
     boot: Boot,
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     transport: Transport,
 }
 
@@ -41,17 +41,17 @@ pub(crate) struct OpenCall<'a> {
 }
 
 impl CallIds {
-    pub(crate) fn new(me: &NodeBoot, overseer: &Overseer, transport: &Transport) -> Self {
-        Self { boot: me.boot, overseer: overseer.clone(), transport: transport.clone() }
+    pub(crate) fn new(me: &NodeBoot, actor_tracker: &ActorTracker, transport: &Transport) -> Self {
+        Self { boot: me.boot, actor_tracker: actor_tracker.clone(), transport: transport.clone() }
     }
 
     /// Starts receiving other nodes' reports of dropped calls.
     pub(crate) fn serve(&self) {
-        let overseer = self.overseer.clone();
+        let actor_tracker = self.actor_tracker.clone();
         let serve = move |batch: &mut Vec<IncomingRequest>| {
             for mut request in batch.drain(..) {
                 if let Some(id) = decode(&mut request.body) {
-                    overseer.callers().handle_dropped(id);
+                    actor_tracker.callers().handle_dropped(id);
                 }
                 request.reply.send(&[]);
             }
@@ -62,7 +62,7 @@ impl CallIds {
     /// Begins a call to `receiver`. `None` means that the receiving node is not known yet.
     #[inline]
     pub(crate) fn open<'a>(&'a self, receiver: Option<&'a NodeBoot>) -> OpenCall<'a> {
-        OpenCall { ids: self, receiver, id: self.id_of(self.overseer.callers().next_number()) }
+        OpenCall { ids: self, receiver, id: self.id_of(self.actor_tracker.callers().next_number()) }
     }
 
     #[inline]
@@ -81,7 +81,7 @@ impl CallIds {
         into: &mut BytesMut,
         header: impl FnOnce(MessageId, &mut BytesMut),
     ) {
-        let id = if self.overseer.callers().all_read_ids() { id } else { None };
+        let id = if self.actor_tracker.callers().all_read_ids() { id } else { None };
         header(if id.is_some() { WITH_ID } else { message }, into);
         if let Some(id) = id {
             into.extend_from_slice(
@@ -101,7 +101,7 @@ impl CallIds {
     /// Reports a dropped call to its receiver's node, or to all if that is unknown.
     #[cold]
     pub(crate) fn report_dropped(&self, id: CallId, receiver: Option<&NodeBoot>) {
-        let callers = self.overseer.callers();
+        let callers = self.actor_tracker.callers();
         callers.handle_dropped(id);
         if !callers.all_read_ids() || receiver.is_some_and(|node| node.boot == self.boot) {
             return;

@@ -3,7 +3,7 @@
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::ActorName;
 
-use crate::supervision::{Count, Overseer};
+use crate::supervision::{Count, ActorTracker};
 
 /// Reason why an accepted cast was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +46,8 @@ impl DropReason {
     }
 
     /// Counts and logs one cast.
-    pub(crate) fn count(self, overseer: &Overseer, receiver: &ActorName) {
-        overseer.count(receiver, Count::DroppedCast(self.label()));
+    pub(crate) fn count(self, actor_tracker: &ActorTracker, receiver: &ActorName) {
+        actor_tracker.count(receiver, Count::DroppedCast(self.label()));
     }
 
     const fn label(self) -> &'static str {

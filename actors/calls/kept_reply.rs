@@ -157,9 +157,9 @@ impl KeptReply {
 
         // The holder may never use the reply again, or may outlive the instance, so a task watches for the deadline and
         // for the caller leaving.
-        let overseer = supervised.overseer().clone();
+        let actor_tracker = supervised.actor_tracker().clone();
         task::spawn(async move {
-            let reported = OptionFuture::from(caller.map(|caller| overseer.callers().gone(caller)));
+            let reported = OptionFuture::from(caller.map(|caller| actor_tracker.callers().gone(caller)));
             tokio::select! {
                 biased;
                 () = self.over.cancelled() => {}
@@ -191,7 +191,7 @@ impl KeptReply {
 
 impl WaitingCall {
     fn is_abandoned(&self) -> bool {
-        let callers = self.supervised.overseer().callers();
+        let callers = self.supervised.actor_tracker().callers();
         self.delivery.is_abandoned() || self.delivery.caller().is_some_and(|caller| callers.is_gone(caller))
     }
 

@@ -13,7 +13,7 @@ use tumen_core::supervision::ActorName;
 use super::delivery::Delivery;
 use crate::overload::backlog::Backlog;
 use crate::overload::queue_budget::{Entry, QueueLoad, queued_size};
-use crate::supervision::{Overseer, SupervisedInstance};
+use crate::supervision::{ActorTracker, SupervisedInstance};
 use crate::usage::Limit;
 
 /// Counts the messages that wait for one actor.
@@ -52,22 +52,22 @@ impl Mailbox {
         deadline: Option<Instant>,
         entry: Entry,
         body_len: usize,
-        overseer: &Overseer,
+        actor_tracker: &ActorTracker,
     ) -> Option<MailboxPlace> {
         let size = queued_size(body_len);
-        let Some(ahead) = self.load.add(overseer.queue_budget(), entry, size, MAILBOX_LEN_MAX) else {
-            self.record_overload(overseer);
+        let Some(ahead) = self.load.add(actor_tracker.queue_budget(), entry, size, MAILBOX_LEN_MAX) else {
+            self.record_overload(actor_tracker);
             return None;
         };
-        let is_sampled = ahead > 0 && deadline.is_some_and(|deadline| self.sample(deadline, overseer));
+        let is_sampled = ahead > 0 && deadline.is_some_and(|deadline| self.sample(deadline, actor_tracker));
         Some(MailboxPlace { mailbox: self, size: size as u32, is_sampled })
     }
 
     /// Counts a cast that carries no [`MailboxPlace`]. `false`: the mailbox is full.
     #[inline]
-    pub(crate) fn grow(&self, body_len: usize, overseer: &Overseer) -> bool {
+    pub(crate) fn grow(&self, body_len: usize, actor_tracker: &ActorTracker) -> bool {
         self.load
-            .add(overseer.queue_budget(), Entry::Receive, queued_size(body_len), MAILBOX_LEN_MAX)
+            .add(actor_tracker.queue_budget(), Entry::Receive, queued_size(body_len), MAILBOX_LEN_MAX)
             .is_some()
     }
 
@@ -99,13 +99,13 @@ impl Mailbox {
     }
 
     /// Returns whether the actor may shed a call that would finish too late.
-    pub(crate) fn sheds(&self, overseer: &Overseer) -> bool {
-        self.owner.lock().as_ref().is_some_and(|owner| overseer.sheds(&owner.kind))
+    pub(crate) fn sheds(&self, actor_tracker: &ActorTracker) -> bool {
+        self.owner.lock().as_ref().is_some_and(|owner| actor_tracker.sheds(&owner.kind))
     }
 
     /// Returns true if this call's deadline becomes the sampled one. Otherwise, checks whether the sampled deadline has
     /// passed.
-    fn sample(&self, deadline: Instant, overseer: &Overseer) -> bool {
+    fn sample(&self, deadline: Instant, actor_tracker: &ActorTracker) -> bool {
         let mut sampled = self.sampled_deadline.lock();
         let Some(earlier) = *sampled else {
             *sampled = Some(deadline);
@@ -113,20 +113,20 @@ impl Mailbox {
         };
         drop(sampled);
         if Instant::now() >= earlier {
-            self.record_overload(overseer);
+            self.record_overload(actor_tracker);
         }
         false
     }
 
-    pub(crate) fn count_refusal(&self, method: MessageId, overseer: &Overseer) {
+    pub(crate) fn count_refusal(&self, method: MessageId, actor_tracker: &ActorTracker) {
         if let Some(owner) = self.owner() {
-            overseer.usage().count_refusal(&owner, None, method, Limit::Actor);
+            actor_tracker.usage().count_refusal(&owner, None, method, Limit::Actor);
         }
     }
 
-    pub(crate) fn record_overload(&self, overseer: &Overseer) {
+    pub(crate) fn record_overload(&self, actor_tracker: &ActorTracker) {
         if let Some(owner) = self.owner() {
-            overseer.record_overload(&owner);
+            actor_tracker.record_overload(&owner);
         }
     }
 }
@@ -134,15 +134,15 @@ impl Mailbox {
 impl MailboxPlace {
     /// Gives this place to its message, or rejects a call to which the actor can't reply in time.
     #[inline(always)]
-    pub(crate) fn admit(self, delivery: &mut Delivery, overseer: &Overseer) -> Result<(), CallError> {
+    pub(crate) fn admit(self, delivery: &mut Delivery, actor_tracker: &ActorTracker) -> Result<(), CallError> {
         delivery.unwrap_header()?;
 
         let mailbox = &self.mailbox;
         if let Some(backlog) = mailbox.backlog()
-            && let Err(rejection) = delivery.enter(backlog, delivery.message, || mailbox.sheds(overseer))
+            && let Err(rejection) = delivery.enter(backlog, delivery.message, || mailbox.sheds(actor_tracker))
         {
-            mailbox.record_overload(overseer);
-            mailbox.count_refusal(delivery.message, overseer);
+            mailbox.record_overload(actor_tracker);
+            mailbox.count_refusal(delivery.message, actor_tracker);
             return Err(rejection);
         }
 

@@ -19,7 +19,7 @@ use tumen_core::partitions::request::CallError;
 use super::serving_log::ServingLog;
 use crate::clock::Clock;
 use crate::restore_pause::RestorePause;
-use crate::supervision::Overseer;
+use crate::supervision::ActorTracker;
 
 /// After this time without a lease, calls return `NoQuorum` instead of `NotReady`.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
@@ -43,7 +43,7 @@ pub struct LeaseGuard {
     replaced_at: Arc<AtomicU64>,
     clock: Clock,
     serving_log: ServingLog,
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
 }
 
 impl LeaseGuard {
@@ -51,7 +51,7 @@ impl LeaseGuard {
     pub fn closed(clock: Clock, serving_log: ServingLog) -> Self {
         let lease_end = Arc::default();
         Self {
-            overseer: Overseer::new(clock, Arc::clone(&lease_end)),
+            actor_tracker: ActorTracker::new(clock, Arc::clone(&lease_end)),
             lease_end,
             reliance: Arc::default(),
             is_moving: Arc::default(),
@@ -78,12 +78,12 @@ impl LeaseGuard {
     fn open_until(&self, lease_end: MonotonicTime) {
         self.serving_log.log_lease(lease_end);
         self.lease_end.store(lease_end.as_nanos(), Ordering::SeqCst);
-        self.overseer.handle_lease_changed();
+        self.actor_tracker.handle_lease_changed();
     }
 
     /// The watchdog, which lets the application's handlers be polled only while this guard is open.
-    pub const fn overseer(&self) -> &Overseer {
-        &self.overseer
+    pub const fn actor_tracker(&self) -> &ActorTracker {
+        &self.actor_tracker
     }
 
     /// The node's clock.
@@ -94,7 +94,7 @@ impl LeaseGuard {
     /// The pause for a restore, which is the other reason for a node to run nothing. Every actor that checks the lease
     /// checks this too.
     pub fn restore_pause(&self) -> &RestorePause {
-        self.overseer.restore_pause()
+        self.actor_tracker.restore_pause()
     }
 
     /// Returns whether timers and reminders may run at this time.

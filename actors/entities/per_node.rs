@@ -19,7 +19,7 @@ use self::indexes::SharedIndexes;
 use crate::entities::per_node::backlogs::Backlogs;
 use crate::entities::per_node::in_place::InPlace;
 use crate::entities::per_node::message_budget::MessageBudget;
-use crate::supervision::Overseer;
+use crate::supervision::ActorTracker;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -45,7 +45,7 @@ pub struct PerNode {
     /// What the indexes of the node's partitions share.
     pub indexes: SharedIndexes,
     /// The watchdog, for queries, which run outside a supervised actor. Set when the node starts.
-    pub overseer: OnceLock<Overseer>,
+    pub actor_tracker: OnceLock<ActorTracker>,
 }
 
 impl PerNode {

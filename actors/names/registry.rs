@@ -116,9 +116,9 @@ impl Registry {
     ) -> (ActorAddress, Arc<HostedMailbox>) {
         let actor = self.shared.actors.next_number();
         let mailbox = Arc::<Mailbox>::default();
-        let overseer = self.shared.lease_guard.overseer().clone();
+        let actor_tracker = self.shared.lease_guard.actor_tracker().clone();
         let runtime = self.shared.runtime.clone();
-        let hosted = Arc::new(HostedMailbox::new(cell, kind, actor, Arc::clone(&mailbox), overseer, runtime));
+        let hosted = Arc::new(HostedMailbox::new(cell, kind, actor, Arc::clone(&mailbox), actor_tracker, runtime));
         let entrance = Arc::clone(&hosted);
         let deliver = move |delivery: Delivery| {
             // Catch panics, which would abort a batch halfway although it has casts for other actors.
@@ -364,7 +364,7 @@ impl RegistryActor {
         let RegistryParts { monitored, actors, lease_guard, .. } = &*self.registry.shared;
         let number = monitored.get(&id).and_then(|entry| entry.1.first().copied());
         if let Some(actor) = number.and_then(|number| actors.watched_name(number)) {
-            lease_guard.overseer().record_failure(&actor, why);
+            lease_guard.actor_tracker().record_failure(&actor, why);
         }
     }
 

@@ -421,13 +421,13 @@ impl Runtime {
 
     /// Returns whether the node has a file in which its next run finds the code that has crashed it.
     pub fn records_crashes(&self) -> bool {
-        self.lease_guard().overseer().crashes().process().is_some()
+        self.lease_guard().actor_tracker().crashes().process().is_some()
     }
 
     /// Logs the application code in which this node's previous process crashed. Call this once the watchdog knows the
     /// names of messages.
     pub fn log_last_crash(&self) {
-        crashes::log_last_crash(self.lease_guard().overseer());
+        crashes::log_last_crash(self.lease_guard().actor_tracker());
     }
 
     /// Reports a node at this address of a cluster port. The view no longer excludes it, if [`Self::node_down`] did so.

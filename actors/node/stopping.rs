@@ -121,7 +121,7 @@ async fn hand_over(parts: &NodeParts, deadlines: Deadlines) {
     }
 
     // On a cluster's only node, flush the casts now, because their only receivers are about to stop.
-    let is_alone = parts.runtime.lease_guard.overseer().is_alone();
+    let is_alone = parts.runtime.lease_guard.actor_tracker().is_alone();
     if is_alone {
         let _ = tokio::time::timeout(time_until(deadlines.hooks) / 4, flush_messages(parts)).await;
     }

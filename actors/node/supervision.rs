@@ -75,7 +75,7 @@ pub(super) async fn start(
             let parts = Arc::clone(parts);
             let actors = Arc::clone(&actors);
             let runtime = $runtime.clone();
-            let record = RuntimeActor::new($name, parts.runtime.lease_guard.overseer());
+            let record = RuntimeActor::new($name, parts.runtime.lease_guard.actor_tracker());
             ChildSpec::new($name, move |supervisor| {
                 let place = PlaceInTree { supervisor, record: record.clone() };
                 task::in_runtime(runtime.clone(), $start(Arc::clone(&parts), Arc::clone(&actors), place))

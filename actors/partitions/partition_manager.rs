@@ -332,7 +332,7 @@ impl PartitionManager {
         } else {
             ActorName::worker(&kind.name, partition)
         };
-        let supervised = self.lease_guard.overseer().watch(name, kind.supervision);
+        let supervised = self.lease_guard.actor_tracker().watch(name, kind.supervision);
         supervised.set_mailbox(move || waiting.load(Ordering::Relaxed));
         supervised
     }

@@ -134,8 +134,8 @@ impl Router {
         built_in: Kinds,
     ) -> Self {
         let shared = RouterParts {
-            call_ids: CallIds::new(&me, lease_guard.overseer(), &transport),
-            casts: Casts::new(Arc::clone(lease_guard.overseer().queue_budget())),
+            call_ids: CallIds::new(&me, lease_guard.actor_tracker(), &transport),
+            casts: Casts::new(Arc::clone(lease_guard.actor_tracker().queue_budget())),
             me,
             timer: SharedTimer::new(transport.control_runtime()),
             routing_table: ArcSwap::default(),
@@ -189,9 +189,9 @@ impl Router {
         }
         self.shared.unregistered.handle_snapshot(snapshot);
         self.shared.casts.handle_snapshot(snapshot);
-        self.shared.lease_guard.overseer().callers().forget_returned(snapshot);
-        self.shared.lease_guard.overseer().callers().set_all_read_ids(snapshot.all_have(Feature::CallIds));
-        self.shared.lease_guard.overseer().callers().set_members(snapshot);
+        self.shared.lease_guard.actor_tracker().callers().forget_returned(snapshot);
+        self.shared.lease_guard.actor_tracker().callers().set_all_read_ids(snapshot.all_have(Feature::CallIds));
+        self.shared.lease_guard.actor_tracker().callers().set_members(snapshot);
         self.store_table(RoutingTable::new(snapshot));
         self.shared.version.send_replace(snapshot.version);
     }

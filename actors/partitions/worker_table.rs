@@ -249,7 +249,7 @@ impl Mailbox {
     #[cold]
     fn find_room(&self, delivery: &mut Delivery) -> bool {
         let Some(load) = &self.load else { return true };
-        self.is_from_runtime(delivery) || delivery.take_room(load, self.supervised.overseer().queue_budget())
+        self.is_from_runtime(delivery) || delivery.take_room(load, self.supervised.actor_tracker().queue_budget())
     }
 
     /// Returns whether tumen itself has sent this message. Such messages are limited where they are sent.
@@ -266,10 +266,10 @@ impl Mailbox {
     #[cold]
     fn admits(&self, delivery: &mut Delivery) -> bool {
         let backlog = self.supervised.backlog();
-        let overseer = self.supervised.overseer();
+        let actor_tracker = self.supervised.actor_tracker();
         if self.kind.as_str() != WORKER_KIND {
             return delivery
-                .enter(backlog, delivery.message, || overseer.sheds(self.kind.as_str()))
+                .enter(backlog, delivery.message, || actor_tracker.sheds(self.kind.as_str()))
                 .inspect_err(|_| self.supervised.record_overload())
                 .is_ok();
         }
@@ -281,8 +281,8 @@ impl Mailbox {
 
         let body = delivery.body.clone();
         let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else { return true };
-        let entered = delivery.enter(backlog, message, || overseer.sheds(kind));
-        entered.inspect_err(|_| overseer.record_overload(&ActorName::entity(id))).is_ok()
+        let entered = delivery.enter(backlog, message, || actor_tracker.sheds(kind));
+        entered.inspect_err(|_| actor_tracker.record_overload(&ActorName::entity(id))).is_ok()
     }
 }
 

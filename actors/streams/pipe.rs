@@ -272,7 +272,7 @@ impl Pipe {
             Peer::Opening(_) | Peer::LocalReader => false,
             // The ticket may take the call's whole time, as when its entry waits for a replica.
             Peer::Unclaimed => {
-                let callers = self.streams.lease_guard.overseer().callers();
+                let callers = self.streams.lease_guard.actor_tracker().callers();
                 state.caller.is_none_or(|caller| callers.is_gone(caller))
             }
             Peer::Reader(_) | Peer::Sender(_) => true,

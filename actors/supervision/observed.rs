@@ -14,7 +14,7 @@ use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
 use tokio::time::Instant;
 use tumen_core::supervision::shortened;
 
-use super::overseer::Overseer;
+use super::actor_tracker::ActorTracker;
 use super::run::panic_text;
 use super::tree::{TreeEntry, TreeRole};
 
@@ -76,11 +76,11 @@ struct Record {
 
 impl RuntimeActor {
     /// Adds an actor to the node's tree, after those that are there.
-    pub(crate) fn new(name: &'static str, overseer: &Overseer) -> Self {
+    pub(crate) fn new(name: &'static str, actor_tracker: &ActorTracker) -> Self {
         let actor = Self(Arc::new(Mutex::new(Record { name, ..Record::default() })));
         #[cfg(feature = "testing")]
         actor.0.lock().node.clone_from(&crate::task::node());
-        overseer.0.runtime_actors.lock().push(actor.clone());
+        actor_tracker.0.runtime_actors.lock().push(actor.clone());
         actor
     }
 

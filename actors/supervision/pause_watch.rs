@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::overseer::Overseer;
+use super::actor_tracker::ActorTracker;
 use super::watchdog::Watchdog;
 use super::supervised_instance::{Instance, InterruptReason};
 
@@ -15,29 +15,29 @@ const RETURN_WITHIN: Duration = Duration::from_secs(2);
 
 /// Follows the time for which one node has had no lease.
 pub(crate) struct PauseWatch {
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     /// The limit of the kinds that set none.
     default_limit: Duration,
     paused_for: Duration,
 }
 
 impl PauseWatch {
-    pub(crate) fn new(overseer: Overseer, silence_grace: Duration) -> Self {
+    pub(crate) fn new(actor_tracker: ActorTracker, silence_grace: Duration) -> Self {
         let default_limit = DEFAULT_LIMIT_MIN.max(silence_grace + RETURN_WITHIN);
-        Self { overseer, default_limit, paused_for: Duration::ZERO }
+        Self { actor_tracker, default_limit, paused_for: Duration::ZERO }
     }
 
     /// Call it with each check of the [`Watchdog`].
     pub(crate) fn check(&mut self) {
         // Counted in checks, because a process that was frozen may have its lease back in a moment.
-        self.paused_for = self.overseer.time_without_lease().min(self.paused_for + Watchdog::CHECK_EVERY);
+        self.paused_for = self.actor_tracker.time_without_lease().min(self.paused_for + Watchdog::CHECK_EVERY);
         if self.paused_for.is_zero() {
             return;
         }
 
         // All handlers count from when the lease expired. Otherwise the waiters of a connection pool would hold its
         // connections in turn.
-        for instance in self.overseer.instances(Instance::is_busy) {
+        for instance in self.actor_tracker.instances(Instance::is_busy) {
             for (_, waiter) in &mut instance.waiting.lock().waiters {
                 if waiter.may_hold && self.paused_for >= waiter.paused_limit.unwrap_or(self.default_limit) {
                     waiter.order = Some(InterruptReason::Drop);

@@ -31,7 +31,7 @@ use tumen_core::supervision::{HandlerKind, Supervision, shortened};
 
 use super::failure::{Failure, Panic};
 use super::ledger::Count;
-use super::overseer::{Fault, Injector};
+use super::actor_tracker::{Fault, Injector};
 use super::supervised_instance::{InterruptReason, Waiter, SupervisedInstance};
 use crate::overload::gate::{Gate, Held};
 use crate::overload::threads::{Handler, RunQueueId};
@@ -247,7 +247,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         }
 
         let may_begin = self.guard.waiter.is_none() && self.guard.begin()?;
-        let has_gate = self.guard.gate.is_some() || self.guard.supervised.overseer().threads().are_full();
+        let has_gate = self.guard.gate.is_some() || self.guard.supervised.actor_tracker().threads().are_full();
         let is_open = !has_gate || self.guard.pass_gate(cx)?;
         let polls_at_once = may_begin && is_open;
         if polls_at_once && let Poll::Ready(output) = self.poll_future(cx) {
@@ -278,7 +278,7 @@ impl<'a, F: Future + Unpin> Run<'a, F> {
         let _holding = guard.held.as_ref().map(|held| held.permit.hold());
         let future = self.future.as_mut().expect("a run is not polled after its end");
         let attributed = || match guard.work() {
-            Some(work) => guard.supervised.overseer().crashes().attribute(&work, || future.poll_unpin(cx)),
+            Some(work) => guard.supervised.actor_tracker().crashes().attribute(&work, || future.poll_unpin(cx)),
             None => future.poll_unpin(cx),
         };
         let poll = || catch_panic(attributed);
@@ -321,21 +321,21 @@ impl Guard<'_> {
             _ if !self.needs_lease => true,
             HandlerKind::Message(_) | HandlerKind::Timer => true,
             // Entities start by the thousand and rarely wait, so they become waiters only when they do.
-            HandlerKind::Start => self.entity.is_some() && self.supervised.overseer().has_or_awaits_lease(),
+            HandlerKind::Start => self.entity.is_some() && self.supervised.actor_tracker().has_or_awaits_lease(),
             HandlerKind::HandOver | HandlerKind::Stop | HandlerKind::Other => false,
         };
 
         // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
         self.check_replaced()?;
-        if self.supervised.overseer().crashes().is_alert() {
+        if self.supervised.actor_tracker().crashes().is_alert() {
             self.check_crashes()?;
         }
 
-        if let Some(injector) = self.supervised.overseer().0.injector.get() {
+        if let Some(injector) = self.supervised.actor_tracker().0.injector.get() {
             self.inject(injector)?;
         }
         if matches!(self.activity, HandlerKind::Message(_) | HandlerKind::Timer)
-            && let Some(sample) = self.supervised.overseer().usage().sample(self.activity)
+            && let Some(sample) = self.supervised.actor_tracker().usage().sample(self.activity)
         {
             self.sample = Some(Box::new(sample));
         }
@@ -390,7 +390,7 @@ impl Guard<'_> {
         // The handler may have begun before the threads became saturated.
         if self.handler.is_none() && (self.has_begun || turn == Poll::Ready(true)) {
             let deadline = self.gate.as_ref().and_then(|gate| gate.deadline());
-            self.handler = self.supervised.overseer().threads().count_handler(line, deadline);
+            self.handler = self.supervised.actor_tracker().threads().count_handler(line, deadline);
         }
         if self.has_begun
             && turn.is_pending()
@@ -402,7 +402,7 @@ impl Guard<'_> {
 
     #[cold]
     fn record_step(&mut self, line: RunQueueId, took: Duration) {
-        self.supervised.overseer().threads().record(line, took);
+        self.supervised.actor_tracker().threads().record(line, took);
         if let Some(handler) = &mut self.handler {
             handler.record(line, took);
         }
@@ -410,7 +410,7 @@ impl Guard<'_> {
 
     /// Waits for the permit, and then for a thread. `false`: the handler never begins.
     fn poll_gate(&mut self, cx: &mut Context<'_>, line: RunQueueId) -> Poll<bool> {
-        let overseer = self.supervised.overseer();
+        let actor_tracker = self.supervised.actor_tracker();
         let signal = self.supervised.stop_signal();
         let gate = self.gate.get_or_insert_default();
 
@@ -427,23 +427,23 @@ impl Guard<'_> {
 
         // For the same reason, a worker or a child that stops waits for no thread.
         let waits_for_thread = self.entity.is_some() || !signal.is_stopping();
-        if waits_for_thread && !ready!(gate.poll_thread(cx, overseer.threads(), line)) {
+        if waits_for_thread && !ready!(gate.poll_thread(cx, actor_tracker.threads(), line)) {
             return Poll::Ready(false);
         }
-        Poll::Ready(!gate.is_unwanted(overseer.callers()))
+        Poll::Ready(!gate.is_unwanted(actor_tracker.callers()))
     }
 
     #[cold]
     fn check_crashes(&self) -> Result<(), Interrupted> {
         let Some(work) = self.work() else { return Ok(()) };
-        self.supervised.overseer().crashes().check(&work).map_err(|why| Interrupted::Failed(why.to_string()))
+        self.supervised.actor_tracker().crashes().check(&work).map_err(|why| Interrupted::Failed(why.to_string()))
     }
 
     /// Returns the work while the node looks for the cause of a crash. The worker of entities does that itself.
     #[inline]
     fn work(&self) -> Option<Work<'_>> {
         let actor = self.supervised.actor();
-        (self.supervised.overseer().crashes().is_alert() && !actor.is_built_in())
+        (self.supervised.actor_tracker().crashes().is_alert() && !actor.is_built_in())
             .then(|| Work::of(actor, self.activity, self.content))
     }
 
@@ -494,7 +494,7 @@ impl Guard<'_> {
         waiter.waker.clone_from(cx.waker());
 
         // Check for a replacement after the lease, because an instance is replaced before the next lease becomes valid.
-        let may_poll = is_open && (!self.needs_lease || self.supervised.overseer().has_or_awaits_lease());
+        let may_poll = is_open && (!self.needs_lease || self.supervised.actor_tracker().has_or_awaits_lease());
         self.check_replaced()?;
         match waiter.order {
             Some(InterruptReason::Restart) => return Err(Interrupted::Restarted),
@@ -554,19 +554,19 @@ impl Guard<'_> {
             Interrupted::Restarted | Interrupted::Replaced | Interrupted::Killed => Count::Kill,
         };
 
-        let overseer = self.supervised.overseer();
+        let actor_tracker = self.supervised.actor_tracker();
         let actor = self.supervised.instance().name_of(self.entity);
-        let running = overseer.describe(self.activity);
+        let running = actor_tracker.describe(self.activity);
         let error = shortened(&why.to_string());
 
         // A failed stop fails no call, and a supervisor reports a failed start itself. An entity has no supervisor.
         let is_reported = self.activity == HandlerKind::Start && self.entity.is_none();
         let is_failure = matches!(count, Count::Panic | Count::Timeout);
         if is_failure && !self.activity.is_stop_hook() && !is_reported {
-            overseer.record_failure(&actor, &format!("in {running}, {error}"));
+            actor_tracker.record_failure(&actor, &format!("in {running}, {error}"));
         }
 
-        if !overseer.count_for_log(&actor, count, 1) {
+        if !actor_tracker.count_for_log(&actor, count, 1) {
             return;
         }
         match count {
@@ -597,7 +597,7 @@ impl Guard<'_> {
         let Some(sample) = self.sample.take() else { return };
         let entity = self.entity.map(|id| &**id);
         let receiver = Receiver { actor: Some(self.supervised.actor()), entity, method: self.activity };
-        self.supervised.overseer().usage().record(receiver, *sample, self.arrived_at);
+        self.supervised.actor_tracker().usage().record(receiver, *sample, self.arrived_at);
     }
 
     #[inline(never)]
@@ -610,7 +610,7 @@ impl Guard<'_> {
         }
 
         if self.call_deadline.is_some_and(|deadline| now > deadline) && !self.supervised.is_replaced() {
-            self.supervised.overseer().record_late_reply(self.supervised.actor());
+            self.supervised.actor_tracker().record_late_reply(self.supervised.actor());
         }
     }
 }

@@ -15,7 +15,7 @@ use tumen_core::partitions::request::Reply;
 use tumen_core::supervision::{self, HandlerKind, ActorName, Role, Supervision};
 
 use super::ledger::Count;
-use super::overseer::Overseer;
+use super::actor_tracker::ActorTracker;
 use super::part::{Link, Part};
 use super::run::{Interrupted, Run};
 use super::stop_signal::StopSignal;
@@ -30,7 +30,7 @@ type OnRestart = Box<dyn Fn(&ActorName) + Send + Sync>;
 pub struct SupervisedInstance(Arc<Registration>);
 
 struct Registration {
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     key: usize,
     instance: Arc<Instance>,
     policy: Supervision,
@@ -115,7 +115,7 @@ pub(super) struct Handling {
 
 impl SupervisedInstance {
     pub(super) fn register(
-        overseer: Overseer,
+        actor_tracker: ActorTracker,
         actor: ActorName,
         policy: Supervision,
         signal: StopSignal,
@@ -133,9 +133,9 @@ impl SupervisedInstance {
             mailbox: OnceLock::new(),
             task_messages: AtomicUsize::new(0),
         });
-        let key = overseer.0.instances.lock().insert(Arc::clone(&instance));
+        let key = actor_tracker.0.instances.lock().insert(Arc::clone(&instance));
         Self(Arc::new(Registration {
-            overseer,
+            actor_tracker,
             key,
             instance,
             policy,
@@ -153,7 +153,7 @@ impl SupervisedInstance {
             part,
             is_detached: AtomicBool::new(false),
         });
-        Self::register(self.overseer().clone(), self.actor().clone(), self.0.policy, signal, Some(link))
+        Self::register(self.actor_tracker().clone(), self.actor().clone(), self.0.policy, signal, Some(link))
     }
 
     /// Lets a part continue when its parent is replaced.
@@ -198,14 +198,14 @@ impl SupervisedInstance {
 
     /// Logs and counts that the caller is about to kill the actor.
     pub fn record_kill(&self, why: &str) {
-        if self.overseer().count_for_log(self.actor(), Count::Kill, 1) {
+        if self.actor_tracker().count_for_log(self.actor(), Count::Kill, 1) {
             tracing::warn!(actor = %self.actor(), running = self.running(), why, "actor killed");
         }
     }
 
     /// Records the outcome of a run of this instance's background work.
     pub(crate) fn record_work(&self, run: WorkRun<'_>, outcome: &WorkOutcome) {
-        self.overseer().work().record(run.hosted_by(&self.0.signal), outcome);
+        self.actor_tracker().work().record(run.hosted_by(&self.0.signal), outcome);
     }
 
     /// Records the outcome of a worker's or child's timer with this name.
@@ -215,7 +215,7 @@ impl SupervisedInstance {
             Ok(reply) => self.record_work(run, &WorkOutcome::of(reply)),
             // The next instance continues this streak.
             Err(why) if why.is_fault() => {
-                self.overseer().work().record(run, &WorkOutcome::Failed(why.to_string()));
+                self.actor_tracker().work().record(run, &WorkOutcome::Failed(why.to_string()));
             }
             Err(_) => {}
         }
@@ -225,13 +225,13 @@ impl SupervisedInstance {
     pub(crate) fn record_restart(&self, why: &Interrupted) {
         if why.is_fault() && !self.actor().is_built_in() {
             let run = WorkRun::new(supervision::Work::Restart, self.actor(), "").endless();
-            self.overseer().work().record(run, &WorkOutcome::Failed(why.to_string()));
+            self.actor_tracker().work().record(run, &WorkOutcome::Failed(why.to_string()));
         }
     }
 
-    /// See [`Overseer::record_overload`].
+    /// See [`ActorTracker::record_overload`].
     pub fn record_overload(&self) {
-        self.overseer().record_overload(self.actor());
+        self.actor_tracker().record_overload(self.actor());
     }
 
     /// Sets, once, the function that wakes the actor when an operator restarts it or one of its entities. The function must
@@ -260,13 +260,13 @@ impl SupervisedInstance {
     /// Returns a readable name for the handler or hook that has run longest.
     pub fn running(&self) -> Option<String> {
         let handling = self.instance().handling(Instant::now())?;
-        let name = handling.describe(self.overseer());
+        let name = handling.describe(self.actor_tracker());
         Some(if handling.age.is_zero() { name } else { format!("{name} for {:.1?}", handling.age) })
     }
 
     /// Returns whether this handler must not run now, because it may crash the process.
     pub fn is_suspended(&self, handler_kind: HandlerKind) -> bool {
-        self.overseer().crashes().must_wait(&Work::of(self.actor(), handler_kind, 0))
+        self.actor_tracker().crashes().must_wait(&Work::of(self.actor(), handler_kind, 0))
     }
 
     /// Returns whether a handler or hook runs.
@@ -322,7 +322,7 @@ impl SupervisedInstance {
 
     /// Returns the gate for a timer whose method uses this limit.
     pub(crate) fn gate_of_timer(&self, limit: Option<&str>) -> Option<Box<Gate>> {
-        let limit = self.overseer().limits().named(limit?)?;
+        let limit = self.actor_tracker().limits().named(limit?)?;
         Some(Gate::of_claim(Claim::without_caller(limit, self.key(), self.backlog())))
     }
 
@@ -334,8 +334,8 @@ impl SupervisedInstance {
 
     /// The watchdog of the instance's node.
     #[inline]
-    pub fn overseer(&self) -> &Overseer {
-        &self.0.overseer
+    pub fn actor_tracker(&self) -> &ActorTracker {
+        &self.0.actor_tracker
     }
 
     #[inline]
@@ -360,7 +360,7 @@ impl Drop for Registration {
     fn drop(&mut self) {
         // Tasks that the actor has started may wait for the signal, also after a failure.
         self.signal.request();
-        self.overseer.0.instances.lock().remove(self.key);
+        self.actor_tracker.0.instances.lock().remove(self.key);
     }
 }
 
@@ -493,9 +493,9 @@ impl Polls {
 }
 
 impl Handling {
-    pub(super) fn describe(&self, overseer: &Overseer) -> String {
+    pub(super) fn describe(&self, actor_tracker: &ActorTracker) -> String {
         let of = self.entity.as_ref().map(|id| format!(" of {}", ActorName::entity(id))).unwrap_or_default();
-        format!("{}{of}", overseer.describe(self.activity))
+        format!("{}{of}", actor_tracker.describe(self.activity))
     }
 }
 

@@ -18,7 +18,7 @@ use tumen_core::supervision::{ActorName, Finding, Role, Trouble, shortened};
 
 use super::history::History;
 use super::observed::RuntimeActor;
-use super::overseer::Overseer;
+use super::actor_tracker::ActorTracker;
 use super::part::Part;
 use super::tree::{TreeEntry, TreeQuery, TreeRole};
 use super::supervised_instance::{Handling, Instance};
@@ -31,7 +31,7 @@ pub const ENTRIES_MAX: usize = 5000;
 const LINKED_DEPTH_MAX: usize = 16;
 
 struct Survey<'a> {
-    overseer: &'a Overseer,
+    actor_tracker: &'a ActorTracker,
     history: History,
     /// By the address of their parent.
     parts: SortedMap<*const Instance, Vec<&'a Instance>>,
@@ -59,14 +59,14 @@ struct Rank {
     mailbox: Option<u64>,
 }
 
-impl Overseer {
+impl ActorTracker {
     /// Returns the node's tree. It also lists the actors of `troubles` that do not run. This visits every actor, so call it on
     /// a thread that may block. `owned` has the children whose owner the query names.
     pub fn tree(&self, query: &TreeQuery, owned: &BTreeSet<String>, troubles: &[Finding<'_>]) -> TreeEntry {
         let instances = self.instances(|_| true);
         let history = self.0.history.lock().clone();
         let mut survey = Survey {
-            overseer: self,
+            actor_tracker: self,
             history,
             parts: SortedMap::new(),
             limit: query.limit.unwrap_or(DEFAULT_LIMIT),
@@ -155,7 +155,7 @@ impl Survey<'_> {
         let past = self.history.get(actor).cloned().unwrap_or_default();
         let mut entry = TreeEntry {
             mailbox: rank.mailbox,
-            handling: handling.as_ref().map(|it| it.describe(self.overseer)),
+            handling: handling.as_ref().map(|it| it.describe(self.actor_tracker)),
             handling_ms: handling.as_ref().map(|it| millis(it.age)),
             restarts: past.restarts,
             last_error: past.last_error,
@@ -186,7 +186,7 @@ impl Survey<'_> {
         match &instance.link.as_ref().expect("a part has a link").part {
             Part::Linked(actor) => TreeEntry {
                 name: shortened(&actor.name),
-                handling: handling.as_ref().map(|it| it.describe(self.overseer)),
+                handling: handling.as_ref().map(|it| it.describe(self.actor_tracker)),
                 handling_ms,
                 trouble: handling.filter(|it| it.is_stuck).map(|_| Trouble::Stuck),
                 ..self.linked(&actor.cell, 1)

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_core::supervision::{Case, Finding, Trouble, TroubleReport, TroubledKind};
 
-use super::overseer::Overseer;
+use super::actor_tracker::ActorTracker;
 use super::part::Part;
 use super::supervised_instance::Instance;
 
@@ -18,7 +18,7 @@ const LINES_MAX: usize = 5;
 
 /// Checks the actors of one node. It must run on a thread that the application cannot block.
 pub struct Watchdog {
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     /// The polls that ran at the last check, at most one for each thread.
     polls: Vec<SeenPoll>,
     last: Arc<TroubleReport>,
@@ -36,16 +36,16 @@ impl Watchdog {
     pub const CHECK_EVERY: Duration = Duration::from_millis(500);
 
     /// Creates a watchdog that has seen nothing yet.
-    pub fn new(overseer: Overseer) -> Self {
-        Self { overseer, polls: Vec::new(), last: Arc::default() }
+    pub fn new(actor_tracker: ActorTracker) -> Self {
+        Self { actor_tracker, polls: Vec::new(), last: Arc::default() }
     }
 
     /// Returns the node's current problems, and logs what has changed.
     pub fn check(&mut self) -> Arc<TroubleReport> {
-        let busy = self.overseer.instances(Instance::is_busy);
+        let busy = self.actor_tracker.instances(Instance::is_busy);
         self.follow_polls(&busy);
-        let now = self.overseer.0.clock.now();
-        let mut found = self.overseer.0.ledger.lock().troubles(now);
+        let now = self.actor_tracker.0.clock.now();
+        let mut found = self.actor_tracker.0.ledger.lock().troubles(now);
         found.extend(self.blocking().map(|case| (Trouble::Blocking, case)));
         found.extend(self.stuck(&busy).into_iter().map(|case| (Trouble::Stuck, case)));
         let findings: Vec<_> = found
@@ -57,7 +57,7 @@ impl Watchdog {
                 age: *age,
             })
             .collect();
-        let report = Arc::new(self.overseer.0.reported.report_with(now, &findings));
+        let report = Arc::new(self.actor_tracker.0.reported.report_with(now, &findings));
         log_changes(&self.last, &report);
         self.last = Arc::clone(&report);
         report
@@ -76,7 +76,7 @@ impl Watchdog {
     fn blocking(&self) -> impl Iterator<Item = Case> {
         self.polls.iter().filter(|it| it.age >= BLOCKING_AFTER).map(|SeenPoll { instance, age, .. }| Case {
             actor: instance.name_of(instance.polls.entity().as_ref()),
-            detail: self.overseer.describe(instance.polls.activity()),
+            detail: self.actor_tracker.describe(instance.polls.activity()),
             age: *age,
         })
     }
@@ -91,7 +91,7 @@ impl Watchdog {
             for (_, waiter) in &instance.waiting.lock().waiters {
                 let age = waiter.age(now);
                 if age >= waiter.stuck_limit {
-                    let detail = self.overseer.describe(waiter.activity);
+                    let detail = self.actor_tracker.describe(waiter.activity);
                     cases.push(Case { actor: instance.name_of(waiter.entity.as_ref()), detail, age });
                 }
             }

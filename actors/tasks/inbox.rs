@@ -176,7 +176,7 @@ impl Tasks {
             (Some(caller), reply) => drop(caller.send(reply)),
             (None, Err(error)) => {
                 let Some(owner) = self.0.state.lock().owner.clone() else { return };
-                let message_type = owner.supervised.overseer().message_name(sent.message);
+                let message_type = owner.supervised.actor_tracker().message_name(sent.message);
                 tracing::warn!(actor = %owner.name(), message_type, %error, "message of a task failed");
             }
             (None, Ok(_)) => {}

@@ -121,7 +121,7 @@ impl<M: ractor::Message> LinkedActor<M> {
     /// lease.
     pub fn is_active(&self) -> bool {
         let owner = &self.shared.owner;
-        self.exit().is_none() && !owner.is_replaced() && !owner.overseer().lease_left().is_zero()
+        self.exit().is_none() && !owner.is_replaced() && !owner.actor_tracker().lease_left().is_zero()
     }
 
     /// Returns how the actor has exited, if it has.
@@ -151,7 +151,7 @@ impl KillOnDrop {
         let cell = self.cell.clone();
         let shared = Arc::clone(&self.shared);
         async move {
-            if shared.owner.is_replaced() || shared.owner.overseer().lease_left().is_zero() {
+            if shared.owner.is_replaced() || shared.owner.actor_tracker().lease_left().is_zero() {
                 // This aborts a handler that is waiting for the lease.
                 shared.supervised(&cell).replace();
             } else {
@@ -191,15 +191,15 @@ impl LinkState {
             return;
         }
         loop {
-            let left = self.owner.overseer().lease_left();
+            let left = self.owner.actor_tracker().lease_left();
             if !left.is_zero() {
                 upkeep::sleep(left).await;
-            } else if cell.get_children().is_empty() || self.owner.overseer().is_alone() {
+            } else if cell.get_children().is_empty() || self.owner.actor_tracker().is_alone() {
                 upkeep::sleep(LEASE_CHECK_EVERY).await;
             } else {
                 self.exit.get_or_init(|| Err(Interrupted::LeaseLost));
                 let actor = self.owner.actor();
-                self.owner.overseer().count(actor, Count::LeaseDrop);
+                self.owner.actor_tracker().count(actor, Count::LeaseDrop);
                 tracing::warn!(%actor, name = &*self.name, "lease lost, linked actor killed: the actors below it cannot pause");
                 self.named_below.record(cell);
                 return kill_tree(cell);

@@ -13,7 +13,7 @@ use super::linked_actor::{ActorKeeper, KillOnDrop};
 use super::linked_streams::stream_of_task;
 use super::{Owner, State, Stop, Tasks, Watchdog};
 use crate::call_chain::as_part_of;
-use crate::supervision::{Count, Failure, Interrupted, Overseer, Part, StopSignal, WorkOutcome, WorkRun};
+use crate::supervision::{Count, Failure, Interrupted, ActorTracker, Part, StopSignal, WorkOutcome, WorkRun};
 use crate::task;
 
 /// A task of this age counts as one that never finishes.
@@ -53,7 +53,7 @@ struct Alive {
 /// Counts the outcomes of one task.
 #[derive(Clone)]
 struct TaskCounter {
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     actor: ActorName,
     name: Arc<str>,
     work: Work,
@@ -147,7 +147,7 @@ impl Alive {
         let actor = owner.name();
         let Owner { supervised, label, entity_policy, .. } = owner;
         // A stream's task serves a call, so it isn't background work and isn't paused.
-        let pause = supervised.overseer().restore_pause();
+        let pause = supervised.actor_tracker().restore_pause();
         if pause.holds_work() && stream_of_task(&self.name).is_none() {
             tokio::select! {
                 biased;
@@ -161,9 +161,9 @@ impl Alive {
         let own = supervised.watch_part(part, StopSignal::default());
         drop(supervised);
 
-        let overseer = own.overseer().clone();
+        let actor_tracker = own.actor_tracker().clone();
         let has_watchdog = watchdog.is_some();
-        let counter = TaskCounter { overseer, actor, name: Arc::clone(&self.name), work, has_watchdog };
+        let counter = TaskCounter { actor_tracker, actor, name: Arc::clone(&self.name), work, has_watchdog };
         if let Some(watchdog) = watchdog {
             let signal = self.tasks.signal().clone();
             let counter = counter.clone();
@@ -263,15 +263,15 @@ impl TaskCounter {
         }
 
         let run = WorkRun::new(self.work, &self.actor, &self.name);
-        self.overseer.work().record(if self.has_watchdog { run } else { run.endless() }, outcome);
+        self.actor_tracker.work().record(if self.has_watchdog { run } else { run.endless() }, outcome);
     }
 
     /// Logs the return of a long-lived task, because a consumer that returns by mistake leaves no other trace.
     fn log_return(&self, age: Duration) {
-        let Self { overseer, actor, name, work, .. } = self;
+        let Self { actor_tracker, actor, name, work, .. } = self;
         if *work == Work::Task
             && self.is_background_work()
-            && overseer.count_for_log(actor, Count::TaskReturn, 1)
+            && actor_tracker.count_for_log(actor, Count::TaskReturn, 1)
         {
             tracing::info!(%actor, name = &**name, ?age, "long-lived task returned, its owner continues without it");
         }
@@ -301,7 +301,7 @@ impl State {
         let actor = owner.name();
         self.members.retain(|name, member| {
             if !member.is_actor() {
-                owner.supervised.overseer().count(&actor, Count::Kill);
+                owner.supervised.actor_tracker().count(&actor, Count::Kill);
                 tracing::warn!(%actor, name = &**name, "task aborted, it did not finish in time");
             }
             member.is_actor()

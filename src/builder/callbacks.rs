@@ -4,7 +4,7 @@
 use std::panic::resume_unwind;
 use std::sync::{Arc, OnceLock};
 
-use tumen_actors::supervision::{Overseer, Panic, catch_panic};
+use tumen_actors::supervision::{ActorTracker, Panic, catch_panic};
 use tumen_core::assignment::{AssignError, Layout, Problem, Strategy};
 use tumen_core::cluster::membership::labels::NodeTraits;
 use tumen_core::names::children::placement::{Placement, PlacementRequest};
@@ -12,7 +12,7 @@ use tumen_core::supervision::{ActorName, Role};
 
 /// Wraps the functions of a node that has not started yet. Cheap to clone.
 #[derive(Clone, Default)]
-pub(crate) struct CallbackGuard(Arc<OnceLock<Overseer>>);
+pub(crate) struct CallbackGuard(Arc<OnceLock<ActorTracker>>);
 
 struct Guarded<T: ?Sized> {
     guard: CallbackGuard,
@@ -32,13 +32,13 @@ impl CallbackGuard {
     }
 
     /// From now on, health names the functions that panic or block.
-    pub(crate) fn report_to(&self, overseer: &Overseer) {
-        self.0.get_or_init(|| overseer.clone());
+    pub(crate) fn report_to(&self, actor_tracker: &ActorTracker) {
+        self.0.get_or_init(|| actor_tracker.clone());
     }
 
     fn call<T>(&self, actor: &ActorName, function: impl FnOnce() -> T) -> Result<T, Panic> {
         match self.0.get() {
-            Some(overseer) => overseer.call(actor, function),
+            Some(actor_tracker) => actor_tracker.call(actor, function),
             None => catch_panic(function),
         }
     }

@@ -148,16 +148,16 @@ async fn start_node(
 
     let replicated_kinds = worker_state::replicated_kinds(&kinds);
     let runtime = Runtime::start(settings, kinds).await?;
-    let overseer = runtime.lease_guard().overseer();
-    overseer.name_messages(application.message_names.iter().flatten().copied());
-    overseer.callers().set_ending_methods(&application.ending_methods);
+    let actor_tracker = runtime.lease_guard().actor_tracker();
+    actor_tracker.name_messages(application.message_names.iter().flatten().copied());
+    actor_tracker.callers().set_ending_methods(&application.ending_methods);
     let limits: Vec<_> = application.limits.into_iter().map(|(name, limit)| limit.declare(name)).collect();
     for limit in limits.iter().filter(|limit| application.limits_of_methods.contains(&&*limit.name)) {
         limit.permits.expect_calls();
     }
-    overseer.limits().declare(limits, &application.limited);
+    actor_tracker.limits().declare(limits, &application.limited);
     runtime.log_last_crash();
-    callback_guard.report_to(overseer);
+    callback_guard.report_to(actor_tracker);
 
     let http_options = Arc::new(http_options);
     let node = Node::assemble(Ingredients {

@@ -62,11 +62,11 @@ impl<E: Entity> EntityContext<E> {
 }
 
 fn is_gone(node: &Node) -> bool {
-    caller::current().is_some_and(|caller| node.runtime().lease_guard().overseer().callers().is_gone(caller))
+    caller::current().is_some_and(|caller| node.runtime().lease_guard().actor_tracker().callers().is_gone(caller))
 }
 
 fn gone(node: &Node) -> BoxFuture<'static, ()> {
     let Some(caller) = caller::current() else { return Box::pin(std::future::pending()) };
-    let overseer = node.runtime().lease_guard().overseer().clone();
-    Box::pin(async move { overseer.callers().gone(caller).await })
+    let actor_tracker = node.runtime().lease_guard().actor_tracker().clone();
+    Box::pin(async move { actor_tracker.callers().gone(caller).await })
 }

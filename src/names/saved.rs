@@ -152,7 +152,7 @@ impl SavedState {
     /// Returns a timeout, if a test lets the save suffer this loss.
     #[cfg(feature = "testing")]
     fn explore(&self, loss: Loss) -> Result<(), NameFailure> {
-        let explorer = self.node.runtime().lease_guard().overseer().explorer();
+        let explorer = self.node.runtime().lease_guard().actor_tracker().explorer();
         if explorer.is_some_and(|explorer| explorer.loses(loss, &self.name.to_string(), "save")) {
             return Err(NameFailure::Call(crate::CallError::Timeout { maybe_applied: true }));
         }

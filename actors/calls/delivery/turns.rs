@@ -66,7 +66,7 @@ impl Delivery {
         if self.is_cast {
             return;
         }
-        let usage = worker.overseer().usage();
+        let usage = worker.actor_tracker().usage();
         if [CALL, QUERY].contains(&self.message)
             && let Some(Envelope { id, message, .. }) = Envelope::decode(&self.body)
         {
@@ -114,11 +114,11 @@ impl<'a> Turn<'a> {
     /// Admits the message when it reaches the front of the queue. If this returns an error, the handler must not run.
     #[inline]
     pub(crate) fn admit(self, delivery: &mut Delivery) -> Result<(), CallError> {
-        let overseer = self.supervised.overseer();
+        let actor_tracker = self.supervised.actor_tracker();
         if delivery.turn.is_none()
             && self.measured_backlog().is_none()
-            && !overseer.callers().has_ending_methods()
-            && !overseer.limits().last_resorts().may_watch(self.method)
+            && !actor_tracker.callers().has_ending_methods()
+            && !actor_tracker.limits().last_resorts().may_watch(self.method)
         {
             return Ok(());
         }
@@ -134,7 +134,7 @@ impl<'a> Turn<'a> {
 
     /// Returns an error if the caller is gone and the method has opted in to being cancelled in that case.
     fn check_caller(self, delivery: &mut Delivery) -> Result<(), CallError> {
-        let callers = self.supervised.overseer().callers();
+        let callers = self.supervised.actor_tracker().callers();
         delivery.ends_with_caller = callers.ends_with_caller(self.method);
         if delivery.ends_with_caller
             && delivery.caller().is_some_and(|it| delivery.is_abandoned() || callers.is_gone(it))
@@ -165,7 +165,7 @@ impl<'a> Turn<'a> {
     /// Returns an error if calls to this method keep timing out, and the node already runs as many of them as it
     /// allows.
     fn check_last_resort(self, delivery: &mut Delivery) -> Result<(), CallError> {
-        let last_resorts = self.supervised.overseer().limits().last_resorts();
+        let last_resorts = self.supervised.actor_tracker().limits().last_resorts();
         if last_resorts.may_watch(self.method) && delivery.caller().is_some() && self.sheds() {
             let watch = last_resorts.enter(self.kind(), self.method, &delivery.callers);
             delivery.watch = Some(Box::new(watch.inspect_err(|_| self.record_refusal(Limit::Node))?));
@@ -176,9 +176,9 @@ impl<'a> Turn<'a> {
     /// Returns a gate if the handler needs a permit, or may be shed while the threads are saturated.
     #[inline]
     pub(crate) fn gate(self, delivery: &Delivery) -> Option<Box<Gate>> {
-        let overseer = self.supervised.overseer();
-        let method = overseer.limits().of_method(self.method);
-        if method.is_none() && !overseer.threads().are_full() {
+        let actor_tracker = self.supervised.actor_tracker();
+        let method = actor_tracker.limits().of_method(self.method);
+        if method.is_none() && !actor_tracker.threads().are_full() {
             return None;
         }
         self.create_gate(delivery, method)
@@ -187,7 +187,7 @@ impl<'a> Turn<'a> {
     /// Like `gate`, for a cast or a sent message that has no `Delivery`. A cast to a worker may have a key.
     #[inline]
     pub(crate) fn gate_without_caller(self, key: Option<&[u8]>) -> Option<Box<Gate>> {
-        let method = self.supervised.overseer().limits().of_method(self.method)?;
+        let method = self.supervised.actor_tracker().limits().of_method(self.method)?;
         Some(Gate::of_claim(Claim::without_caller(&method.limit, self.key(key), self.backlog())))
     }
 
@@ -212,7 +212,7 @@ impl<'a> Turn<'a> {
     #[cold]
     pub(crate) fn record_refusal(self, limit: Limit) {
         let entity = self.entity.map(|entity| entity.id);
-        self.supervised.overseer().record_refusal(self.supervised.actor(), entity, self.method, limit);
+        self.supervised.actor_tracker().record_refusal(self.supervised.actor(), entity, self.method, limit);
     }
 
     /// Records that the call was shed at its gate.
@@ -253,21 +253,21 @@ impl<'a> Turn<'a> {
     /// Tells the last-resort limiter whether a handler finished in time. Skips methods with a declared limit, tumen's
     /// own methods, and delays that saturated threads explain.
     fn record_outcome(self, watch: Option<&Watch>, took: Duration, deadline: Instant) {
-        let overseer = self.supervised.overseer();
-        let limits = overseer.limits();
+        let actor_tracker = self.supervised.actor_tracker();
+        let limits = actor_tracker.limits();
         let late_by = deadline.elapsed();
         if (limits.last_resorts().may_watch(self.method) || LastResort::is_far_too_late(took, late_by))
             && limits.of_method(self.method).is_none()
-            && overseer.is_application_method(self.method)
+            && actor_tracker.is_application_method(self.method)
             && self.sheds()
-            && !overseer.threads().explain_delay(self.method, late_by)
+            && !actor_tracker.threads().explain_delay(self.method, late_by)
         {
             limits.last_resorts().record(self.kind(), self.method, watch, took, late_by);
         }
     }
 
     fn sheds(self) -> bool {
-        self.supervised.overseer().sheds(self.kind())
+        self.supervised.actor_tracker().sheds(self.kind())
     }
 
     /// Returns the key of an entity, the name of a child, or else the key of a worker's message.

@@ -178,7 +178,7 @@ impl Attempt {
         info: Arc<AttemptInfo>,
     ) -> Option<Result<Option<Bytes>, EffectError>> {
         let Turn { entity, kind, permits } = &self.turn;
-        let crashes = supervised.overseer().crashes();
+        let crashes = supervised.actor_tracker().crashes();
         let noting = crashes.is_alert().then_some(Noting::Always);
         let work = work_of(&message);
         match noting.and_then(|_| crashes.check(&work).err()) {
@@ -191,7 +191,7 @@ impl Attempt {
         #[cfg(not(feature = "testing"))]
         let mut code = kind.code.run(message, info);
         #[cfg(feature = "testing")]
-        let mut code = super::explored::code_of(kind, &self.effect, info, supervised.overseer());
+        let mut code = super::explored::code_of(kind, &self.effect, info, supervised.actor_tracker());
         let handler_kind = work.activity;
         let noted = poll_fn(move |cx| {
             let _holding = permits.declared.as_ref().map(Permit::hold);

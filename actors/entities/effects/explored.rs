@@ -11,7 +11,7 @@ use tumen_core::entities::effects::Effect;
 use tumen_core::supervision::ActorName;
 
 use crate::entities::{AttemptInfo, EffectError, EffectKind};
-use crate::supervision::{Explorer, FinalFailure, Loss, Overseer, catch_panic};
+use crate::supervision::{Explorer, FinalFailure, Loss, ActorTracker, catch_panic};
 
 /// Returns the code of an attempt. Only a first attempt fails here, so an effect fails permanently only if the explorer
 /// chooses that.
@@ -19,9 +19,9 @@ pub(super) fn code_of<'a>(
     kind: &'a Arc<EffectKind>,
     effect: &'a Effect,
     info: Arc<AttemptInfo>,
-    overseer: &'a Overseer,
+    actor_tracker: &'a ActorTracker,
 ) -> BoxFuture<'a, Result<Option<Bytes>, EffectError>> {
-    let Some(explorer) = overseer.explorer().filter(|_| info.id.attempt == 1) else {
+    let Some(explorer) = actor_tracker.explorer().filter(|_| info.id.attempt == 1) else {
         return kind.code.run(effect.letter(), info);
     };
 

@@ -108,7 +108,7 @@ impl Effects {
         let mut ledger = messages.shared.effects();
         while let Some((entity_kind, name)) = ledger.kind(self.queues.len()) {
             let queue = Queue::new(partition.records.kinds(), entity_kind, name);
-            let limit = queue.limit(partition.supervised.overseer().limits());
+            let limit = queue.limit(partition.supervised.actor_tracker().limits());
             let tenants = limit.map(|limit| Arc::clone(limit) as Arc<dyn Tenants>);
             ledger.set_policy(self.queues.len(), &queue.policy(), tenants);
             self.queues.push(queue);
@@ -140,7 +140,7 @@ impl Effects {
     ) {
         for _ in 0..STEPS_AT_ONCE {
             let queue = &mut self.queues[kind];
-            let limits = partition.supervised.overseer().limits();
+            let limits = partition.supervised.actor_tracker().limits();
             let polled =
                 queue.poll_turn(&mut messages.shared.effects(), kind, rank, limits, &alarm.context());
             let Poll::Ready((effect, turn)) = polled else { return };

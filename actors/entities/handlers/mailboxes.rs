@@ -58,7 +58,7 @@ impl Mailboxes {
         mut delivery: Delivery,
     ) {
         if activation.queue.len() >= QUEUE_LEN_MAX || !find_room(partition, activation, &mut delivery) {
-            partition.supervised.overseer().record_overload(&ActorName::entity(&activation.id));
+            partition.supervised.actor_tracker().record_overload(&ActorName::entity(&activation.id));
             delivery.count_refusal(&partition.supervised);
             return delivery.reply(Err(CallError::Overloaded));
         }
@@ -128,7 +128,7 @@ fn find_room(partition: &Partition, activation: &Activation, delivery: &mut Deli
     // Only the queued calls refer to the entity's counter, so an entity without a queue needs no memory for one.
     let last = activation.queue.iter().rev().find_map(|call| call.delivery.charge.as_ref());
     let load = last.map(|charge| Arc::clone(&charge.load)).unwrap_or_default();
-    delivery.take_room(&load, partition.supervised.overseer().queue_budget())
+    delivery.take_room(&load, partition.supervised.actor_tracker().queue_budget())
 }
 
 /// The call chains of the handlers that wait in an entity's queue.

@@ -46,7 +46,7 @@ impl EntityHost {
         let entity = self.active[place].for_turn();
         let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
         let kind = self.active[place].kind.name;
-        let has_room = self.lanes.admits_call(kind, self.partition.supervised.overseer().threads())
+        let has_room = self.lanes.admits_call(kind, self.partition.supervised.actor_tracker().threads())
             && !self.would_prolong_stop(kind, message, &delivery);
         let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
         let allowed = self.admit(&delivery).and(room).inspect_err(|refusal| turn.note_refusal(refusal));
@@ -146,7 +146,7 @@ impl EntityHost {
 
     /// Like `gate`, for a timer or a schedule. Hooks need no permit.
     fn gate_of_timer(&self, activation: &Activation, trigger: &Trigger) -> Option<Box<Gate>> {
-        let limits = self.partition.supervised.overseer().limits();
+        let limits = self.partition.supervised.actor_tracker().limits();
         let name = match trigger {
             _ if limits.declared().is_empty() => None,
             Trigger::Timer => {

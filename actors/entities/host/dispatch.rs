@@ -45,7 +45,7 @@ impl EntityHost {
         if delivery.callers.holders() > 0 {
             activation.backlog.get_or_init(Arc::default);
         }
-        let sheds = || self.partition.supervised.overseer().sheds(activation.kind.name);
+        let sheds = || self.partition.supervised.actor_tracker().sheds(activation.kind.name);
         if let Some(backlog) = activation.backlog.get()
             && let Err(refusal) = delivery.enter(backlog, method, sheds)
         {

@@ -219,7 +219,7 @@ impl EntityHost {
             turn.measure(&mut delivery, took);
 
             if self.partition.now.instant > delivery.deadline {
-                self.partition.supervised.overseer().record_late_reply(&ActorName::entity(&activation.id));
+                self.partition.supervised.actor_tracker().record_late_reply(&ActorName::entity(&activation.id));
             }
             ended.request = Some(EndedCall { delivery, reply });
             activation.running = Some(Cause::Logging);

@@ -37,9 +37,9 @@ impl EntityHost {
         let Some(Envelope { id, kind, message, .. }) = Envelope::decode(&body) else {
             return delivery.reply(Err(malformed()));
         };
-        let overseer = self.partition.supervised.overseer();
+        let actor_tracker = self.partition.supervised.actor_tracker();
         let line = RunQueueId::of(message, false);
-        if !overseer.threads().is_long(line) {
+        if !actor_tracker.threads().is_long(line) {
             return self.run_query(delivery, message);
         }
 
@@ -50,7 +50,7 @@ impl EntityHost {
             return delivery.reply(Err(CallError::Overloaded));
         }
 
-        let threads = Arc::clone(overseer.threads());
+        let threads = Arc::clone(actor_tracker.threads());
         let mut gate = turn.gate(&delivery).unwrap_or_default();
         self.long_queries.push(Box::pin(async move {
             let may_run = poll_fn(|cx| gate.poll_thread(cx, &threads, line)).await;
@@ -88,7 +88,7 @@ impl EntityHost {
     fn run_query(&self, delivery: Delivery, method: MessageId) {
         let begun_at = Instant::now();
         let reply = self.partition.records.query_all(std::slice::from_ref(&delivery)).pop().flatten();
-        self.partition.supervised.overseer().threads().record(RunQueueId::of(method, false), begun_at.elapsed());
+        self.partition.supervised.actor_tracker().threads().record(RunQueueId::of(method, false), begun_at.elapsed());
 
         match reply {
             Some(reply) => self.partition.log.finish_reads(vec![Answer { delivery, reply }]),

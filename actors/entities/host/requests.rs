@@ -38,7 +38,7 @@ impl EntityHost {
         self.mailboxes.handle_received(batch.len());
         let mut counters = BatchCounters::accept(Arc::clone(self.partition.slot.counters()), batch.len());
 
-        let is_timed = self.partition.supervised.overseer().threads().are_full();
+        let is_timed = self.partition.supervised.actor_tracker().threads().are_full();
         if !is_timed && batch.iter().all(|delivery| delivery.message == QUERY && self.admit(delivery).is_ok())
         {
             return self.handle_queries(batch, counters);

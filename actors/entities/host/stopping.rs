@@ -68,7 +68,7 @@ impl EntityHost {
         self.phase == Phase::Finishing
             && !delivery.is_cast()
             && !delivery.is_from_actor()
-            && self.partition.supervised.overseer().usage().is_full_for(kind, method)
+            && self.partition.supervised.actor_tracker().usage().is_full_for(kind, method)
     }
 
     /// Called when the node is stopping. Deactivates each active entity once it is free, and then drops `done`.
@@ -118,7 +118,7 @@ impl EntityHost {
     pub(super) fn take_restarts(&mut self) {
         while let Ok(entity) = self.restarts.try_recv() {
             let id = entity.entity_id();
-            self.partition.supervised.overseer().count(&entity, Count::Restart);
+            self.partition.supervised.actor_tracker().count(&entity, Count::Restart);
             self.messages.inboxes.resume(&id, None);
             self.active.find(&id).into_iter().for_each(|place| self.active[place].interrupt_tasks());
             if let Some(place) = self.active.find(&id)

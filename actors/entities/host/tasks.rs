@@ -83,15 +83,15 @@ impl EntityHost {
                 News::Message(message) => self.admit_from_task(place, message.into()),
                 News::Exit(exit) => {
                     let entity = ActorName::entity(&self.active[place].id);
-                    let overseer = self.partition.supervised.overseer();
+                    let actor_tracker = self.partition.supervised.actor_tracker();
                     // An operator's restart is counted when it arrives.
-                    overseer.count_many(
+                    actor_tracker.count_many(
                         &entity,
                         Count::Restart,
                         u64::from(exit != Err(Interrupted::Restarted)),
                     );
                     if let Err(Interrupted::Failed(why) | Interrupted::PassedOn(why)) = exit {
-                        overseer.record_failure(&entity, &why);
+                        actor_tracker.record_failure(&entity, &why);
                     }
                     self.restart_tasks(place);
                 }

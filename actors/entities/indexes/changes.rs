@@ -159,8 +159,8 @@ async fn values_in_write(oversight: &Oversight, record: Option<&EntityRecord>) -
         return values_of(kind, Some(record));
     }
 
-    let overseer = Some(oversight.supervised.overseer());
-    let values = index_functions::run(Lane::Writes, overseer, kind, vec![record.clone()]).await;
+    let actor_tracker = Some(oversight.supervised.actor_tracker());
+    let values = index_functions::run(Lane::Writes, actor_tracker, kind, vec![record.clone()]).await;
     let values = values.ok().and_then(|mut all| all.pop());
     values.unwrap_or_else(|| vec![Err(IndexError::Hangs); kind.indexes.len()])
 }

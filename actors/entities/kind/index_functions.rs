@@ -22,7 +22,7 @@ use tumen_core::supervision::{ActorName, Trouble};
 use crate::entities::kind::{EntityKind, EntityKinds};
 use crate::entities::scope::index_values::IndexValues;
 use crate::entities::scope::index_values::{HANGS_AFTER, IndexError};
-use crate::supervision::Overseer;
+use crate::supervision::ActorTracker;
 use crate::supervision::{Panic, catch_panic};
 use crate::{clock, task};
 use tumen_core::entities::indexes::{VALUE_LEN_MAX, VALUES_MAX};
@@ -120,12 +120,12 @@ pub(crate) fn hangs_for(record: &EntityRecord) -> bool {
 /// Derives the values of records on another thread.
 pub(crate) fn run(
     lane: Lane,
-    overseer: Option<&Overseer>,
+    actor_tracker: Option<&ActorTracker>,
     kind: &Arc<EntityKind>,
     records: Vec<EntityRecord>,
 ) -> BoxFuture<'static, Outcome> {
     let job = Arc::new(Job { kind: Arc::clone(kind), records, values: Mutex::default() });
-    let overseer = overseer.cloned();
+    let actor_tracker = actor_tracker.cloned();
     Box::pin(async move {
         if clock::is_seeded() || job.records.is_empty() {
             job.derive();
@@ -150,7 +150,7 @@ pub(crate) fn run(
 
             let _hang = Hang::begin(&record);
             let entity = ActorName::entity(record.id());
-            let _report = overseer.map(|it| it.report(entity, Trouble::Blocking, "an index function"));
+            let _report = actor_tracker.map(|it| it.report(entity, Trouble::Blocking, "an index function"));
             drop(turn);
             drop(reply.send(Err(hangs(&record))));
             _ = end.await;
@@ -163,7 +163,7 @@ pub(crate) fn run(
 pub(crate) async fn try_all(kinds: &EntityKinds, records: &[EntityRecord]) {
     for kind in kinds.all.iter().filter(|kind| !kind.indexes.is_empty() && !hangs_in(kind)) {
         let own = records.iter().filter(|record| record.kind_and_key().0 == kind.name).cloned().collect();
-        drop(run(Lane::Writes, kinds.per_node.overseer.get(), kind, own).await);
+        drop(run(Lane::Writes, kinds.per_node.actor_tracker.get(), kind, own).await);
     }
 }
 

@@ -66,7 +66,7 @@ impl Oversight {
         content: u64,
         mut code: impl Future<Output = T> + Unpin,
     ) -> Result<T, Failure> {
-        let crashes = self.supervised.overseer().crashes();
+        let crashes = self.supervised.actor_tracker().crashes();
         let work = || Work::of_entity(&self.id, handler_kind, content);
         if self.noting.is_some() {
             crashes.check(&work()).map_err(|why| suspended(handler_kind, &why))?;
@@ -100,8 +100,8 @@ impl Oversight {
     /// Records a failed activation, so that health can report a kind whose activations keep failing.
     pub(crate) fn record_failed_start(&self, why: &dyn std::fmt::Display) {
         let actor = ActorName::entity(&self.id);
-        self.supervised.overseer().count(&actor, Count::FailedStart);
-        self.supervised.overseer().record_failure(&actor, &format!("on_activate failed: {why}"));
+        self.supervised.actor_tracker().count(&actor, Count::FailedStart);
+        self.supervised.actor_tracker().record_failure(&actor, &format!("on_activate failed: {why}"));
     }
 
     fn limit_of(&self, handler_kind: HandlerKind) -> Limit {
@@ -131,7 +131,7 @@ impl Oversight {
         self.supervised.stop_signal().stopping().await;
         tokio::time::sleep(within).await;
         let actor = ActorName::entity(&self.id);
-        self.supervised.overseer().count(&actor, Count::Kill);
+        self.supervised.actor_tracker().count(&actor, Count::Kill);
         tracing::warn!(%actor, ?within, "handler killed, it did not stop in time");
     }
 

@@ -37,7 +37,7 @@ use crate::calls::{
 use crate::codec;
 use crate::entities::kind::{EntityKinds, EntityType};
 use crate::entities::replies::{PAGE_LEN_MAX, encode_reply, malformed};
-use crate::supervision::{Count, Fault, Overseer, Panic, catch_panic};
+use crate::supervision::{Count, Fault, ActorTracker, Panic, catch_panic};
 use crate::table::{self, Table, TableError};
 use crate::usage::Receiver;
 
@@ -107,22 +107,22 @@ impl EntityStore {
     fn run_query(&self, code: &dyn EntityType, query: &Envelope<'_>, stored: Option<&EntityRecord>) -> Reply {
         let copies = &self.kinds.per_node.decoded_states;
         let answer = || table::blocking(|| code.query(query, stored, &self.table, copies));
-        let overseer = self.kinds.per_node.overseer.get();
+        let actor_tracker = self.kinds.per_node.actor_tracker.get();
         let handler_kind = HandlerKind::Message(query.message);
         let entity = || ActorName::entity(query.id);
 
         let noted = || {
-            let Some(crashes) = overseer.map(Overseer::crashes).filter(|it| it.is_alert()) else {
+            let Some(crashes) = actor_tracker.map(ActorTracker::crashes).filter(|it| it.is_alert()) else {
                 return answer();
             };
             let work = Work::of_entity(query.id, handler_kind, fingerprint(query.body));
             crashes.run(&work, answer).map_err(|why| refused(why.to_string()))?
         };
 
-        let usage = overseer.map(Overseer::usage);
+        let usage = actor_tracker.map(ActorTracker::usage);
         let sample = usage.and_then(|usage| usage.sample(handler_kind));
         let answered =
-            match overseer.and_then(Overseer::injector).and_then(|inject| inject(&entity(), handler_kind)) {
+            match actor_tracker.and_then(ActorTracker::injector).and_then(|inject| inject(&entity(), handler_kind)) {
                 Some(Fault::Panic(why)) => Err(Panic(why)),
                 Some(Fault::Fail(why)) => Ok(Err(CallError::Rejected(why.into()))),
                 // A synchronous query can't wait.
@@ -136,9 +136,9 @@ impl EntityStore {
 
         answered.unwrap_or_else(|panic| {
             let why = format!("it panicked: {panic}");
-            if let Some(overseer) = overseer {
-                overseer.count(&entity(), Count::Panic);
-                overseer.record_failure(&entity(), &format!("in {}, {why}", overseer.describe(handler_kind)));
+            if let Some(actor_tracker) = actor_tracker {
+                actor_tracker.count(&entity(), Count::Panic);
+                actor_tracker.record_failure(&entity(), &format!("in {}, {why}", actor_tracker.describe(handler_kind)));
             }
             Err(CallError::WorkerFailed(why.into()))
         })

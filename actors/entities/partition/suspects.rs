@@ -37,7 +37,7 @@ impl Suspects {
     }
 
     pub(crate) fn crashes(&self) -> &Crashes {
-        self.supervised.overseer().crashes()
+        self.supervised.actor_tracker().crashes()
     }
 
     pub(crate) fn holds_message(&self, message: &DurableMessage<'_>) -> bool {

@@ -8,18 +8,18 @@ use tumen_core::names::{Directory, Name, Reason};
 
 use super::child::actor_name;
 use super::supervision_link::DirectoryAgentMsg;
-use crate::supervision::{Count, Overseer, Reported};
+use crate::supervision::{Count, ActorTracker, Reported};
 
 /// Dropping this value withdraws its reports. The directory's next primary makes its own.
 pub(crate) struct ChildTroubles {
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     agent: ActorRef<DirectoryAgentMsg>,
     reported: SortedMap<Name, Reported>,
 }
 
 impl ChildTroubles {
-    pub(crate) const fn new(overseer: Overseer, agent: ActorRef<DirectoryAgentMsg>) -> Self {
-        Self { overseer, agent, reported: SortedMap::new() }
+    pub(crate) const fn new(actor_tracker: ActorTracker, agent: ActorRef<DirectoryAgentMsg>) -> Self {
+        Self { actor_tracker, agent, reported: SortedMap::new() }
     }
 
     /// Makes the reports match the state machine.
@@ -31,7 +31,7 @@ impl ChildTroubles {
                 self.reported.remove(&name);
                 continue;
             };
-            let mut reported = self.overseer.report(actor_name(&name, &spec), trouble, detail);
+            let mut reported = self.actor_tracker.report(actor_name(&name, &spec), trouble, detail);
             if can_restart {
                 let agent = self.agent.clone();
                 let name = name.clone();
@@ -59,7 +59,7 @@ impl ChildTroubles {
             _ => return,
         };
         if let Some(child) = directory.get(name).filter(|it| it.number == *number).and_then(|it| it.child()) {
-            self.overseer.count(&actor_name(name, &child.spec), count);
+            self.actor_tracker.count(&actor_name(name, &child.spec), count);
         }
     }
 }

@@ -289,7 +289,7 @@ impl Actor for DirectoryAgent {
         let mut positions = positions.ok_or("no such directory")?;
         let fence = self.fence;
         let alarm = Alarm::new(myself.clone(), || DirectoryAgentMsg::Wake);
-        let troubles = ChildTroubles::new(self.context.lease_guard.overseer().clone(), myself.clone());
+        let troubles = ChildTroubles::new(self.context.lease_guard.actor_tracker().clone(), myself.clone());
 
         let roll_call = self.context.roll_call.clone();
         let table = self.context.table.clone();

@@ -299,7 +299,7 @@ impl DistributedSupervisor {
         let lease_guard = self.shared.context.lease_guard.clone();
         let name = start_info.name.clone();
         let policy = self.shared.kinds.policy(&spec.kind);
-        let supervised = lease_guard.overseer().watch_with(
+        let supervised = lease_guard.actor_tracker().watch_with(
             actor_name(&name, spec),
             policy,
             start_info.stop_signal.clone(),

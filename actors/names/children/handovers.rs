@@ -22,7 +22,7 @@ use tumen_core::supervision::{ActorName, Trouble};
 
 use crate::names::registry::directory_client::DirectoryClient;
 use crate::names::registry::peer_requests::{KeptHandover, PeerReply, PeerRequest, PeerRequests};
-use crate::supervision::{Count, Overseer};
+use crate::supervision::{Count, ActorTracker};
 use crate::task;
 
 /// Maximum number of concurrent fetches, each with one piece in flight. They share the data lane with calls.
@@ -37,13 +37,13 @@ const LOSS_COUNTS_FOR: Duration = Duration::from_secs(600);
 pub(crate) struct Handovers {
     peers: PeerRequests,
     directories: DirectoryClient,
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     fetches: Semaphore,
 }
 
 impl Handovers {
-    pub(crate) fn new(peers: PeerRequests, directories: DirectoryClient, overseer: Overseer) -> Self {
-        Self { peers, directories, overseer, fetches: Semaphore::new(FETCHES_MAX) }
+    pub(crate) fn new(peers: PeerRequests, directories: DirectoryClient, actor_tracker: ActorTracker) -> Self {
+        Self { peers, directories, actor_tracker, fetches: Semaphore::new(FETCHES_MAX) }
     }
 
     /// Takes the handover of a moving child. Returns the bytes to include in the report of the child's exit.
@@ -187,7 +187,7 @@ impl Handovers {
 
     fn count_loss(&self, actor: &ActorName, why: &str) {
         self.peers.lost_until.lock().insert(actor.kind.clone(), Instant::now() + LOSS_COUNTS_FOR);
-        self.overseer.count(actor, Count::LostHandover);
+        self.actor_tracker.count(actor, Count::LostHandover);
         tracing::warn!(%actor, why, "state of a moving child dropped");
     }
 
@@ -196,7 +196,7 @@ impl Handovers {
         if !self.peers.snapshots.newest().is_some_and(|it| it.all_have(Feature::KeptState)) {
             return;
         }
-        let reported = self.overseer.report(actor.clone(), Trouble::StateDropped, why);
+        let reported = self.actor_tracker.report(actor.clone(), Trouble::StateDropped, why);
         task::spawn(async move {
             sleep(LOSS_COUNTS_FOR).await;
             drop(reported);

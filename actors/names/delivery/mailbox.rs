@@ -16,6 +16,6 @@ pub async fn wait_until_allowed(lease_guard: &LeaseGuard) {
         if lease_guard.is_open() {
             return;
         }
-        lease_guard.overseer().wait_for_lease().await;
+        lease_guard.actor_tracker().wait_for_lease().await;
     }
 }

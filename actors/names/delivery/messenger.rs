@@ -155,10 +155,10 @@ impl Messenger {
     ) -> Self {
         let transport = supervision.transport.clone();
         let shared = MessengerParts {
-            links: Links::new(transport.clone(), clock, Arc::clone(lease_guard.overseer().queue_budget())),
+            links: Links::new(transport.clone(), clock, Arc::clone(lease_guard.actor_tracker().queue_budget())),
             arrivals: Arrivals::new(table.clone(), actors.clone(), lease_guard.clone()),
             timer: SharedTimer::new(transport.control_runtime()),
-            call_ids: CallIds::new(&supervision.me, lease_guard.overseer(), &transport),
+            call_ids: CallIds::new(&supervision.me, lease_guard.actor_tracker(), &transport),
             me: supervision.me.clone(),
             supervision,
             table,
@@ -377,7 +377,7 @@ impl Messenger {
             None if to.shard.is_none() && self.may_return(to.name) => Arc::new(hosted_receiver(to.name)),
             None => return Err(not_registered(to.name)),
         };
-        let receipt = CastReceipt::new(self.shared.lease_guard.overseer().clone(), receiver);
+        let receipt = CastReceipt::new(self.shared.lease_guard.actor_tracker().clone(), receiver);
         let mut item =
             NameMessage::new(message, body, deadline, &options, Sender::Cast(Arc::clone(&receipt)));
         item.shard = to.shard.map(|target| self.shared.sets.choose(target));
@@ -385,7 +385,7 @@ impl Messenger {
         if route.is_some() {
             self.dispatch(to.name, route, item);
         } else {
-            if !item.charge(&self.shared.without_queue, self.shared.lease_guard.overseer().queue_budget()) {
+            if !item.charge(&self.shared.without_queue, self.shared.lease_guard.actor_tracker().queue_budget()) {
                 return Err(NameFailure::QueueFull(to.name.clone()));
             }
             self.spawn_resend(to.name, vec![item]);
@@ -448,7 +448,7 @@ impl Messenger {
     ) -> Result<(), CallError> {
         check_len(&body)?;
         let receipt =
-            CastReceipt::new(self.shared.lease_guard.overseer().clone(), Arc::new(hosted_receiver(holder)));
+            CastReceipt::new(self.shared.lease_guard.actor_tracker().clone(), Arc::new(hosted_receiver(holder)));
         let of_result = Arc::clone(&receipt);
         let on_end = move |AttemptResult { reply, cause }| {
             if let Err(why) = reply {
@@ -607,7 +607,7 @@ impl Messenger {
 
     fn deliver(&self, actor: u64, entry: Entry, mut delivery: Delivery) {
         match self.admit(actor, entry, &mut delivery) {
-            Ok(permit) => permit.deliver(delivery, self.shared.lease_guard.overseer()),
+            Ok(permit) => permit.deliver(delivery, self.shared.lease_guard.actor_tracker()),
             Err(error) => delivery.reply_in_place(Err(error)),
         }
     }
@@ -615,7 +615,7 @@ impl Messenger {
     #[inline]
     fn call_here(&self, actor: u64, mut delivery: Delivery) -> LocalReply {
         match self.admit(actor, Entry::Receive, &mut delivery) {
-            Ok(permit) => permit.call(delivery, self.shared.lease_guard.overseer()),
+            Ok(permit) => permit.call(delivery, self.shared.lease_guard.actor_tracker()),
             Err(error) => delivery.reject(error),
         }
     }
@@ -632,7 +632,7 @@ impl Messenger {
             && !delivery.is_cast()
             && delivery.unwrap_header().is_ok()
         {
-            actors.count_refusal(actor, delivery.message, lease_guard.overseer());
+            actors.count_refusal(actor, delivery.message, lease_guard.actor_tracker());
         }
         admitted
     }
@@ -678,7 +678,7 @@ impl Messenger {
             );
         }
 
-        let budget = self.shared.lease_guard.overseer().queue_budget();
+        let budget = self.shared.lease_guard.actor_tracker().queue_budget();
         if !item.charge(&queue.load, budget) || !item.begin_waiting(&self.shared.queue_usage) {
             if let Some(in_flight) = in_flight {
                 in_flight.cancel();
@@ -891,7 +891,7 @@ fn check_len(body: &Bytes) -> Result<(), CallError> {
 /// Receives other nodes' messages to actors of this node.
 impl Serve for Messenger {
     fn serve(&self, batch: &mut Vec<IncomingRequest>) {
-        let callers = self.shared.lease_guard.overseer().callers();
+        let callers = self.shared.lease_guard.actor_tracker().callers();
         let arrived_at = Instant::now();
         let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
 

@@ -28,7 +28,7 @@ use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
 use crate::names::children::child::{Arrival, ChildInbox};
 use crate::overload::queue_budget::Entry;
-use crate::supervision::{Overseer, SupervisedInstance};
+use crate::supervision::{ActorTracker, SupervisedInstance};
 use crate::watch;
 
 /// Number of exited actors whose exit reason is kept for later requests.
@@ -117,8 +117,8 @@ pub(crate) struct MailboxPermit {
 impl MailboxPermit {
     /// Puts the message into the mailbox, or sheds a call that the actor couldn't handle in time.
     #[inline(always)]
-    pub(crate) fn deliver(self, mut delivery: Delivery, overseer: &Overseer) {
-        if let Err(rejection) = self.place.admit(&mut delivery, overseer) {
+    pub(crate) fn deliver(self, mut delivery: Delivery, actor_tracker: &ActorTracker) {
+        if let Err(rejection) = self.place.admit(&mut delivery, actor_tracker) {
             return delivery.reply_in_place(Err(rejection));
         }
 
@@ -131,8 +131,8 @@ impl MailboxPermit {
 
     /// The same for an [unsent](Delivery::unsent) call from this node.
     #[inline(always)]
-    pub(crate) fn call(self, mut delivery: Delivery, overseer: &Overseer) -> LocalReply {
-        if let Err(rejection) = self.place.admit(&mut delivery, overseer) {
+    pub(crate) fn call(self, mut delivery: Delivery, actor_tracker: &ActorTracker) -> LocalReply {
+        if let Err(rejection) = self.place.admit(&mut delivery, actor_tracker) {
             return delivery.reject(rejection);
         }
 
@@ -349,16 +349,16 @@ impl LocalActors {
         let mailbox = Arc::clone(&local.mailbox);
         drop(local);
         let place = mailbox
-            .reserve(deadline, entry, body_len, lease_guard.overseer())
+            .reserve(deadline, entry, body_len, lease_guard.actor_tracker())
             .ok_or(CallError::Overloaded)?;
         Ok(MailboxPermit { entrance, place })
     }
 
     /// Counts a call that [`Self::admit`] has rejected for lack of capacity.
     #[cold]
-    pub(crate) fn count_refusal(&self, actor: u64, method: MessageId, overseer: &Overseer) {
+    pub(crate) fn count_refusal(&self, actor: u64, method: MessageId, actor_tracker: &ActorTracker) {
         if let Some(local) = self.shared.actors.get(&actor) {
-            local.mailbox.count_refusal(method, overseer);
+            local.mailbox.count_refusal(method, actor_tracker);
         }
     }
 

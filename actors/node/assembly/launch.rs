@@ -170,7 +170,7 @@ fn spawn_checks(parts: &Arc<Opaque<NodeParts>>, settings: &Settings, has_disk: b
     // A simulated node has no threads of its own.
     let control = parts.transport.control_runtime();
     if control.id() != Handle::current().id() {
-        let threads = Arc::clone(parts.runtime.lease_guard.overseer().threads());
+        let threads = Arc::clone(parts.runtime.lease_guard.actor_tracker().threads());
         lifecycle.spawn_on_until_stopping(&control, Box::pin(threads.watch(Handle::current())));
     }
 }

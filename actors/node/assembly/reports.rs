@@ -40,7 +40,7 @@ pub(super) fn actors(parts: &NodeParts) -> ActorTroubles {
         clock: parts.clock,
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
-        overseer: parts.runtime.lease_guard.overseer().clone(),
+        actor_tracker: parts.runtime.lease_guard.actor_tracker().clone(),
         threads: ThreadMeter::new(&Handle::current()),
     }
 }
@@ -61,7 +61,7 @@ pub(super) fn work(parts: &NodeParts) -> WorkReports {
         id: parts.id.clone(),
         hub: parts.hub.clone(),
         view: Arc::clone(&parts.view),
-        overseer: parts.runtime.lease_guard.overseer().clone(),
+        actor_tracker: parts.runtime.lease_guard.actor_tracker().clone(),
     }
 }
 
@@ -111,7 +111,7 @@ pub(super) fn placement(parts: &NodeParts) -> PlacementReports {
         name_table: parts.runtime.names.table().clone(),
         worker_table: parts.runtime.worker_table.clone(),
         progress: parts.runtime.progress.clone(),
-        overseer: parts.runtime.lease_guard.overseer().clone(),
+        actor_tracker: parts.runtime.lease_guard.actor_tracker().clone(),
         coordinator: parts.runtime.ports.coordinator.clone(),
     }
 }

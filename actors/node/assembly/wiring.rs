@@ -84,7 +84,7 @@ impl CommonParts {
             lease_guard.restore_pause().await_restore();
         }
         let memory = settings.capacity.memory_limits();
-        lease_guard.overseer().queue_budget().follow(memory.own, memory.machine);
+        lease_guard.actor_tracker().queue_budget().follow(memory.own, memory.machine);
         let snapshots = Snapshots::default();
         let name_table = NameTable::default();
 
@@ -96,7 +96,7 @@ impl CommonParts {
         let kinds = KindsByGroup { users, names };
         let cluster_kinds = ClusterKinds::new(id.clone(), &kinds.users);
         let per_node = crate::entities::kinds_in(&kinds.users).per_node;
-        per_node.overseer.get_or_init(|| lease_guard.overseer().clone());
+        per_node.actor_tracker.get_or_init(|| lease_guard.actor_tracker().clone());
         // The cached states must leave half of the memory for the entities that handle messages.
         per_node.decoded_states.set_len_max(budget.active() / 2);
 

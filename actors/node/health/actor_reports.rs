@@ -19,7 +19,7 @@ use super::retained_report::RetainedReport;
 use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
 use crate::node::membership::cluster_view::ClusterView;
-use crate::supervision::{Overseer, PauseWatch, Watchdog};
+use crate::supervision::{ActorTracker, PauseWatch, Watchdog};
 use crate::upkeep;
 use crate::usage::ThreadMeter;
 
@@ -32,7 +32,7 @@ pub(crate) struct ActorTroubles {
     pub(crate) clock: Clock,
     pub(crate) hub: Hub,
     pub(crate) view: Arc<ClusterView>,
-    pub(crate) overseer: Overseer,
+    pub(crate) actor_tracker: ActorTracker,
     pub(crate) threads: Option<ThreadMeter>,
 }
 
@@ -40,15 +40,15 @@ impl ActorTroubles {
     /// Runs until the node stops. It belongs on the control threads, because handlers can block all others.
     pub(crate) async fn follow(mut self, silence_grace: Duration) {
         let retained = RetainedReport::with_len_max(&self.hub, "actors", MESSAGE_LEN_MAX);
-        let mut watchdog = Watchdog::new(self.overseer.clone());
-        let mut pause_watch = PauseWatch::new(self.overseer.clone(), silence_grace);
+        let mut watchdog = Watchdog::new(self.actor_tracker.clone());
+        let mut pause_watch = PauseWatch::new(self.actor_tracker.clone(), silence_grace);
         let mut published_at = self.clock.now();
 
         loop {
             upkeep::pause(Watchdog::CHECK_EVERY).await;
             pause_watch.check();
-            self.overseer.usage().end_round(self.threads.as_mut().map_or(0.0, ThreadMeter::read));
-            self.overseer.usage().set_limits_busy(self.overseer.limits().end_round());
+            self.actor_tracker.usage().end_round(self.threads.as_mut().map_or(0.0, ThreadMeter::read));
+            self.actor_tracker.usage().set_limits_busy(self.actor_tracker.limits().end_round());
             let own = watchdog.check();
 
             let now = self.clock.now();

@@ -20,7 +20,7 @@ use crate::crashes::{AttemptsFile, Crashes, Process};
 use crate::node::configuration::settings::Settings;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
-use crate::supervision::{Overseer, Reported};
+use crate::supervision::{ActorTracker, Reported};
 use crate::transport::Event;
 use crate::upkeep;
 
@@ -30,9 +30,9 @@ const TICK: Duration = Duration::from_millis(100);
 const WRITE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Logs the application code in which this node's previous process crashed.
-pub(crate) fn log_last_crash(overseer: &Overseer) {
-    for Finding { work, .. } in overseer.crashes().process().iter().flat_map(|process| &process.found) {
-        let running = describe(overseer, work);
+pub(crate) fn log_last_crash(actor_tracker: &ActorTracker) {
+    for Finding { work, .. } in actor_tracker.crashes().process().iter().flat_map(|process| &process.found) {
+        let running = describe(actor_tracker, work);
         tracing::warn!(actor = %work.actor, running, "previous process of this node crashed in the application's code");
     }
 }
@@ -181,9 +181,9 @@ impl Reports {
         if verdicts.as_ref().map(Arc::as_ptr) == self.verdicts.as_ref().map(Arc::as_ptr) {
             return;
         }
-        let overseer = parts.runtime.lease_guard.overseer();
-        let details = verdicts.iter().flat_map(|verdicts| details(overseer, verdicts));
-        let next: Vec<_> = details.map(|(actor, detail)| report(overseer, actor, detail)).collect();
+        let actor_tracker = parts.runtime.lease_guard.actor_tracker();
+        let details = verdicts.iter().flat_map(|verdicts| details(actor_tracker, verdicts));
+        let next: Vec<_> = details.map(|(actor, detail)| report(actor_tracker, actor, detail)).collect();
         // Drop the previous reports last, so that an actor stays in the health report without a gap.
         drop(std::mem::replace(&mut self.reported, next));
         self.verdicts = verdicts;
@@ -191,11 +191,11 @@ impl Reports {
 }
 
 /// One text for each actor with blocked work, and for each kind with a function that is blocked for all its actors.
-fn details(overseer: &Overseer, verdicts: &Verdicts) -> SortedMap<ActorName, String> {
+fn details(actor_tracker: &ActorTracker, verdicts: &Verdicts) -> SortedMap<ActorName, String> {
     let mut details = SortedMap::new();
     for verdict in verdicts.blocked() {
         let actor = &verdict.work.actor;
-        let running = describe(overseer, &verdict.work);
+        let running = describe(actor_tracker, &verdict.work);
         details.insert(actor.clone(), format!("{running}: {}", Suspension::Culprit(verdict.nodes.clone())));
         if let Err(why) = verdicts.check_code(&verdict.work.as_work()) {
             details.insert(ActorName::new(actor.role, actor.kind.as_str(), ""), format!("{running}: {why}"));
@@ -204,17 +204,17 @@ fn details(overseer: &Overseer, verdicts: &Verdicts) -> SortedMap<ActorName, Str
     details
 }
 
-fn report(overseer: &Overseer, actor: ActorName, detail: String) -> Reported {
-    let crashes = overseer.crashes().clone();
-    overseer.report(actor.clone(), Trouble::CrashesNode, detail).on_restart(move || {
+fn report(actor_tracker: &ActorTracker, actor: ActorName, detail: String) -> Reported {
+    let crashes = actor_tracker.crashes().clone();
+    actor_tracker.report(actor.clone(), Trouble::CrashesNode, detail).on_restart(move || {
         let is_named = |name: &str| actor.name.is_empty() || name == actor.name;
         crashes.forget(|work| work.role == actor.role && work.kind == actor.kind && is_named(work.name));
     })
 }
 
-fn describe(overseer: &Overseer, work: &OwnedWork) -> String {
+fn describe(actor_tracker: &ActorTracker, work: &OwnedWork) -> String {
     match work.activity {
-        HandlerKind::Message(message) => return format!("message {}", overseer.message_name(message)),
+        HandlerKind::Message(message) => return format!("message {}", actor_tracker.message_name(message)),
         HandlerKind::Timer if work.content == 0 => "a timer",
         HandlerKind::Timer => "a reminder",
         HandlerKind::Start => "its start",
@@ -226,5 +226,5 @@ fn describe(overseer: &Overseer, work: &OwnedWork) -> String {
 }
 
 fn crashes_of(parts: &NodeParts) -> &Crashes {
-    parts.runtime.lease_guard.overseer().crashes()
+    parts.runtime.lease_guard.actor_tracker().crashes()
 }

@@ -21,7 +21,7 @@ use crate::clock::Clock;
 use crate::cluster::pubsub::Hub;
 use crate::names::NameTable;
 use crate::node::membership::cluster_view::ClusterView;
-use crate::supervision::{KindUpdate, Overseer};
+use crate::supervision::{KindUpdate, ActorTracker};
 use crate::upkeep;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ pub(crate) struct WorkReports {
     pub(crate) id: NodeBoot,
     pub(crate) hub: Hub,
     pub(crate) view: Arc<ClusterView>,
-    pub(crate) overseer: Overseer,
+    pub(crate) actor_tracker: ActorTracker,
     pub(crate) table: NameTable,
     pub(crate) clock: Clock,
 }
@@ -45,7 +45,7 @@ impl WorkReports {
     pub(crate) async fn follow(self) {
         let reports = RetainedReport::<Vec<FailingWork>>::new(&self.hub, "work");
         let updates = RetainedReport::<Vec<KindUpdate>>::new(&self.hub, "streaks");
-        let streaks = self.overseer.work().streaks();
+        let streaks = self.actor_tracker.work().streaks();
         streaks.name_node(self.id.node.clone());
 
         let mut reached = BTreeSet::new();

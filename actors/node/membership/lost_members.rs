@@ -71,7 +71,7 @@ async fn abandon_requests(parts: Arc<Opaque<NodeParts>>, node: NodeBoot) {
         }
     }
     if services.contains(&Service::Application) {
-        let callers = parts.runtime.lease_guard.overseer().callers();
+        let callers = parts.runtime.lease_guard.actor_tracker().callers();
         callers.handle_lost(node.boot);
         // The snapshot of its return may have arrived since the check above.
         if let Some(newest) = parts.view.snapshots.newest() {

@@ -70,7 +70,7 @@ async fn release_after_work(parts: Arc<Opaque<NodeParts>>, mut slots: Vec<Arc<Wo
         slots.retain(|slot| slot.is_open());
 
         let must_move = is_leaving(&parts);
-        let is_full = parts.runtime.lease_guard.overseer().usage().is_full();
+        let is_full = parts.runtime.lease_guard.actor_tracker().usage().is_full();
         let mut due = Vec::new();
         slots.retain(|slot| {
             let mut postponed = slot.postponed_release();

@@ -33,7 +33,7 @@ use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::partitions::WorkerTable;
 use crate::partitions::partition_manager::Progress;
-use crate::supervision::{Overseer, Reported};
+use crate::supervision::{ActorTracker, Reported};
 use crate::{upkeep, watch};
 
 const TOPIC: &str = "failed-starts";
@@ -50,7 +50,7 @@ pub(crate) struct PlacementReports {
     pub(crate) name_table: NameTable,
     pub(crate) worker_table: WorkerTable,
     pub(crate) progress: watch::Sender<Progress>,
-    pub(crate) overseer: Overseer,
+    pub(crate) actor_tracker: ActorTracker,
     pub(crate) coordinator: ActorPort<AssignmentCoordinatorMsg>,
 }
 
@@ -247,7 +247,7 @@ impl StartReports {
                 let detail = format!("{error}; its partitions have moved to other nodes, and this node tries one again after growing pauses");
                 let is_requested = Arc::clone(&self.is_trial_requested);
                 let actor = ActorName::new(Role::Worker, kind.as_str(), "");
-                let reported = node.overseer.report(actor, Trouble::FailsToStart, detail);
+                let reported = node.actor_tracker.report(actor, Trouble::FailsToStart, detail);
                 reported.on_restart(move || is_requested.store(true, Ordering::Relaxed))
             });
         }
@@ -296,9 +296,9 @@ impl LackReports {
             }
         }
 
-        let overseer = &node.overseer;
+        let actor_tracker = &node.actor_tracker;
         let report = |(actor, details): (ActorName, Vec<String>)| {
-            overseer.report(actor, Trouble::LacksKind, details.join("; "))
+            actor_tracker.report(actor, Trouble::LacksKind, details.join("; "))
         };
         self.troubles = details.into_iter().map(report).collect();
     }

@@ -23,7 +23,7 @@ impl Runtime {
         let directories = runtime.names.table().used_ratios();
         let exchange = runtime.exchange.figures();
         let per_node = &runtime.entities.per_node;
-        let queues = runtime.lease_guard.overseer().queue_budget();
+        let queues = runtime.lease_guard.actor_tracker().queue_budget();
 
         let tables = runtime.replication.tables();
         let fullest =

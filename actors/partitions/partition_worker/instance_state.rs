@@ -193,7 +193,7 @@ impl PartitionWorker {
             }
         };
 
-        self.supervised.overseer().count(self.supervised.actor(), Count::FailedStart);
+        self.supervised.actor_tracker().count(self.supervised.actor(), Count::FailedStart);
         let pause = self.pause(state, &why);
         if state.failures.starts_fail_since.is_none() {
             tracing::warn!(
@@ -240,8 +240,8 @@ impl PartitionWorker {
             return;
         }
 
-        let overseer = self.supervised.overseer();
-        overseer.count(self.supervised.actor(), Count::Restart);
+        let actor_tracker = self.supervised.actor_tracker();
+        actor_tracker.count(self.supervised.actor(), Count::Restart);
         self.supervised.record_restart(why);
         match why {
             Interrupted::Restarted | Interrupted::LeaseLost => {
@@ -249,7 +249,7 @@ impl PartitionWorker {
                 return;
             }
             Interrupted::Failed(why) | Interrupted::PassedOn(why) => {
-                overseer.record_failure(self.supervised.actor(), why);
+                actor_tracker.record_failure(self.supervised.actor(), why);
             }
             _ => {}
         }
@@ -272,7 +272,7 @@ impl PartitionWorker {
     }
 
     fn report(&self, state: &mut PartitionWorkerState, trouble: Trouble, why: &str) {
-        let reported = self.supervised.overseer().report(self.supervised.actor().clone(), trouble, why);
+        let reported = self.supervised.actor_tracker().report(self.supervised.actor().clone(), trouble, why);
         state.failures.reported.replace(reported);
     }
 

@@ -234,7 +234,7 @@ impl Router {
     #[inline(always)]
     fn start_call<'a>(&'a self, call: &'a mut Call<'_>) -> RunningCall<'a> {
         if call.is_from_application() && !matches!(call.target, Target::Cast(_)) {
-            call.number = Some(self.shared.lease_guard.overseer().callers().next_number());
+            call.number = Some(self.shared.lease_guard.actor_tracker().callers().next_number());
         }
 
         let call = &*call;

@@ -265,11 +265,11 @@ impl Router {
 
     #[cold]
     fn record_overflow(&self, id: LineId, method: MessageId, is_idempotent: bool) {
-        let overseer = self.shared.lease_guard.overseer();
+        let actor_tracker = self.shared.lease_guard.actor_tracker();
         if !is_idempotent && self.lacks_streaming(id) {
-            overseer.record_unstreamed_overflow(&self.receiver_of(id), method);
+            actor_tracker.record_unstreamed_overflow(&self.receiver_of(id), method);
         } else {
-            overseer.record_refusal(&self.receiver_of(id), None, method, Limit::Actor);
+            actor_tracker.record_refusal(&self.receiver_of(id), None, method, Limit::Actor);
         }
     }
 
@@ -299,11 +299,11 @@ impl Router {
                 let deadline = Deadline::after(call.options.within);
                 let counted = self.count_unsent(&call, deadline);
                 let line = self.line_of(partition, call.message);
-                let overseer = self.shared.lease_guard.overseer();
-                let sheds = || overseer.sheds(&self.receiver_of(line).kind);
+                let actor_tracker = self.shared.lease_guard.actor_tracker();
+                let sheds = || actor_tracker.sheds(&self.receiver_of(line).kind);
                 let waited = self.shared.casts.wait_for(line, call.message, call.options.within, sheds);
                 if let Err(refusal) = waited.await {
-                    overseer.record_refusal(&self.receiver_of(line), None, call.message, Limit::Actor);
+                    actor_tracker.record_refusal(&self.receiver_of(line), None, call.message, Limit::Actor);
                     counted.end(true);
                     return Err(refusal);
                 }
@@ -360,7 +360,7 @@ impl Router {
 
     fn end_first_cast(&self, id: LineId, sent: Result<(), DropReason>) {
         if let Err(reason) = sent {
-            reason.count(self.shared.lease_guard.overseer(), &self.receiver_of(id));
+            reason.count(self.shared.lease_guard.actor_tracker(), &self.receiver_of(id));
         }
         self.shared.casts.remove_first(id, 1);
     }

@@ -42,7 +42,7 @@ impl Router {
         if message == CALL || message == QUERY {
             return;
         }
-        self.shared.lease_guard.overseer().usage().count_key(key, || {
+        self.shared.lease_guard.actor_tracker().usage().count_key(key, || {
             let partition = self.partition_of_target(&Target::Key(key))?;
             Some(self.receiver_of(self.line_of(partition, message)))
         });

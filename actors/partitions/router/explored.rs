@@ -11,11 +11,11 @@ impl Router {
     /// Returns the error of a call of the application that suffers this loss. Its caller can't tell a lost request
     /// from a lost reply.
     pub(super) fn explore_call(&self, call: &Call<'_>, loss: Loss) -> Option<CallError> {
-        let overseer = self.shared.lease_guard.overseer();
-        let explorer = overseer.explorer()?;
+        let actor_tracker = self.shared.lease_guard.actor_tracker();
+        let explorer = actor_tracker.explorer()?;
         let is_exposed = match call.target {
             Target::Key(_) | Target::SentKey(_) => call.is_from_application(),
-            Target::Partition(_) => overseer.is_application_method(call.message),
+            Target::Partition(_) => actor_tracker.is_application_method(call.message),
             Target::Cast(_) => false,
         };
         if !is_exposed {
@@ -24,7 +24,7 @@ impl Router {
 
         let envelope =
             if [CALL, QUERY].contains(&call.message) { Envelope::decode(&call.body) } else { None };
-        let work = format!("call {}", overseer.message_name(envelope.map_or(call.message, |it| it.message)));
+        let work = format!("call {}", actor_tracker.message_name(envelope.map_or(call.message, |it| it.message)));
         let actor = self.actor_of(call)?;
         if loss == Loss::Request && explorer.loses(Loss::Overload, &actor, &work) {
             return Some(CallError::Overloaded);

@@ -43,7 +43,7 @@ impl Serve for Router {
         let mut positions = foldhash::HashMap::with_capacity(expected);
         let now = self.now();
         let arrived_at = tokio::time::Instant::now();
-        let callers = self.shared.lease_guard.overseer().callers();
+        let callers = self.shared.lease_guard.actor_tracker().callers();
         let reads_fields = batch.first().is_some_and(|request| callers.reads_fields(request.from().boot));
 
         for IncomingRequest { mut body, deadline, reply } in batch.drain(..) {

@@ -66,8 +66,8 @@ impl Guard<'_> {
     }
 
     fn ask_explorer(&self, step: Option<u32>) -> Option<Choice> {
-        let overseer = self.supervised.overseer();
-        let explorer = overseer.explorer()?;
+        let actor_tracker = self.supervised.actor_tracker();
+        let explorer = actor_tracker.explorer()?;
         let instance = self.supervised.instance();
         let actor = instance.name_of(self.entity);
         // The run of a hosted actor only waits for code that runs elsewhere.
@@ -83,9 +83,9 @@ impl Guard<'_> {
         let work = match instance.link.as_ref().map(|link| &link.part) {
             Some(Part::Task { name, .. }) if self.activity == HandlerKind::Other => format!("task {name}"),
             _ if self.explored.is_attempt => {
-                overseer.describe(self.activity).replacen("message", "effect", 1)
+                actor_tracker.describe(self.activity).replacen("message", "effect", 1)
             }
-            _ => overseer.describe(self.activity),
+            _ => actor_tracker.describe(self.activity),
         };
         let may_fail = self.needs_lease && !self.explored.is_attempt;
         explorer.choose(&CodeMoment {

@@ -17,16 +17,16 @@ impl SupervisedInstance {
     /// have to wait for a permit or a thread, the node is looking for the cause of a crash, or a test injects faults.
     #[inline]
     pub(crate) fn allows_function(&self, method: MessageId) -> bool {
-        let overseer = self.overseer();
+        let actor_tracker = self.actor_tracker();
         #[cfg(feature = "testing")]
-        if overseer.explorer().is_some() {
+        if actor_tracker.explorer().is_some() {
             return false;
         }
 
-        !overseer.threads().are_full()
-            && !overseer.crashes().is_alert()
-            && !overseer.has_injector()
-            && overseer.limits().of_method(method).is_none()
+        !actor_tracker.threads().are_full()
+            && !actor_tracker.crashes().is_alert()
+            && !actor_tracker.has_injector()
+            && actor_tracker.limits().of_method(method).is_none()
     }
 
     /// Runs the handler of a message. The caller has checked the lease and [`Self::allows_function`].
@@ -43,7 +43,7 @@ impl SupervisedInstance {
         }
 
         let handler_kind = HandlerKind::Message(method);
-        let usage = self.overseer().usage();
+        let usage = self.actor_tracker().usage();
         let sample = usage.sample(handler_kind);
         let result = self.instance().polls.record(handler_kind, None, || catch_panic(function));
         if let Some(sample) = sample {

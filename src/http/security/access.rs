@@ -246,7 +246,7 @@ impl Access {
         let node = self.node.clone();
         let hook = Arc::clone(&self.hook);
         let name = ActorName::new(Role::Callback, "authorize", "");
-        let watched = node.runtime().lease_guard().overseer().watch(name, Supervision::new());
+        let watched = node.runtime().lease_guard().actor_tracker().watch(name, Supervision::new());
         let decision = pin!(async { hook(self).await });
         let decided =
             watched.run(HandlerKind::Other, decision).without_lease().within(node.config().call_deadline).await;

@@ -526,7 +526,7 @@ impl Driver {
         {
             let counted = error.clone().map_or(WorkOutcome::Succeeded, WorkOutcome::Failed);
             self.lease_guard()
-                .overseer()
+                .actor_tracker()
                 .work()
                 .record(WorkRun::new(Work::Schedule, &actor, run.schedule()), &counted);
         }
@@ -542,21 +542,21 @@ impl Driver {
     /// Lets a test end the instance before the end of a run's first attempt is stored, as a crash does.
     #[cfg(feature = "testing")]
     fn loses_success(&mut self, run: &ScheduledRun) -> bool {
-        let overseer = self.lease_guard().overseer().clone();
-        let Some(explorer) = overseer.explorer() else { return false };
+        let actor_tracker = self.lease_guard().actor_tracker().clone();
+        let Some(explorer) = actor_tracker.explorer() else { return false };
         let Some(actor) = self.own_actor() else { return false };
 
         let work = format!("schedule {}", run.schedule());
         let is_lost = run.attempt() == 1
             && explorer.loses(tumen_actors::supervision::Loss::Success, &actor.to_string(), &work);
         if is_lost {
-            overseer.restart(|running| *running == actor);
+            actor_tracker.restart(|running| *running == actor);
         }
         is_lost
     }
 
     fn report(&self, actor: ActorName, detail: String) -> Reported {
-        self.lease_guard().overseer().report(actor, Trouble::KeepsFailing, detail)
+        self.lease_guard().actor_tracker().report(actor, Trouble::KeepsFailing, detail)
     }
 
     fn lease_guard(&self) -> &LeaseGuard {

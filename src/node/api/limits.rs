@@ -77,7 +77,7 @@ impl Admin<'_> {
     }
 
     async fn store_size(self, name: &str, size: Option<Resized>) -> Result<()> {
-        let is_declared = self.node.runtime().lease_guard().overseer().limits().named(name).is_some();
+        let is_declared = self.node.runtime().lease_guard().actor_tracker().limits().named(name).is_some();
         let resets_removed = size.is_none() && self.limits().undeclared.iter().any(|it| it == name);
         if !is_declared && !resets_removed {
             return Err(Error::NotFound(format!("there is no limit {name:?}; `tumen limits` lists them")));

@@ -153,5 +153,5 @@ fn report(node: &Node, note: &Note) -> Reported {
 
     let ChildState { name, kind, .. } = ChildState::of(note);
     let actor = ActorName::new(Role::Child, kind.as_deref().unwrap_or("unknown"), name);
-    node.runtime().lease_guard().overseer().report(actor, Trouble::StateDropped, detail)
+    node.runtime().lease_guard().actor_tracker().report(actor, Trouble::StateDropped, detail)
 }

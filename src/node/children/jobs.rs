@@ -64,7 +64,7 @@ async fn review(node: &Node, job: &DeclaredJob, reported: &mut Option<Reported>)
         let detail = format!("its previous form has stopped, but its new form can't start yet: {obstacle}");
         let actor = ActorName::singleton(&job.kind, &job.name);
         *reported =
-            Some(node.runtime().lease_guard().overseer().report(actor, Trouble::FailsToStart, detail));
+            Some(node.runtime().lease_guard().actor_tracker().report(actor, Trouble::FailsToStart, detail));
         return Ok(());
     }
     tracing::info!(job = %job.name, form = ?job.form, "job changes its form, the previous form keeps its saved state");

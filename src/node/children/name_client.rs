@@ -226,7 +226,7 @@ impl NameClient {
     /// Fails if a test sheds this call.
     #[cfg(feature = "testing")]
     fn explore_overload(&self, child: &Name, message: &str) -> Result<()> {
-        let Some(explorer) = self.runtime().lease_guard().overseer().explorer() else { return Ok(()) };
+        let Some(explorer) = self.runtime().lease_guard().actor_tracker().explorer() else { return Ok(()) };
         let loss = tumen_actors::supervision::Loss::Overload;
         if explorer.loses(loss, &child_label(child), &format!("call {message}")) {
             return Err(PublicCallError::Overloaded.into());

@@ -160,7 +160,7 @@ impl Change<'_> {
         let actor = ActorName::singleton(&declared.spec.kind, name);
         let detail = format!("it keeps its previous declaration, because the new one can't start: {why}");
         let reported =
-            self.node.runtime().lease_guard().overseer().report(actor, Trouble::FailsToStart, detail);
+            self.node.runtime().lease_guard().actor_tracker().report(actor, Trouble::FailsToStart, detail);
         let retry_at = Arc::clone(&self.retry_at);
         self.reported = Some(reported.on_restart(move || *retry_at.lock() = Instant::now()));
     }

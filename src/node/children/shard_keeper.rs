@@ -145,7 +145,7 @@ impl<'a> Keeper<'a> {
         }
         self.reported = None;
         let actor = ActorName::singleton(&spec.kind, &self.name);
-        let reported = self.node.runtime().lease_guard().overseer().report(actor, trouble, detail.clone());
+        let reported = self.node.runtime().lease_guard().actor_tracker().report(actor, trouble, detail.clone());
         self.reported = Some((detail, reported));
     }
 }

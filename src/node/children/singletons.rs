@@ -157,8 +157,8 @@ async fn request_start(node: &Node, singleton: &Singleton) {
         let pause = RETRIES.pause(failures, random_u64());
         tracing::warn!(%name, %why, retry_in = ?pause, "singleton not started, this node requests it again");
         // No directory has the singleton, so none reports it.
-        let overseer = node.runtime().lease_guard().overseer();
-        let _reported = trouble.map(|trouble| overseer.report(actor_name(name, spec), trouble, why));
+        let actor_tracker = node.runtime().lease_guard().actor_tracker();
+        let _reported = trouble.map(|trouble| actor_tracker.report(actor_name(name, spec), trouble, why));
         tokio::time::sleep(pause).await;
     }
 }

@@ -50,7 +50,7 @@ pub(crate) fn read(runtime: &Runtime) -> LimitSettings {
         }
     };
 
-    let limits = runtime.lease_guard().overseer().limits();
+    let limits = runtime.lease_guard().actor_tracker().limits();
     let stored =
         view.configuration().under(KEY_PREFIX).filter_map(|(key, _)| key.as_str().strip_prefix(KEY_PREFIX));
     let undeclared =
@@ -71,9 +71,9 @@ pub(crate) fn entry(name: &str, size: Option<Resized>) -> Result<(Key, Json), In
 
 fn apply(runtime: &Runtime) {
     let view = runtime.configuration().view();
-    let overseer = runtime.lease_guard().overseer();
-    overseer.set_shedding(Shedding::of(view.configuration()));
-    for limit in overseer.limits().declared() {
+    let actor_tracker = runtime.lease_guard().actor_tracker();
+    actor_tracker.set_shedding(Shedding::of(view.configuration()));
+    for limit in actor_tracker.limits().declared() {
         limit.permits.resize(size_of(limit, view.configuration()));
     }
 }

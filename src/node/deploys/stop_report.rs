@@ -19,7 +19,7 @@ pub(crate) struct Dropped {
 impl Dropped {
     pub(crate) fn read(runtime: &Runtime) -> Self {
         let mut dropped = Self::default();
-        for kind in runtime.lease_guard().overseer().counts() {
+        for kind in runtime.lease_guard().actor_tracker().counts() {
             match kind.count {
                 // Their handlers have received these.
                 Count::DroppedCast("rejected" | "handler_failed") => {}

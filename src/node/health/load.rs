@@ -75,7 +75,7 @@ impl Loads {
             "resident_bytes": platform::resident_memory(),
             "violations": self.cluster.runtime().invariants().violations,
             "receiving": receiving.collect::<Vec<_>>(),
-            "fullness": runtime.lease_guard().overseer().usage().fullness(),
+            "fullness": runtime.lease_guard().actor_tracker().usage().fullness(),
             "busy_keys": self.busy_keys(),
             "storage": NodeStorage::of(runtime),
             "work": self.work(),
@@ -84,7 +84,7 @@ impl Loads {
     }
 
     fn work(&self) -> Vec<Value> {
-        let totals = self.cluster.runtime().lease_guard().overseer().work().totals();
+        let totals = self.cluster.runtime().lease_guard().actor_tracker().work().totals();
         let shape = |it: &WorkTotals| {
             json!({
                 "work": it.work.as_str(),
@@ -100,7 +100,7 @@ impl Loads {
 
     /// The entities of this node that get the most messages, the busiest first.
     fn busy_keys(&self) -> Vec<Value> {
-        let mut busy = self.cluster.runtime().lease_guard().overseer().usage().entities();
+        let mut busy = self.cluster.runtime().lease_guard().actor_tracker().usage().entities();
         let total: f64 = busy.iter().map(|(_, rates)| rates.per_second).sum();
         busy.retain(|(_, rates)| 100.0 * rates.per_second >= total);
         busy.shared_sort_by(|one, other| other.1.per_second.total_cmp(&one.1.per_second));

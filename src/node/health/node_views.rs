@@ -59,7 +59,7 @@ impl Views {
         let (health, _) = self.cluster.last_health();
         let rival = snapshot.as_ref().and_then(|it| two_clusters(self.cluster.runtime(), &it.name));
         let reasons = health.reasons.iter().map(|it| reason_shape(snapshot.as_deref(), it));
-        let usage = self.cluster.runtime().lease_guard().overseer().usage();
+        let usage = self.cluster.runtime().lease_guard().actor_tracker().usage();
         let dead_connections = self.cluster.runtime().transport().dead_connections().into_iter();
         NodeView {
             name: self.cluster.own_name().to_string(),
@@ -83,7 +83,7 @@ impl Views {
     fn work_notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         let failing = self.cluster.runtime().health().failing_work();
-        for totals in self.cluster.runtime().lease_guard().overseer().work().totals() {
+        for totals in self.cluster.runtime().lease_guard().actor_tracker().work().totals() {
             let WorkTotals { work, kind, method, rejected, last_failure, .. } = totals;
             if let Some(rejected) = rejected {
                 notes.insert(0, format!("each run is rejected: {rejected}"));

@@ -113,7 +113,7 @@ impl Tops {
         let methods = self.entries(View::Methods);
         let node = TopNode {
             node: self.cluster.own_name().clone(),
-            fullness: Some(self.cluster.runtime().lease_guard().overseer().usage().fullness()),
+            fullness: Some(self.cluster.runtime().lease_guard().actor_tracker().usage().fullness()),
             per_second: Some(methods.iter().fold(0.0, |sum, it| sum + it.per_second)),
             refused_per_second: Some(methods.iter().fold(0.0, |sum, it| sum + it.refused_per_second)),
             error: None,
@@ -157,7 +157,7 @@ impl Tops {
     }
 
     fn entries(&self, view: View) -> Vec<TopEntry> {
-        let rows = self.cluster.runtime().lease_guard().overseer().rates(view);
+        let rows = self.cluster.runtime().lease_guard().actor_tracker().rates(view);
         rows.into_iter().filter(|row| !row.actor.is_built_in()).map(|row| self.entry(view, row)).collect()
     }
 
@@ -178,7 +178,7 @@ impl Tops {
         match view {
             // An unusually slow sample can stand for more time than has passed.
             View::Placed | View::Entities => entry.busy = entry.busy.min(1.0),
-            View::Methods => entry.name = self.cluster.runtime().lease_guard().overseer().method_name(method),
+            View::Methods => entry.name = self.cluster.runtime().lease_guard().actor_tracker().method_name(method),
             View::Keys => {
                 let key =
                     String::from_utf8(key).unwrap_or_else(|it| it.as_bytes().escape_ascii().to_string());

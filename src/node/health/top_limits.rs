@@ -14,13 +14,13 @@ const TENANT_LEN_MAX: usize = 256;
 
 /// Returns the declared limits, and those of the last resort.
 pub(crate) fn own(runtime: &Runtime) -> Vec<TopLimit> {
-    let overseer = runtime.lease_guard().overseer();
+    let actor_tracker = runtime.lease_guard().actor_tracker();
     let mut entries = Vec::new();
-    for limit in overseer.limits().declared() {
+    for limit in actor_tracker.limits().declared() {
         entries.push(entry(runtime, limit.name.clone(), None, &limit.permits));
     }
-    for (kind, method, permits) in overseer.limits().imposed() {
-        entries.push(entry(runtime, overseer.message_name(method), Some(kind), &permits));
+    for (kind, method, permits) in actor_tracker.limits().imposed() {
+        entries.push(entry(runtime, actor_tracker.message_name(method), Some(kind), &permits));
     }
     entries
 }

@@ -70,7 +70,7 @@ impl LoadSurveys {
     pub(crate) fn own(&self) -> Report {
         let Some(snapshot) = self.cluster.snapshot() else { return Report::default() };
         let runtime = self.cluster.runtime();
-        let overseer = runtime.lease_guard().overseer();
+        let actor_tracker = runtime.lease_guard().actor_tracker();
         let mut reported: SortedMap<MovableUnit, f64> = self
             .reported
             .lock()
@@ -79,7 +79,7 @@ impl LoadSurveys {
             .collect();
 
         let mut actors = Vec::new();
-        for UsageRow { actor, figures: rates, .. } in overseer.rates(View::Placed) {
+        for UsageRow { actor, figures: rates, .. } in actor_tracker.rates(View::Placed) {
             let Some(subject) = subject_of(&actor) else { continue };
             actors.push(Work {
                 reported: reported.remove(&subject),
@@ -102,7 +102,7 @@ impl LoadSurveys {
             actors,
             keys: self.busiest_keys(&snapshot),
             count,
-            fullness: overseer.usage().fullness(),
+            fullness: actor_tracker.usage().fullness(),
         };
         report.shorten(LISTED_MAX / snapshot.servers().count().max(1));
         report
@@ -110,10 +110,10 @@ impl LoadSurveys {
 
     /// An entity's calls are counted where it runs, and those to other keys where they are sent.
     fn busiest_keys(&self, snapshot: &Snapshot) -> Vec<KeyCalls> {
-        let overseer = self.cluster.runtime().lease_guard().overseer();
+        let actor_tracker = self.cluster.runtime().lease_guard().actor_tracker();
         let calls = |rates: &Rates| rates.per_second + rates.refused_per_second;
-        let mut rows = overseer.rates(View::Entities);
-        rows.extend(overseer.rates(View::Keys));
+        let mut rows = actor_tracker.rates(View::Entities);
+        rows.extend(actor_tracker.rates(View::Keys));
         rows.shared_sort_by(|one, other| calls(&other.figures).total_cmp(&calls(&one.figures)));
 
         let mut busiest = Vec::new();

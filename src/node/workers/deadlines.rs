@@ -44,7 +44,7 @@ impl PartitionClient {
             return Ok(time);
         }
 
-        if self.runtime().lease_guard().overseer().callers().is_gone(caller) {
+        if self.runtime().lease_guard().actor_tracker().callers().is_gone(caller) {
             return Err(CallError::Timeout { maybe_applied: false });
         }
         Ok(time.min(left))

@@ -46,7 +46,7 @@ impl MessageSender {
     pub(crate) fn sends_locally<M: Message>(&self, options: &CallOptions) -> bool {
         // An explorer decides on the general way which messages it loses.
         #[cfg(feature = "testing")]
-        if self.runtime().lease_guard().overseer().explorer().is_some() {
+        if self.runtime().lease_guard().actor_tracker().explorer().is_some() {
             return false;
         }
 

@@ -84,7 +84,7 @@ impl TestCluster {
             let applying = injections.iter().filter(|it| it.0.failure.applies_to(number, actor, activity));
             applying.map(|it| &it.0).find_map(|rule| rule.next_fault())
         };
-        node.runtime().lease_guard().overseer().set_injector(Arc::new(injector));
+        node.runtime().lease_guard().actor_tracker().set_injector(Arc::new(injector));
     }
 }
 

@@ -317,12 +317,12 @@ fn record_counters(cluster: &TestCluster) {
     for number in 0..3 {
         let node = cluster.node(number);
         let runtime = node.runtime();
-        let overseer = runtime.lease_guard().overseer();
-        record(format!("events on {number}: {:?}", overseer.counts()));
-        record(format!("methods on {number}: {:?}", overseer.usage().totals()));
+        let actor_tracker = runtime.lease_guard().actor_tracker();
+        record(format!("events on {number}: {:?}", actor_tracker.counts()));
+        record(format!("methods on {number}: {:?}", actor_tracker.usage().totals()));
         record(format!("requests on {number}: {:?}", runtime.worker_table().request_counters().counts()));
         record(format!("durations on {number}: {:?}", Vec::from_iter(runtime.router().durations().read())));
-        record(format!("queued on {number}: {}", overseer.queue_budget().used()));
+        record(format!("queued on {number}: {}", actor_tracker.queue_budget().used()));
         record(format!("sent by {number}: {:?}", cluster.sent_by(number)));
     }
 }

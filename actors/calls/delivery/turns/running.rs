@@ -228,7 +228,7 @@ impl Turn<'_> {
     /// needed only after a crash.
     #[inline]
     fn content_of(self, encoded: &[u8], plain: Option<&mut PlainBody>) -> u64 {
-        if !self.supervised.overseer().crashes().is_alert() {
+        if !self.supervised.actor_tracker().crashes().is_alert() {
             return 0;
         }
         // All nodes must compute the same fingerprint, also those that receive the message encoded.

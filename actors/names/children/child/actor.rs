@@ -294,7 +294,7 @@ impl ChildActor {
             Next::Exit(Err(Failure { text: why, is_refusal })) => {
                 self.control.outcome.lock().is_refused = is_refusal;
                 self.end_tasks().await;
-                supervised.overseer().record_failure(supervised.actor(), &why);
+                supervised.actor_tracker().record_failure(supervised.actor(), &why);
                 supervised.record_restart(&Failure { text: why.clone(), is_refusal }.into());
                 Err(Blameless::escape(why).into())
             }
@@ -353,7 +353,7 @@ impl ChildActor {
         let why = match supervised.run(HandlerKind::Start, made).await {
             Ok(Ok(host)) => {
                 self.control.outcome.lock().handed = Bytes::new();
-                supervised.overseer().own_starts().handle_started(&self.kind, &self.name);
+                supervised.actor_tracker().own_starts().handle_started(&self.kind, &self.name);
                 self.tasks.handle_owner_started();
                 Box::pin(self.handovers.handle_started(&self.name)).await;
                 return Ok(host);
@@ -376,9 +376,9 @@ impl ChildActor {
         // A start that the cluster has aborted reveals nothing about this node's program.
         let is_current = self.table.claim(&self.name).is_none_or(|claim| claim.number <= number);
         if is_current && self.lease_guard.is_open() && !self.control.is_stopping() {
-            supervised.overseer().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
+            supervised.actor_tracker().own_starts().handle_failed(&self.kind, &self.name, &why.to_string());
         }
-        supervised.overseer().record_failed_start(supervised.actor(), &why.to_string());
+        supervised.actor_tracker().record_failed_start(supervised.actor(), &why.to_string());
         Err(why)
     }
 

@@ -29,7 +29,7 @@ use tumen_core::supervision::{HandlerKind, ActorName, Role, Supervision};
 use crate::calls::delivery::Delivery;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::names::delivery::messenger::dropped::DropReason;
-use crate::supervision::{Interrupted, Overseer, SupervisedInstance};
+use crate::supervision::{Interrupted, ActorTracker, SupervisedInstance};
 use crate::task;
 use crate::tasks::send_marker;
 
@@ -54,7 +54,7 @@ pub struct HostedMailbox {
 struct Hosted {
     cell: ActorCell,
     mailbox: Arc<Mailbox>,
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     supervised: Mutex<SupervisedInstance>,
     /// The actor's name in reports until it has registered a name.
     unnamed: String,
@@ -89,13 +89,13 @@ impl HostedMailbox {
         kind: String,
         number: u64,
         mailbox: Arc<Mailbox>,
-        overseer: Overseer,
+        actor_tracker: ActorTracker,
         runtime: Handle,
     ) -> Self {
         let unnamed = format!("#{number}");
         let name = ActorName::new(Role::Hosted, kind, unnamed.clone());
-        let supervised = Mutex::new(connect(overseer.watch(name, Supervision::new()), &cell, &mailbox));
-        let actor = Arc::new(Hosted { cell, mailbox, overseer, supervised, unnamed, runtime });
+        let supervised = Mutex::new(connect(actor_tracker.watch(name, Supervision::new()), &cell, &mailbox));
+        let actor = Arc::new(Hosted { cell, mailbox, actor_tracker, supervised, unnamed, runtime });
         let (followed, messages) = mpsc::unbounded_channel();
         task::spawn_on(&actor.runtime, Arc::clone(&actor).follow(messages));
         Self { actor, followed: Mutex::new(followed) }
@@ -116,7 +116,7 @@ impl HostedMailbox {
         };
         let held = Held { delivery, converted };
         let followed = self.followed.lock();
-        if self.actor.overseer.has_injector() {
+        if self.actor.actor_tracker.has_injector() {
             message.held = Some(Box::new(held));
         } else {
             self.actor.send(held, &mut message);
@@ -144,7 +144,7 @@ impl HostedMailbox {
 
     /// Registers a readable name for a message type, for use in reports.
     pub fn name_message(&self, name: &'static str) {
-        self.actor.overseer.name_messages([name]);
+        self.actor.actor_tracker.name_messages([name]);
     }
 }
 
@@ -205,7 +205,7 @@ impl Hosted {
         let replied = tokio::task::coop::unconstrained(&mut reply).now_or_never();
         if !matches!(replied, Some(Some(_))) && self.has_ended() {
             // Only this node knows the actor's kind.
-            DropReason::ReceiverEnded.count(&self.overseer, actor);
+            DropReason::ReceiverEnded.count(&self.actor_tracker, actor);
         } else if replied.is_none() {
             task::spawn(async move { drop(tokio::time::timeout(LATE_REPLY_WITHIN, reply).await) });
         }
@@ -222,7 +222,7 @@ impl Hosted {
     async fn interrupt(&self, message: Followed, actor: &ActorName, why: &Interrupted) {
         // An error makes a ractor actor exit. The watchdog has already recorded the other failures.
         if let Interrupted::Failed(error) = why {
-            self.overseer.record_failure(actor, error);
+            self.actor_tracker.record_failure(actor, error);
         }
         self.cell.kill();
         let delivery = message.held.map(|held| held.delivery).or(message.cast.map(|cast| cast.delivery));
@@ -234,7 +234,7 @@ impl Hosted {
     }
 
     fn watch_anew(&self, supervised: &mut SupervisedInstance, name: ActorName, policy: Supervision) {
-        *supervised = connect(self.overseer.watch(name, policy), &self.cell, &self.mailbox);
+        *supervised = connect(self.actor_tracker.watch(name, policy), &self.cell, &self.mailbox);
     }
 }
 

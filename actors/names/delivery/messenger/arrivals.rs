@@ -156,7 +156,7 @@ impl Arrivals {
                         self.actors.count_refusal(
                             actor,
                             MessageId(offered.message),
-                            self.lease_guard.overseer(),
+                            self.lease_guard.actor_tracker(),
                         );
                     }
                     link.end(number, Err(why));
@@ -177,9 +177,9 @@ impl Arrivals {
         let refused = self.actors.with_inbox(actor, |inbox, mailbox| {
             let is_plain =
                 |it: &Offered| it.actor == actor && it.within.is_none() && !has_fields(MessageId(it.message));
-            let overseer = self.lease_guard.overseer();
+            let actor_tracker = self.lease_guard.actor_tracker();
             let count =
-                offers.iter().take_while(|it| is_plain(it) && mailbox.grow(it.body.len(), overseer)).count();
+                offers.iter().take_while(|it| is_plain(it) && mailbox.grow(it.body.len(), actor_tracker)).count();
             if count == 0 {
                 return None;
             }
@@ -226,18 +226,18 @@ impl Inbound {
     ) {
         let Offered { number, message, body, .. } = offered;
         let message = MessageId(message);
-        let overseer = self.lease_guard.overseer().clone();
+        let actor_tracker = self.lease_guard.actor_tracker().clone();
         if let Some(deadline) = deadline {
             let callback = Box::new(move |outcome: AttemptOutcome| self.end(number, outcome.into_reply()));
             let mut delivery = Delivery::with_callback(message, body, deadline, callback);
             delivery.arrived_at = Some(now);
-            return admission.deliver(delivery, &overseer);
+            return admission.deliver(delivery, &actor_tracker);
         }
         let mailbox = admission.mailbox();
         let callback = Box::new(move |outcome: AttemptOutcome| {
             self.end_cast(number, outcome.into_reply().map(drop), &mailbox);
         });
-        admission.deliver(Delivery::cast(message, body, now, callback), &overseer);
+        admission.deliver(Delivery::cast(message, body, now, callback), &actor_tracker);
     }
 
     pub(super) fn end_cast(&self, number: u64, result: Result<(), CallError>, mailbox: &Mailbox) {
@@ -247,14 +247,14 @@ impl Inbound {
             && let Some(receiver) = mailbox.owner()
         {
             let reason = if why.is_safe_to_retry() { DropReason::SenderStopped } else { DropReason::of(why) };
-            reason.count(self.lease_guard.overseer(), &receiver);
+            reason.count(self.lease_guard.actor_tracker(), &receiver);
         }
         self.end(number, result.map(|()| Bytes::new()));
     }
 
     fn end(&self, number: u64, reply: Reply) {
         self.open.fetch_sub(1, Ordering::Relaxed);
-        let callers = self.lease_guard.overseer().callers();
+        let callers = self.lease_guard.actor_tracker().callers();
         let reply = reply.map_err(|error| error.for_peer(callers.reads_fields(self.from.boot)));
 
         let mut ended = self.ended.lock();

@@ -109,7 +109,7 @@ impl Messenger {
         }
 
         actors.with_inbox(child.holder.actor, |inbox, mailbox| {
-            if !mailbox.grow(cast.body.len(), lease_guard.overseer()) {
+            if !mailbox.grow(cast.body.len(), lease_guard.actor_tracker()) {
                 return None;
             }
             let Some(permit) = child.queue.enter_cast(child.number, child.holder) else {
@@ -195,8 +195,8 @@ impl Origin {
     #[cold]
     pub(super) fn fail(&self, permit: SendPermit, cast: DirectCast<Bytes>, outcome: AttemptResult) {
         let in_flight = InFlight::of_cast(Arc::clone(&self.queue), permit);
-        let overseer = self.messenger.shared.lease_guard.overseer().clone();
-        let receipt = CastReceipt::accepted(overseer, self.messenger.receiver_of(&self.queue));
+        let actor_tracker = self.messenger.shared.lease_guard.actor_tracker().clone();
+        let receipt = CastReceipt::accepted(actor_tracker, self.messenger.receiver_of(&self.queue));
 
         let options =
             CallOptions { within: self.within, idempotent: cast.is_idempotent, idempotency_key: None };

@@ -9,7 +9,7 @@ use tumen_core::supervision::{ActorName, Role};
 
 pub(crate) use crate::calls::drop_reason::DropReason;
 use crate::names::failure::NameFailure;
-use crate::supervision::Overseer;
+use crate::supervision::ActorTracker;
 use crate::usage::Limit;
 
 /// A hosted actor as a sender knows it. Directories don't record its kind.
@@ -19,7 +19,7 @@ pub(super) fn hosted_receiver(name: &impl ToString) -> ActorName {
 
 /// Makes sure that the failure of a cast is either returned to its sender or counted.
 pub(crate) struct CastReceipt {
-    overseer: Overseer,
+    actor_tracker: ActorTracker,
     receiver: Arc<ActorName>,
     stage: Mutex<Stage>,
 }
@@ -31,13 +31,13 @@ enum Stage {
 }
 
 impl CastReceipt {
-    pub(super) fn new(overseer: Overseer, receiver: Arc<ActorName>) -> Arc<Self> {
-        Arc::new(Self { overseer, receiver, stage: Mutex::new(Stage::Offered) })
+    pub(super) fn new(actor_tracker: ActorTracker, receiver: Arc<ActorName>) -> Arc<Self> {
+        Arc::new(Self { actor_tracker, receiver, stage: Mutex::new(Stage::Offered) })
     }
 
     /// For a cast whose sender has received `Ok`.
-    pub(super) fn accepted(overseer: Overseer, receiver: Arc<ActorName>) -> Arc<Self> {
-        Arc::new(Self { overseer, receiver, stage: Mutex::new(Stage::Accepted) })
+    pub(super) fn accepted(actor_tracker: ActorTracker, receiver: Arc<ActorName>) -> Arc<Self> {
+        Arc::new(Self { actor_tracker, receiver, stage: Mutex::new(Stage::Accepted) })
     }
 
     /// Returns the result for the sender. Later failures are counted.
@@ -47,7 +47,7 @@ impl CastReceipt {
 
         // Record the rejection here, because the receiver's node never sees a cast for which this node has no capacity.
         if matches!(failure, NameFailure::QueueFull(_) | NameFailure::Call(CallError::Overloaded)) {
-            self.overseer.record_refusal(&self.receiver, None, method, Limit::Actor);
+            self.actor_tracker.record_refusal(&self.receiver, None, method, Limit::Actor);
         }
         Err(failure)
     }
@@ -72,6 +72,6 @@ impl CastReceipt {
         }
         drop(stage);
         tracing::debug!(receiver = %self.receiver, error = %failure, "cast failed");
-        reason.count(&self.overseer, &self.receiver);
+        reason.count(&self.actor_tracker, &self.receiver);
     }
 }

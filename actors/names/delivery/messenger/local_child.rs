@@ -101,13 +101,13 @@ impl Messenger {
         delivery.call_id = Some(open.id);
         delivery.arrived_at = Some(deadline.begun_at());
 
-        let overseer = lease_guard.overseer();
+        let actor_tracker = lease_guard.actor_tracker();
         let mailbox = Arc::clone(&route.mailbox);
         let admitted =
-            match mailbox.reserve(Some(deadline.instant()), Entry::Receive, delivery.body_len(), overseer) {
-                Some(place) => place.admit(&mut delivery, overseer),
+            match mailbox.reserve(Some(deadline.instant()), Entry::Receive, delivery.body_len(), actor_tracker) {
+                Some(place) => place.admit(&mut delivery, actor_tracker),
                 None => {
-                    route.mailbox.count_refusal(message, overseer);
+                    route.mailbox.count_refusal(message, actor_tracker);
                     Err(CallError::Overloaded)
                 }
             };
@@ -129,7 +129,7 @@ impl Messenger {
         within: Duration,
     ) -> Result<(), Body> {
         let Some(mut routed) = self.lock_route(queue) else { return Err(body) };
-        if !routed.route().mailbox.grow(body.len(), self.shared.lease_guard.overseer()) {
+        if !routed.route().mailbox.grow(body.len(), self.shared.lease_guard.actor_tracker()) {
             return Err(body);
         }
         let Some(permit) = routed.enter_cast() else {

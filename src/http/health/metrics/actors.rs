@@ -2,7 +2,7 @@
 
 use tumen_actors::overload::limits::LimitReport;
 use tumen_actors::overload::queue_budget::QueueBudget;
-use tumen_actors::supervision::{Count, KindCount, KindMailboxes, Overseer};
+use tumen_actors::supervision::{Count, KindCount, KindMailboxes, ActorTracker};
 use tumen_actors::usage::{UsageRow, Tally};
 use tumen_core::SortedMap;
 use tumen_core::cluster::health::outcomes::{Receiver, Verdict};
@@ -12,13 +12,13 @@ use super::page::{Kind, Page, Seconds};
 use crate::node::Node;
 
 pub(super) fn put(page: &mut Page, node: &Node) {
-    let overseer = node.runtime().lease_guard().overseer();
-    put_counts(page, &overseer.counts());
-    put_mailboxes(page, &overseer.mailboxes());
-    put_usage(page, overseer);
-    put_limits(page, overseer);
+    let actor_tracker = node.runtime().lease_guard().actor_tracker();
+    put_counts(page, &actor_tracker.counts());
+    put_mailboxes(page, &actor_tracker.mailboxes());
+    put_usage(page, actor_tracker);
+    put_limits(page, actor_tracker);
     put_waiting_casts(page, node);
-    put_queue_budget(page, overseer.queue_budget());
+    put_queue_budget(page, actor_tracker.queue_budget());
     put_failing_calls(page, node);
     put_troubles(page, &node.runtime().health().actor_reports().remove(node.name()).unwrap_or_default());
 }
@@ -64,16 +64,16 @@ fn put_mailboxes(page: &mut Page, mailboxes: &[KindMailboxes]) {
     put("tumen_actor_mailbox_longest", "Messages in the fullest mailbox of a kind.", |it| it.longest);
 }
 
-fn put_usage(page: &mut Page, overseer: &Overseer) {
+fn put_usage(page: &mut Page, actor_tracker: &ActorTracker) {
     let help =
         "Share of the threads or the CPU limit in use. From 1 to 2 while the node as a whole refuses work.";
     page.family("tumen_node_fullness_ratio", Kind::Gauge, help);
-    page.sample(&[], format_args!("{:.3}", overseer.usage().fullness()));
+    page.sample(&[], format_args!("{:.3}", actor_tracker.usage().fullness()));
 
     // A method can have several ids.
     let mut methods: SortedMap<_, Tally> = SortedMap::new();
-    for UsageRow { actor, method, figures, .. } in overseer.usage().totals() {
-        *methods.entry((actor.role, actor.kind, overseer.method_name(method))).or_default() += figures;
+    for UsageRow { actor, method, figures, .. } in actor_tracker.usage().totals() {
+        *methods.entry((actor.role, actor.kind, actor_tracker.method_name(method))).or_default() += figures;
     }
 
     let mut put = |name, help, read: fn(&Tally) -> f64| {
@@ -95,9 +95,9 @@ fn put_usage(page: &mut Page, overseer: &Overseer) {
     });
 }
 
-fn put_limits(page: &mut Page, overseer: &Overseer) {
+fn put_limits(page: &mut Page, actor_tracker: &ActorTracker) {
     let limits: Vec<_> =
-        overseer.limits().declared().iter().map(|it| (&it.name, it.permits.report())).collect();
+        actor_tracker.limits().declared().iter().map(|it| (&it.name, it.permits.report())).collect();
     let mut put = |name, kind, help, read: fn(&LimitReport) -> f64| {
         page.family(name, kind, help);
         limits.iter().for_each(|(limit, report)| page.sample(&[("limit", limit)], read(report)));
@@ -122,7 +122,7 @@ fn put_limits(page: &mut Page, overseer: &Overseer) {
     });
 
     let help = "Methods that this node limits because their calls keep timing out.";
-    page.gauge("tumen_last_resort_methods", help, overseer.limits().imposed().len() as u64);
+    page.gauge("tumen_last_resort_methods", help, actor_tracker.limits().imposed().len() as u64);
 }
 
 fn put_waiting_casts(page: &mut Page, node: &Node) {

@@ -8,7 +8,7 @@ use crate::node::Node;
 use crate::tasks::Job;
 
 pub(super) fn put(page: &mut Page, node: &Node, jobs: &[Job]) {
-    put_totals(page, &node.runtime().lease_guard().overseer().work().totals());
+    put_totals(page, &node.runtime().lease_guard().actor_tracker().work().totals());
     put_pauses(page, node, jobs);
 
     let help = "Keys, up to 3, for which background work keeps failing anywhere in the cluster.";

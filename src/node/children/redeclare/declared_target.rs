@@ -173,7 +173,7 @@ impl DeclaredTarget {
 
     /// Returns the last error of a child with the declared version, for people.
     pub(super) fn last_error(&self, node: &Node, child: &Name) -> String {
-        let past = node.runtime().lease_guard().overseer().past_of(&actor_name(child, &self.declared.spec));
+        let past = node.runtime().lease_guard().actor_tracker().past_of(&actor_name(child, &self.declared.spec));
         (past.last_error)
             .or_else(|| Some(given_up(node, child)?.why))
             .or_else(|| node.name_client().why_not_running(child))

@@ -93,7 +93,7 @@ impl ShardClient {
 
     /// Counts a message to a shard for the list of the busiest keys.
     pub(crate) fn count_key(&self, set: &Name, key: &[u8]) {
-        self.sets.runtime.lease_guard().overseer().usage().count_key(key, || {
+        self.sets.runtime.lease_guard().actor_tracker().usage().count_key(key, || {
             let shard = self.find(set, Target::Key(stable_hash(key))).ok()??;
             Some(actor_name(&shard, &self.sets.get(set)?.record.spec))
         });

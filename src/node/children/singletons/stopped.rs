@@ -44,7 +44,7 @@ fn report(node: &Node, Singleton { name, spec, .. }: &Singleton, is_wanted: Arc<
         "it starts again when a node restarts; `tumen actors restart child {name}` starts it now, without its previous \
          saved state"
     );
-    let overseer = node.runtime().lease_guard().overseer();
-    let reported = overseer.report(actor_name(name, spec), Trouble::Stopped, detail);
+    let actor_tracker = node.runtime().lease_guard().actor_tracker();
+    let reported = actor_tracker.report(actor_name(name, spec), Trouble::Stopped, detail);
     reported.on_restart(move || is_wanted.store(true, Ordering::Relaxed))
 }

@@ -49,7 +49,7 @@ fn report(node: &Node, name: &Name) -> Option<Reported> {
     } else {
         format!("it is kept; `tumen singletons stop {name}` deletes it with its schedules and saved state")
     };
-    Some(node.runtime().lease_guard().overseer().report(
+    Some(node.runtime().lease_guard().actor_tracker().report(
         actor_name(name, &child.spec),
         Trouble::Undeclared,
         detail,

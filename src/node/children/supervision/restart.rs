@@ -138,11 +138,11 @@ impl Restarts {
     }
 
     fn restart_here(&self, target: &Target) -> bool {
-        let overseer = self.cluster.runtime().lease_guard().overseer();
+        let actor_tracker = self.cluster.runtime().lease_guard().actor_tracker();
         match target {
             Target::Worker { kind, name } => self.partition_id(name).is_some_and(|partition| {
                 let worker = ActorName::new(Role::Worker, kind, partition.to_string());
-                !worker.is_built_in() && overseer.restart(|it| *it == worker)
+                !worker.is_built_in() && actor_tracker.restart(|it| *it == worker)
             }),
             Target::Child { name } => {
                 // Lists show a name escaped, and an operator may pass either form.
@@ -150,16 +150,16 @@ impl Restarts {
                 let has_name =
                     |it: &ActorName| matches!(it.role, Role::Child | Role::Singleton | Role::Hosted);
                 !name.is_empty()
-                    && overseer.restart(|it| has_name(it) && (it.name == *name || it.name == escaped))
+                    && actor_tracker.restart(|it| has_name(it) && (it.name == *name || it.name == escaped))
             }
             Target::Entity { kind, name } => {
                 let entity = ActorName::new(Role::Entity, kind, name);
                 let has_kind = self.entities.entity_kinds().all.iter().any(|it| it.name == kind.as_str());
                 let partition = self.partitions.partition_of(name.as_bytes());
-                let is_running = has_kind && partition.is_ok_and(|it| overseer.restart_entity(&entity, it));
-                overseer.start_waiting(|it| *it == entity) || is_running
+                let is_running = has_kind && partition.is_ok_and(|it| actor_tracker.restart_entity(&entity, it));
+                actor_tracker.start_waiting(|it| *it == entity) || is_running
             }
-            Target::Kind { kind } => overseer.start_waiting(|it| it.kind == *kind),
+            Target::Kind { kind } => actor_tracker.start_waiting(|it| it.kind == *kind),
         }
     }
 

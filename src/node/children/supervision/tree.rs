@@ -120,7 +120,7 @@ impl Trees {
             .flat_map(|owner| self.names.children_of(owner))
             .map(|name| name.to_string())
             .collect();
-        let mut root = self.cluster.runtime().lease_guard().overseer().tree(query, &owned, &troubles);
+        let mut root = self.cluster.runtime().lease_guard().actor_tracker().tree(query, &owned, &troubles);
         self.add_directory_facts(&mut root);
         root
     }
@@ -145,7 +145,7 @@ impl Trees {
 
     /// Remembers the restarts and errors of all children, because the next instance of any may start on this node.
     pub(crate) async fn follow_failures(self) {
-        let overseer = self.cluster.runtime().lease_guard().overseer();
+        let actor_tracker = self.cluster.runtime().lease_guard().actor_tracker();
         let mut ends = self.cluster.runtime().names().table().child_ends();
         loop {
             let event = match ends.recv().await {
@@ -159,14 +159,14 @@ impl Trees {
             };
 
             if !will_restart {
-                overseer.forget(&ActorName::child(kind, name));
-                overseer.forget(&ActorName::singleton(kind, name));
+                actor_tracker.forget(&ActorName::child(kind, name));
+                actor_tracker.forget(&ActorName::singleton(kind, name));
             } else if let Some(child) = self.names.child_info(name) {
                 let actor = actor_name(name, &child.spec);
-                overseer.remember_restart(&actor);
+                actor_tracker.remember_restart(&actor);
                 match reason {
-                    Reason::Crashed(why) => overseer.remember_error(&actor, why),
-                    Reason::NodeDown => overseer.remember_error(&actor, "its node was lost"),
+                    Reason::Crashed(why) => actor_tracker.remember_error(&actor, why),
+                    Reason::NodeDown => actor_tracker.remember_error(&actor, "its node was lost"),
                     _ => {}
                 }
             }

@@ -23,7 +23,7 @@ pub(crate) async fn report_own_failures(node: Node) {
     let mut reported: Vec<Reported> = Vec::new();
     loop {
         upkeep::pause(CHECK_EVERY).await;
-        let mut failing = node.runtime().lease_guard().overseer().own_starts().failing();
+        let mut failing = node.runtime().lease_guard().actor_tracker().own_starts().failing();
         // After an outage, an only child has failed on all nodes but one.
         failing.retain(|family| running_in(&node, family, 2, |_, _| true).len() > 1);
 
@@ -42,8 +42,8 @@ pub(crate) fn unfit_hosts(node: &Node) -> impl Fn(&NodeName, &Kind) -> bool + Se
 
 /// Reports the last failure of a family that has never started here, if that child runs on another node.
 pub(super) fn report(node: &Node, family: &Family) -> Option<Reported> {
-    let overseer = node.runtime().lease_guard().overseer();
-    let Starts::Failed { child, why, at } = overseer.own_starts().of(family)? else { return None };
+    let actor_tracker = node.runtime().lease_guard().actor_tracker();
+    let Starts::Failed { child, why, at } = actor_tracker.own_starts().of(family)? else { return None };
     let child = node.name_client().child_info(&child)?;
     let host = &child.stage.holder()?.node.node;
     if at.elapsed() > COUNTS_FOR {
@@ -51,7 +51,7 @@ pub(super) fn report(node: &Node, family: &Family) -> Option<Reported> {
     }
 
     let detail = format!("{RUNS_ELSEWHERE} {host}, but none like it has started on {}: {why}", node.name());
-    let reported = overseer.report(actor_name(&child.name, &child.spec), Trouble::FailsToStart, detail);
+    let reported = actor_tracker.report(actor_name(&child.name, &child.spec), Trouble::FailsToStart, detail);
     let mover = node.names().mover().clone();
     let here = node.id().clone();
     let name = child.name;

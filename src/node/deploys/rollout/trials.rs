@@ -114,7 +114,7 @@ impl Trial {
         let _former_report = self.reported.take();
         // A small set soon takes its shard back.
         if let TrialTarget::Family(set @ Family::Set(_)) = &self.subject
-            && matches!(node.runtime().lease_guard().overseer().own_starts().of(set), Some(Starts::Succeeded))
+            && matches!(node.runtime().lease_guard().actor_tracker().own_starts().of(set), Some(Starts::Succeeded))
         {
             return None;
         }
@@ -198,7 +198,7 @@ impl Trial {
     ) -> Option<KnownChild> {
         let TrialTarget::Family(family) = &self.subject else { return None };
         let can_arrive = snapshot.all_have(Feature::Mover) && self.misses <= OFFERS_MAX + MISSED_MOVES_MAX;
-        match node.runtime().lease_guard().overseer().own_starts().of(family) {
+        match node.runtime().lease_guard().actor_tracker().own_starts().of(family) {
             Some(Starts::Succeeded) => return None,
             // A child that starts nowhere proves nothing about this node.
             Some(Starts::Failed { child, .. }) if is_tried && self.moved.is_none() => {
@@ -227,8 +227,8 @@ impl Trial {
     async fn move_here(&mut self, node: &Node, child: &KnownChild, from: &NodeBoot) -> RolloutBlocker {
         let actor = actor_name(&child.name, &child.spec);
         let family = Family::of(&child.spec.kind, &child.name);
-        let overseer = node.runtime().lease_guard().overseer();
-        let own_starts = overseer.own_starts().of(&family);
+        let actor_tracker = node.runtime().lease_guard().actor_tracker();
+        let own_starts = actor_tracker.own_starts().of(&family);
 
         // Another singleton of the kind may have started here, so the child itself must have restarted.
         let moved = self.moved.as_ref().and_then(|name| node.name_client().child_info(name));
@@ -254,7 +254,7 @@ impl Trial {
         self.reported = own_failures::report(node, &family);
         let error = match own_starts {
             Some(Starts::Failed { why, .. }) => Some(why),
-            _ => overseer.past_of(&actor).last_error,
+            _ => actor_tracker.past_of(&actor).last_error,
         };
         let error = error
             .as_deref()

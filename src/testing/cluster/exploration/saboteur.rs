@@ -147,7 +147,7 @@ impl Saboteur {
         let builder = self.resources.iter().cloned().fold(builder, Builder::sharing);
         let node = task::for_node(Some(Arc::clone(&name)), builder.simulated(simulation).start()).await?;
         let explorer = OnNode { saboteur: Arc::clone(self), number, name };
-        node.runtime().lease_guard().overseer().set_explorer(Arc::new(explorer));
+        node.runtime().lease_guard().actor_tracker().set_explorer(Arc::new(explorer));
         Ok(node)
     }
 

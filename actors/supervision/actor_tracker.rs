@@ -66,9 +66,9 @@ pub struct KindMailboxes {
 
 /// Watches the application's code on one node. Cheap to clone.
 #[derive(Clone)]
-pub struct Overseer(pub(super) Arc<OverseerRecords>);
+pub struct ActorTracker(pub(super) Arc<TrackerRecords>);
 
-pub(super) struct OverseerRecords {
+pub(super) struct TrackerRecords {
     /// The clock of the lease.
     lease_clock: Clock,
     restore_pause: RestorePause,
@@ -102,10 +102,10 @@ pub(super) struct OverseerRecords {
     explorer: OnceLock<Arc<dyn super::Explorer>>,
 }
 
-impl Overseer {
+impl ActorTracker {
     /// Creates the watchdog of the node whose lease guard maintains `lease_end`.
     pub(crate) fn new(clock: Clock, lease_end: Arc<AtomicU64>) -> Self {
-        Self(Arc::new(OverseerRecords {
+        Self(Arc::new(TrackerRecords {
             lease_clock: clock,
             restore_pause: RestorePause::default(),
             lease_end,
@@ -509,8 +509,8 @@ impl Overseer {
     }
 }
 
-impl fmt::Debug for Overseer {
+impl fmt::Debug for ActorTracker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Overseer").finish_non_exhaustive()
+        f.debug_struct("ActorTracker").finish_non_exhaustive()
     }
 }
