@@ -8,5 +8,5 @@ pub(crate) mod encoding;
 pub(crate) mod indexes;
 pub(crate) mod message_snapshots;
 mod movable_ids;
-mod numbering;
+mod kind_ids;
 mod store_copy;

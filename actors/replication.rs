@@ -331,9 +331,9 @@ impl Replication {
         self.parts.completeness.handle_own_status(snapshot);
 
         self.cluster_kinds().handle_snapshot(snapshot);
-        let numbering = self.cluster_kinds().numbering();
+        let kind_ids = self.cluster_kinds().kind_ids();
         if let Some(disk) = self.parts.storage.disk() {
-            disk.store_snapshot(snapshot, numbering.as_ref(), &self.parts.local.me, self.cluster_kinds());
+            disk.store_snapshot(snapshot, kind_ids.as_ref(), &self.parts.local.me, self.cluster_kinds());
         }
 
         let now = self.parts.local.now();
@@ -348,7 +348,7 @@ impl Replication {
         let mut unneeded = Vec::new();
         let index = snapshot.member_index(self.parts.local.me.as_str()).map(|at| at as u32);
         for (partition, assignment) in snapshot.partitions() {
-            if !snapshot.has_log(partition, numbering.as_ref()) {
+            if !snapshot.has_log(partition, kind_ids.as_ref()) {
                 continue;
             }
             let wanted = index.is_some_and(|me| assignment.copies.contains(&me));

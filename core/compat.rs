@@ -14,7 +14,7 @@ mod greeting_modes;
 pub(crate) mod lease;
 mod message_forms;
 pub(crate) mod names;
-pub(crate) mod numbering;
+pub(crate) mod kind_ids;
 mod programs;
 pub(crate) mod services;
 pub(crate) mod shard_sets;

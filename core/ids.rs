@@ -324,7 +324,7 @@ impl fmt::Display for LogPosition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KindIndex(pub u16);
 
-/// Identity of a kind in a log entry. [`Numbering`](crate::cluster::deploys::kinds::Numbering) translates it.
+/// Identity of a kind in a log entry. [`KindIdTable`](crate::cluster::deploys::kinds::KindIdTable) translates it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum KindId {
     /// A kind with which the cluster began, or the entities.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::cluster::deploys::kinds::{KnownKinds, Numbering, UnknownNumbering};
+use tumen_core::cluster::deploys::kinds::{KnownKinds, KindIdTable, UnknownKindIds};
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
@@ -23,7 +23,7 @@ pub struct ClusterKinds {
 struct Inner {
     known: Arc<KnownKinds>,
     /// Why this node can't use its replicas, according to the newest snapshot.
-    problem: Option<UnknownNumbering>,
+    problem: Option<UnknownKindIds>,
     unregistered: BTreeSet<Kind>,
 }
 
@@ -42,16 +42,16 @@ impl ClusterKinds {
 
     /// The table of kind ids with which this node reads its replicas. `None` if the table is not known yet, or if there
     /// is a [`problem`](Self::problem).
-    pub fn numbering(&self) -> Option<Numbering> {
+    pub fn kind_ids(&self) -> Option<KindIdTable> {
         let inner = self.inner.lock();
         if inner.problem.is_some() {
             return None;
         }
-        inner.known.adopted().map(|adopted| adopted.numbering.clone())
+        inner.known.adopted().map(|adopted| adopted.kind_ids.clone())
     }
 
     /// Reason why this node, as a member, can't use its replicas of the users' partitions.
-    pub fn problem(&self) -> Option<UnknownNumbering> {
+    pub fn problem(&self) -> Option<UnknownKindIds> {
         self.inner.lock().problem.clone()
     }
 

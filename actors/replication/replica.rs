@@ -794,7 +794,7 @@ impl Inner {
     /// Reads a state that waited for the cluster's numbering, if that is known by now. Returns whether it is usable.
     #[cold]
     fn read_unnumbered_state(&mut self) -> bool {
-        if self.applied.error() != Some(&StateError::Unnumbered) || self.kinds.numbering().is_none() {
+        if self.applied.error() != Some(&StateError::Unnumbered) || self.kinds.kind_ids().is_none() {
             return false;
         }
         self.applied.read_again();

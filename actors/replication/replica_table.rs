@@ -190,15 +190,15 @@ impl ReplicaTable {
 
     /// Returns whether a partition has a log under this snapshot. That doesn't depend on the kinds of this program.
     pub(crate) fn has_log(&self, snapshot: &Snapshot, partition: PartitionId) -> bool {
-        snapshot.has_log(partition, self.kinds.cluster_kinds().numbering().as_ref())
+        snapshot.has_log(partition, self.kinds.cluster_kinds().kind_ids().as_ref())
     }
 
     /// The replicated kinds that must not run in the users' partitions under this snapshot, each with the reason.
     pub(crate) fn held_kinds(&self, snapshot: &Snapshot) -> BTreeMap<Kind, &'static str> {
         let kinds = self.kinds.of(GroupId::Users);
-        let numbering = kinds.numbering();
-        let obstacle = |kind: &ReplicatedKind| match &numbering {
-            Some(numbering) => snapshot.kind_obstacle(numbering, &kind.name, kind.mode),
+        let kind_ids = kinds.kind_ids();
+        let obstacle = |kind: &ReplicatedKind| match &kind_ids {
+            Some(kind_ids) => snapshot.kind_obstacle(kind_ids, &kind.name, kind.mode),
             None => {
                 Some("its node cannot tell the kinds in the cluster's data apart, see `GET /ready` there")
             }

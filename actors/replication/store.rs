@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
 use tumen_core::storage::StoreMark;
@@ -269,7 +269,7 @@ impl Disk {
     pub(super) fn store_snapshot(
         &self,
         snapshot: &Arc<Snapshot>,
-        numbering: Option<&Numbering>,
+        kind_ids: Option<&KindIdTable>,
         me: &NodeName,
         kinds: &ClusterKinds,
     ) {
@@ -279,20 +279,20 @@ impl Disk {
 
         let has_tables = snapshot.has_tables();
         let mut snapshot = Arc::clone(snapshot);
-        if let Some(numbering) = numbering
-            && Numbering::recorded_in(&snapshot).is_none()
+        if let Some(kind_ids) = kind_ids
+            && KindIdTable::recorded_in(&snapshot).is_none()
         {
             let mut completed = Snapshot::clone(&snapshot);
-            numbering.record_in(completed.members.iter_mut().map(|member| &mut member.info));
+            kind_ids.record_in(completed.members.iter_mut().map(|member| &mut member.info));
             snapshot = Arc::new(completed.sealed());
         }
 
         // An older version with the kinds of this program would read the data as other kinds. A deploy can still be taken
         // back while it has not replaced all older nodes.
         let is_witness = snapshot.member(me.as_str()).is_some_and(|me| me.info.weight == 0);
-        let older_versions = match numbering {
+        let older_versions = match kind_ids {
             _ if snapshot.switch_stage().refuses_older_nodes() => Some(OlderVersions::Refused),
-            Some(numbering) if is_witness || *numbering == kinds.known().own_numbering() => {
+            Some(kind_ids) if is_witness || *kind_ids == kinds.known().own_kind_ids() => {
                 Some(OlderVersions::Allowed)
             }
             Some(_) if snapshot.reads_kind_names() => Some(OlderVersions::Refused),

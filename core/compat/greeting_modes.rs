@@ -1,7 +1,7 @@
 //! Facts that are encoded in [`Greeting::modes`], disguised as kinds that no program has. A node ignores those that it
 //! doesn't know.
 
-use crate::cluster::deploys::kinds::{Adopted, Numbering};
+use crate::cluster::deploys::kinds::{Adopted, KindIdTable};
 use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::recovery::store_rollback::KnownStores;
 use crate::ids::{Boot, ClusterId, Kind, StoreId};
@@ -10,9 +10,9 @@ use crate::storage::StoreMark;
 /// The entry by which a node rejects peers that can't read format 3.
 const FORMAT_ENTRY: &str = "tumen.format:3";
 /// Prefix of the entries that carry the table of kind ids.
-const NUMBERING_PREFIX: &str = "tumen.kinds:";
+const KIND_IDS_PREFIX: &str = "tumen.kinds:";
 /// Number of bytes of that table in one entry, which has the length limit of a kind.
-const NUMBERING_PART_LEN: usize = 96;
+const KIND_IDS_PART_LEN: usize = 96;
 /// Prefix of a store's mark.
 const MARK_PREFIX: &str = "tumen:store";
 /// Maximum number of stores that a greeting lists.
@@ -21,29 +21,29 @@ const MARKS_MAX: usize = 400;
 impl Greeting {
     /// Adds the numbering of the sender's cluster.
     #[must_use]
-    pub fn with_numbering(mut self, cluster: ClusterId, numbering: &Numbering) -> Self {
-        let text = format!("{:x}:{}", cluster.0, numbering.encode());
-        let parts = text.as_bytes().chunks(NUMBERING_PART_LEN).map(String::from_utf8_lossy);
-        let entries = parts.filter_map(|part| Kind::new(&format!("{NUMBERING_PREFIX}{part}")).ok());
+    pub fn with_kind_ids(mut self, cluster: ClusterId, kind_ids: &KindIdTable) -> Self {
+        let text = format!("{:x}:{}", cluster.0, kind_ids.encode());
+        let parts = text.as_bytes().chunks(KIND_IDS_PART_LEN).map(String::from_utf8_lossy);
+        let entries = parts.filter_map(|part| Kind::new(&format!("{KIND_IDS_PREFIX}{part}")).ok());
         self.modes.extend(entries.map(|entry| (entry, None)));
         self
     }
 
     /// The sender's cluster and its table of kind ids, if the sender knows them.
-    pub fn numbering(&self) -> Option<Adopted> {
+    pub fn kind_ids(&self) -> Option<Adopted> {
         let text: String =
-            self.modes.iter().filter_map(|(kind, _)| kind.as_str().strip_prefix(NUMBERING_PREFIX)).collect();
+            self.modes.iter().filter_map(|(kind, _)| kind.as_str().strip_prefix(KIND_IDS_PREFIX)).collect();
         let (cluster, kinds) = text.split_once(':')?;
         let cluster = ClusterId(u64::from_str_radix(cluster, 16).ok()?);
-        Some(Adopted { cluster, numbering: Numbering::decode(kinds)? })
+        Some(Adopted { cluster, kind_ids: KindIdTable::decode(kinds)? })
     }
 
     /// The replicated kinds of the sender's program.
-    pub fn replicated_kinds(&self) -> Numbering {
+    pub fn replicated_kinds(&self) -> KindIdTable {
         let is_kind = |kind: &Kind| {
-            ![NUMBERING_PREFIX, MARK_PREFIX, FORMAT_ENTRY].iter().any(|p| kind.as_str().starts_with(p))
+            ![KIND_IDS_PREFIX, MARK_PREFIX, FORMAT_ENTRY].iter().any(|p| kind.as_str().starts_with(p))
         };
-        Numbering::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
+        KindIdTable::new(self.modes.iter().map(|(kind, _)| kind.clone()).filter(is_kind))
     }
 
     /// Adds the marks that the sender remembers of other nodes' stores to the greeting, the most important first.

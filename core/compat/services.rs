@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::cluster::consensus::lease::{Origin, Setting};
 use crate::cluster::deploys::format::SwitchStage;
-use crate::cluster::deploys::kinds::Numbering;
+use crate::cluster::deploys::kinds::KindIdTable;
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::labels::Labels;
@@ -349,7 +349,7 @@ impl SwitchStage {
     }
 }
 
-impl Numbering {
+impl KindIdTable {
     /// The numbering that a snapshot records. `None`: all its leaders had an older version.
     pub fn recorded_in(snapshot: &Snapshot) -> Option<Self> {
         Self::decode(find_record(snapshot, KINDS)?)

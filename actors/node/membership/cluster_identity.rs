@@ -51,7 +51,7 @@ impl Greeter {
             greeting = greeting.refusing_older_nodes();
         }
         match self.cluster_kinds.known().adopted() {
-            Some(adopted) => greeting.with_numbering(adopted.cluster, &adopted.numbering),
+            Some(adopted) => greeting.with_kind_ids(adopted.cluster, &adopted.kind_ids),
             None => greeting,
         }
     }

@@ -251,9 +251,9 @@ pub(crate) async fn begin_generation(
     let random = claim.map_or_else(clock::random_u64, |claim| claim.holder.generation.0);
     let now = claim.map_or_else(|| parts.clock.unix(), |claim| claim.time);
 
-    let numbering = parts.runtime.replication.cluster_kinds().known().numbering_of(&survey.plan);
+    let kind_ids = parts.runtime.replication.cluster_kinds().known().kind_ids_of(&survey.plan);
     let mut survivor = parts.identity.info.clone();
-    numbering.map_err(|why| NotRecovered::Unable(why.to_string()))?.record_in([&mut survivor]);
+    kind_ids.map_err(|why| NotRecovered::Unable(why.to_string()))?.record_in([&mut survivor]);
     let next = state.recovered(&former, &survivor, held, term, random, now);
     let Some(first_snapshot) = next.snapshot.clone() else {
         return Err(NotRecovered::Unable("it has no snapshot".into()));

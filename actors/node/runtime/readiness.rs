@@ -115,7 +115,7 @@ impl Runtime {
             return Err(NotReady::NoPlan(obstacle.unwrap_or_else(why)));
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {
-            let unknown = parts.runtime.replication.cluster_kinds().known().numbering_of(&snapshot).err();
+            let unknown = parts.runtime.replication.cluster_kinds().known().kind_ids_of(&snapshot).err();
             return Err(NotReady::NotMember(unknown.map_or_else(refusal, |why| why.to_string())));
         }
 

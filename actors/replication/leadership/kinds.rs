@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{GroupId, Kind};
@@ -106,16 +106,16 @@ impl ReplicatedKinds {
     }
 
     /// The table of kind ids for the group's data, if this node knows it.
-    pub(crate) fn numbering(&self) -> Option<Numbering> {
+    pub(crate) fn kind_ids(&self) -> Option<KindIdTable> {
         match &self.cluster_kinds {
-            Some(cluster_kinds) => cluster_kinds.numbering(),
-            None => Some(Numbering::new(self.iter().map(|kind| kind.name.clone()))),
+            Some(cluster_kinds) => cluster_kinds.kind_ids(),
+            None => Some(KindIdTable::new(self.iter().map(|kind| kind.name.clone()))),
         }
     }
 
     /// Returns how log entries name a kind of this program, if this node knows the numbering.
     pub(crate) fn id_of(&self, index: KindIndex) -> Option<KindId> {
-        Some(self.numbering()?.id_of(&self.kinds.get(usize::from(index.0))?.name))
+        Some(self.kind_ids()?.id_of(&self.kinds.get(usize::from(index.0))?.name))
     }
 
     /// Records that a replica has data of a kind that this program doesn't have.

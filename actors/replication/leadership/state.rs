@@ -18,7 +18,7 @@ mod table_kinds;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::partitions::entry::{Change, Entry, KindIndex};
 use tumen_core::partitions::identity::LogPosition;
@@ -77,7 +77,7 @@ pub(crate) struct State {
     partition: PartitionId,
     /// The table of kind ids. `None` if this node didn't know it when it created the state, which therefore can't read
     /// anything.
-    numbering: Option<Numbering>,
+    kind_ids: Option<KindIdTable>,
     /// One for each kind of this program.
     state_machines: Vec<Box<dyn StateMachine>>,
     table: Table,
@@ -104,7 +104,7 @@ impl State {
 
     fn with_rows(kinds: ReplicatedKinds, partition: PartitionId, rows: Rows) -> Self {
         let table = Table::of(rows);
-        let numbering = kinds.numbering();
+        let kind_ids = kinds.kind_ids();
 
         let mut state_machines = Vec::new();
         let mut table_parts = Vec::new();
@@ -116,9 +116,9 @@ impl State {
         }
 
         let parts = kinds.iter().zip(&table_parts).filter_map(|(kind, part)| Some((&kind.name, (*part)?)));
-        let table_kinds = numbering.as_ref().map(|numbering| TableKinds::new(numbering, parts));
+        let table_kinds = kind_ids.as_ref().map(|kind_ids| TableKinds::new(kind_ids, parts));
         Self {
-            numbering,
+            kind_ids,
             table,
             table_kinds: table_kinds.unwrap_or_default(),
             table_parts,
@@ -148,7 +148,7 @@ impl State {
 
     /// Returns whether the state was created with the cluster's numbering.
     pub(crate) const fn is_numbered(&self) -> bool {
-        self.numbering.is_some()
+        self.kind_ids.is_some()
     }
 
     /// Reads the bytes that waited for the cluster's numbering.
@@ -231,9 +231,9 @@ impl State {
     /// left to the caller.
     #[inline]
     fn apply_changes(&mut self, changes: &[Change]) -> Result<(), String> {
-        let numbering = self.numbering.as_ref().ok_or_else(|| StateError::Unnumbered.to_string())?;
-        let kind = numbering.kind_of(&changes[0].kind).ok_or_else(|| {
-            format!("its writer had more replicated workers than {numbering}, with which the cluster began")
+        let kind_ids = self.kind_ids.as_ref().ok_or_else(|| StateError::Unnumbered.to_string())?;
+        let kind = kind_ids.kind_of(&changes[0].kind).ok_or_else(|| {
+            format!("its writer had more replicated workers than {kind_ids}, with which the cluster began")
         })?;
 
         if let Some(index) = self.kinds.index_of(kind) {
@@ -266,7 +266,7 @@ impl State {
 
     /// Returns whether a change belongs to this kind of the program.
     pub(crate) fn is_of_kind(&self, change: &Change, index: KindIndex) -> bool {
-        let kind = self.numbering.as_ref().and_then(|numbering| numbering.kind_of(&change.kind));
+        let kind = self.kind_ids.as_ref().and_then(|kind_ids| kind_ids.kind_of(&change.kind));
         kind.and_then(|kind| self.kinds.index_of(kind)) == Some(usize::from(index.0))
     }
 

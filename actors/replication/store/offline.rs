@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use tumen_core::cluster::configuration::Configuration;
 use tumen_core::cluster::consensus::control::ControlState;
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::messages::{MARKS, Marks, Number, MessageLocation};
 use tumen_core::ids::{GroupId, Kind, PartitionId};
@@ -161,8 +161,8 @@ impl StoredNode {
     }
 
     fn read_replicas(&mut self, snapshot: &Snapshot, sources: &Sources<'_>, mut logs: Logs) {
-        let users = Numbering::recorded_in(snapshot).unwrap_or_else(|| self.guess_numbering(snapshot));
-        let names = Numbering::new(Kind::new("directory"));
+        let users = KindIdTable::recorded_in(snapshot).unwrap_or_else(|| self.guess_kind_ids(snapshot));
+        let names = KindIdTable::new(Kind::new("directory"));
         for (id, _) in snapshot.partitions() {
             let remains = || (logs.has_gap && sources.has_remains(id)).then(Log::default);
             let Some(log) = logs.replicas.remove(&id).or_else(remains) else {
@@ -204,7 +204,7 @@ impl StoredNode {
         let mut state = DetachedState::default();
         state.table = table;
         // The first kind is the key-value store, or else the entities. A change of another kind fails to decode.
-        let numberings = [Numbering::new(Kind::new(VALUES_KIND)), Numbering::new([])];
+        let numberings = [KindIdTable::new(Kind::new(VALUES_KIND)), KindIdTable::new([])];
         let logs = logs.replicas.into_iter().filter(|(id, _)| id.group == GroupId::Users);
         for entry in logs.flat_map(|(_, log)| log.entries.into_values()) {
             if let Body::Data(data) = entry.body

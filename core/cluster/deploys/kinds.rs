@@ -5,7 +5,7 @@
 //!  every later kind ──────────────────────────────────────────────▶ its name    in each log entry and state snapshot
 //! ```
 //!
-//! A cluster's table of kind ids ([`Numbering`]) never changes, and every snapshot records it. Older versions recorded
+//! A cluster's table of kind ids ([`KindIdTable`]) never changes, and every snapshot records it. Older versions recorded
 //! none, so [`KnownKinds`] derives it from what their nodes announced.
 
 use std::collections::BTreeSet;
@@ -17,19 +17,19 @@ use crate::cluster::membership::greeting::Greeting;
 use crate::cluster::membership::member::Member;
 use crate::cluster::membership::start_marks::Mark;
 use crate::cluster::placement::snapshot::{Mode, Snapshot};
-use crate::compat::numbering::NEEDS_KIND_NAMES;
-pub use crate::compat::numbering::UnknownNumbering;
+use crate::compat::kind_ids::NEEDS_KIND_NAMES;
+pub use crate::compat::kind_ids::UnknownKindIds;
 use crate::ids::{ClusterId, GroupId, Kind, KindId, KindIndex, NodeBoot, PartitionId};
 use crate::table::entities::WORKER_KIND;
 
 /// The table of kind ids: the kinds that one cluster's log entries and state snapshots refer to by a number.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Numbering {
+pub struct KindIdTable {
     /// The replicated workers, sorted, and then the entities' kind.
     kinds: Arc<[Kind]>,
 }
 
-impl Numbering {
+impl KindIdTable {
     /// Numbers these replicated kinds. The entities have the last number, whether they are among them or not.
     pub fn new(kinds: impl IntoIterator<Item = Kind>) -> Self {
         let workers: BTreeSet<Kind> = kinds.into_iter().filter(|kind| kind.as_str() != WORKER_KIND).collect();
@@ -62,7 +62,7 @@ impl Numbering {
     }
 }
 
-impl fmt::Display for Numbering {
+impl fmt::Display for KindIdTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<&str> = self.workers().iter().map(Kind::as_str).collect();
         write!(f, "[{}]", names.join(", "))
@@ -85,7 +85,7 @@ pub struct Adopted {
     /// The cluster to which the replicas belong.
     pub cluster: ClusterId,
     /// That cluster's table of kind ids.
-    pub numbering: Numbering,
+    pub kind_ids: KindIdTable,
 }
 
 /// The kinds of workers in one program. `true`: the kind is replicated.
@@ -96,7 +96,7 @@ pub(crate) type Program = SortedMap<Kind, bool>;
 pub(crate) struct PeerKinds {
     /// `None` for a witness.
     pub(crate) program: Option<Program>,
-    pub(crate) replicated: Numbering,
+    pub(crate) replicated: KindIdTable,
     pub(crate) adopted: Option<Adopted>,
 }
 
@@ -108,8 +108,8 @@ impl KnownKinds {
 
     /// This snapshot was stored alongside the replicas on this node.
     pub fn handle_stored(&mut self, snapshot: Arc<Snapshot>) {
-        match Numbering::recorded_in(&snapshot) {
-            Some(numbering) => self.adopted = Some(Adopted { cluster: snapshot.cluster, numbering }),
+        match KindIdTable::recorded_in(&snapshot) {
+            Some(kind_ids) => self.adopted = Some(Adopted { cluster: snapshot.cluster, kind_ids }),
             None => self.stored = Some(snapshot),
         }
     }
@@ -120,7 +120,7 @@ impl KnownKinds {
         let hosted = peer.info.hosted().filter_map(|name| Kind::new(name).ok());
         let program = hosted.map(|kind| (kind.clone(), replicated.kinds().contains(&kind)));
         let program = (peer.info.weight > 0).then(|| program.collect());
-        let kinds = PeerKinds { program, replicated, adopted: peer.numbering() };
+        let kinds = PeerKinds { program, replicated, adopted: peer.kind_ids() };
         self.peers.insert(peer.info.id.clone(), kinds);
     }
 
@@ -134,16 +134,16 @@ impl KnownKinds {
     ///
     /// # Errors
     /// This node can't use the replicas of the users' partitions.
-    pub fn handle_snapshot(&mut self, snapshot: &Snapshot, me: &NodeBoot) -> Result<(), UnknownNumbering> {
+    pub fn handle_snapshot(&mut self, snapshot: &Snapshot, me: &NodeBoot) -> Result<(), UnknownKindIds> {
         self.adopted.take_if(|adopted| adopted.cluster != snapshot.cluster);
-        if Numbering::recorded_in(snapshot).is_none() && !snapshot.names(me) {
+        if KindIdTable::recorded_in(snapshot).is_none() && !snapshot.names(me) {
             return Ok(());
         }
-        let numbering = self.numbering_of(snapshot)?;
-        let adopt = || Adopted { cluster: snapshot.cluster, numbering: numbering.clone() };
-        let ours = &self.adopted.get_or_insert_with(adopt).numbering;
-        if *ours != numbering {
-            return Err(UnknownNumbering::Contradicted { ours: ours.clone(), recorded: numbering });
+        let kind_ids = self.kind_ids_of(snapshot)?;
+        let adopt = || Adopted { cluster: snapshot.cluster, kind_ids: kind_ids.clone() };
+        let ours = &self.adopted.get_or_insert_with(adopt).kind_ids;
+        if *ours != kind_ids {
+            return Err(UnknownKindIds::Contradicted { ours: ours.clone(), recorded: kind_ids });
         }
         Ok(())
     }
@@ -172,23 +172,23 @@ impl Snapshot {
 
     /// Returns whether a partition has a log. Older versions keep a log for their replicated kinds even if
     /// the group's settings don't require one.
-    pub fn has_log(&self, partition: PartitionId, numbering: Option<&Numbering>) -> bool {
+    pub fn has_log(&self, partition: PartitionId, kind_ids: Option<&KindIdTable>) -> bool {
         partition.group != GroupId::Users
             || self.users().spec.replicated
-            || numbering.is_some_and(|numbering| !numbering.workers().is_empty())
+            || kind_ids.is_some_and(|kind_ids| !kind_ids.workers().is_empty())
             || self.assignment(partition).is_some_and(|assignment| !assignment.members.is_empty())
     }
 
     /// Returns why a replicated kind that declares this mode must not run in the user partitions yet.
     pub fn kind_obstacle(
         &self,
-        numbering: &Numbering,
+        kind_ids: &KindIdTable,
         kind: &Kind,
         mode: Option<Mode>,
     ) -> Option<&'static str> {
         let spec = &self.users().spec;
-        let is_allowed = match numbering.id_of(kind) {
-            KindId::Index(_) => spec.replicated || !numbering.workers().is_empty(),
+        let is_allowed = match kind_ids.id_of(kind) {
+            KindId::Index(_) => spec.replicated || !kind_ids.workers().is_empty(),
             KindId::Name(_) => spec.replicated && self.reads_kind_names(),
         };
         if !is_allowed {

@@ -266,12 +266,12 @@ impl Greeting {
         }
 
         // A disposable cluster yields, and takes the other cluster's kind ids.
-        if let Some(adopted) = self.numbering()
+        if let Some(adopted) = self.kind_ids()
             && !self.member_of.as_ref().is_some_and(ClusterSummary::is_disposable)
-            && adopted.numbering.is_misread_by(&theirs.info, &theirs.replicated_kinds())
+            && adopted.kind_ids.is_misread_by(&theirs.info, &theirs.replicated_kinds())
         {
             let setting = "the list of replicated workers, which only tumen 0.1.2 or later can change,";
-            compare(setting, adopted.numbering.to_string(), theirs.replicated_kinds().to_string());
+            compare(setting, adopted.kind_ids.to_string(), theirs.replicated_kinds().to_string());
         }
 
         // An older leader would make a caller a voter.

@@ -75,7 +75,7 @@ use crate::cluster::consensus::control::{Command, ControlState, Outcome};
 use crate::cluster::consensus::lease::{self, Grantor, Release, SnapshotId};
 use crate::cluster::consensus::voters::VOTERS_MAX;
 use crate::cluster::deploys::format::SwitchStage;
-use crate::cluster::deploys::kinds::{KnownKinds, UnknownNumbering};
+use crate::cluster::deploys::kinds::{KnownKinds, UnknownKindIds};
 use crate::cluster::deploys::requirements::Requirement;
 use crate::cluster::health::PausedFailback;
 use crate::cluster::membership::member::NodeInfo;
@@ -176,7 +176,7 @@ pub struct Coordinator {
     /// Last failure of a strategy, until it is logged.
     strategy_failure: Option<AskError>,
     /// Why the cluster's table of kind ids is unknown, which prevents any snapshot. Kept until it is logged.
-    kinds_failure: Option<UnknownNumbering>,
+    kinds_failure: Option<UnknownKindIds>,
 }
 
 impl Coordinator {
@@ -560,7 +560,7 @@ impl Coordinator {
     }
 
     /// Takes the reason why the cluster's table of kind ids is unknown.
-    pub const fn take_kinds_failure(&mut self) -> Option<UnknownNumbering> {
+    pub const fn take_kinds_failure(&mut self) -> Option<UnknownKindIds> {
         self.kinds_failure.take()
     }
 

@@ -110,14 +110,14 @@ fn records_keep_their_spelling_and_unknown_entries() {
     ]);
     let mut lease = Setting::new(Origin::Automatic, Duration::from_nanos(5))
         .begin(Origin::Automatic, Duration::from_nanos(7));
-    let numbering = Numbering::new([kind("kv"), kind("bonus")]);
+    let kind_ids = KindIdTable::new([kind("kv"), kind("bonus")]);
     let mut losses = AcceptedLosses::default();
     losses.add(PartitionId { group: GroupId::Users, index: 3 }, LogPosition::new(Epoch(4), 17), Epoch(6));
     losses.add(PartitionId { group: GroupId::Names, index: 2 }, LogPosition::new(Epoch(1), 9), Epoch(5));
 
     lease.record_in(&mut snapshot.members);
     SwitchStage::Closed.record_in(&mut snapshot.members);
-    numbering.record_in(snapshot.members.iter_mut().map(|member| &mut member.info));
+    kind_ids.record_in(snapshot.members.iter_mut().map(|member| &mut member.info));
     losses.record_in(&mut snapshot.members);
     snapshot.members[1].set_presence(Presence::Silent);
     assert_eq!(
@@ -128,7 +128,7 @@ fn records_keep_their_spelling_and_unknown_entries() {
 
     assert_eq!(Setting::recorded_in(&snapshot), Some(lease));
     assert_eq!(snapshot.switch_stage(), SwitchStage::Closed);
-    assert_eq!(Numbering::recorded_in(&snapshot), Some(numbering));
+    assert_eq!(KindIdTable::recorded_in(&snapshot), Some(kind_ids));
     assert_eq!(AcceptedLosses::recorded_in(&snapshot), losses);
     assert!(snapshot.members.iter().map(Member::presence).eq([Presence::Present, Presence::Silent]));
 
@@ -152,7 +152,7 @@ fn malformed_entries_count_as_absent_and_further_fields_are_ignored() {
         &["+format=3"],
     ]);
     assert_eq!(snapshot.switch_stage(), SwitchStage::Open);
-    assert_eq!(Numbering::recorded_in(&snapshot), None);
+    assert_eq!(KindIdTable::recorded_in(&snapshot), None);
     assert_eq!(Setting::recorded_in(&snapshot), None);
     assert_eq!(AcceptedLosses::recorded_in(&snapshot).partitions().count(), 1);
     assert_eq!(snapshot.members[0].info.listens_on(), None);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::ids::Kind;
 use tumen_core::names::Directory;
@@ -35,7 +35,7 @@ impl DetachedState {
     pub(crate) fn read(
         mut bytes: Bytes,
         rows: Rows,
-        numbering: &Numbering,
+        kind_ids: &KindIdTable,
         load_values: LoadValues,
     ) -> Result<Self, ReadError> {
         let sessions = format::take_part(&mut bytes).ok_or(ReadError::Truncated)?;
@@ -46,7 +46,7 @@ impl DetachedState {
             return Ok(state);
         }
 
-        for (kind, data) in format::read(numbering, bytes)? {
+        for (kind, data) in format::read(kind_ids, bytes)? {
             let Some(part) = part_of(&kind) else {
                 state.workers.insert(kind, data.detached());
                 continue;
@@ -71,11 +71,11 @@ impl DetachedState {
     pub(crate) fn apply(
         &mut self,
         entry: Bytes,
-        numbering: &Numbering,
+        kind_ids: &KindIdTable,
         is_for_workers: bool,
     ) -> Result<(), ReadError> {
         for change in Entry::decode(entry).map_err(|why| ReadError::Malformed(why.to_string()))?.changes() {
-            let kind = numbering.kind_of(&change.kind).ok_or(ReadError::UnknownKind)?;
+            let kind = kind_ids.kind_of(&change.kind).ok_or(ReadError::UnknownKind)?;
             match part_of(kind) {
                 Some(part) => self.apply_to_table(part, change)?,
                 None if is_for_workers => self.workers.entry(kind.clone()).or_default().push(change),
@@ -93,7 +93,7 @@ impl DetachedState {
     pub(crate) fn into_workers(self) -> Vec<(Kind, Vec<u8>)> {
         let encode = |(kind, data): (Kind, KindData)| {
             let mut parts = Vec::new();
-            format::write(&Numbering::new([]), BTreeMap::from([(kind.clone(), data)]), &mut parts);
+            format::write(&KindIdTable::new([]), BTreeMap::from([(kind.clone(), data)]), &mut parts);
             (kind, parts.concat())
         };
         self.workers.into_iter().map(encode).collect()
@@ -118,7 +118,7 @@ impl DetachedState {
 /// The reason why this program cannot read it.
 pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(), MachineError> {
     let truncated = || MachineError::unreadable(ReadError::Truncated);
-    let mut kinds = format::read(&Numbering::new([]), salvaged).map_err(MachineError::unreadable)?;
+    let mut kinds = format::read(&KindIdTable::new([]), salvaged).map_err(MachineError::unreadable)?;
     let (kind, data) = kinds.pop().ok_or_else(truncated)?;
     let (stored, changes) = data.into_parts(KindId::Name(kind));
     if let Some(stored) = stored {
@@ -131,11 +131,11 @@ pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(),
 }
 
 /// The changes of rows in a log entry. `None`: it cannot be read.
-pub(crate) fn row_changes(entry: Bytes, numbering: &Numbering) -> Option<Vec<(Part, Vec<u8>)>> {
+pub(crate) fn row_changes(entry: Bytes, kind_ids: &KindIdTable) -> Option<Vec<(Part, Vec<u8>)>> {
     let mut changes = Vec::new();
     for change in Entry::decode(entry).ok()?.changes() {
         changes.extend(
-            part_of(numbering.kind_of(&change.kind)?).map(|part| (part, change.payload.bytes().to_vec())),
+            part_of(kind_ids.kind_of(&change.kind)?).map(|part| (part, change.payload.bytes().to_vec())),
         );
     }
     Some(changes)

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::entry::{Change, KindId};
@@ -75,10 +75,10 @@ impl KindData {
 }
 
 /// Appends the data of these kinds to the parts of a snapshot.
-pub(super) fn write(numbering: &Numbering, kinds: BTreeMap<Kind, KindData>, parts: &mut Vec<Bytes>) {
+pub(super) fn write(kind_ids: &KindIdTable, kinds: BTreeMap<Kind, KindData>, parts: &mut Vec<Bytes>) {
     let plain_state = |kind| kinds.get(kind).filter(|data| data.changes.is_empty())?.state.as_ref();
-    let numbered: Vec<&StoredState> = numbering.kinds().iter().map_while(plain_state).collect();
-    if numbered.len() == kinds.len() && numbered.len() >= numbering.workers().len() {
+    let numbered: Vec<&StoredState> = kind_ids.kinds().iter().map_while(plain_state).collect();
+    if numbered.len() == kinds.len() && numbered.len() >= kind_ids.workers().len() {
         parts.push(Bytes::copy_from_slice(&(numbered.len() as u16).to_le_bytes()));
         return parts.extend(numbered.into_iter().flat_map(|state| [header_of(state), state.bytes.clone()]));
     }
@@ -102,8 +102,8 @@ pub(crate) enum ReadError {
     Truncated,
     #[error("it is followed by {0} unexpected bytes")]
     Trailing(usize),
-    #[error("it has {count} kinds of workers, but the cluster began with the replicated workers {numbering}")]
-    OtherKinds { count: u16, numbering: Numbering },
+    #[error("it has {count} kinds of workers, but the cluster began with the replicated workers {kind_ids}")]
+    OtherKinds { count: u16, kind_ids: KindIdTable },
     #[error("its kind is unknown")]
     UnknownKind,
     #[error("{0}")]
@@ -113,16 +113,16 @@ pub(crate) enum ReadError {
 }
 
 /// Reads what [`write`] wrote.
-pub(super) fn read(numbering: &Numbering, mut bytes: Bytes) -> Result<Vec<(Kind, KindData)>, ReadError> {
+pub(super) fn read(kind_ids: &KindIdTable, mut bytes: Bytes) -> Result<Vec<(Kind, KindData)>, ReadError> {
     let kinds = match bytes.try_get_u16_le().map_err(|_| ReadError::Truncated)? {
         BY_NAME => {
             let count = bytes.try_get_u32_le().map_err(|_| ReadError::Truncated)?;
             (0..count).map(|_| take_named(&mut bytes)).collect::<Option<_>>()
         }
         count => {
-            let numbered = numbering.kinds().get(..count.into());
-            let Some(numbered) = numbered.filter(|kinds| kinds.len() >= numbering.workers().len()) else {
-                return Err(ReadError::OtherKinds { count, numbering: numbering.clone() });
+            let numbered = kind_ids.kinds().get(..count.into());
+            let Some(numbered) = numbered.filter(|kinds| kinds.len() >= kind_ids.workers().len()) else {
+                return Err(ReadError::OtherKinds { count, kind_ids: kind_ids.clone() });
             };
             numbered.iter().map(|kind| Some((kind.clone(), KindData::of(take_state(&mut bytes)?)))).collect()
         }

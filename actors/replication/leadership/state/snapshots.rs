@@ -1,7 +1,7 @@
 //! Writes and reads a replica's state snapshots.
 
 use bytes::Bytes;
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::entities;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::partitions::entry::KindId;
@@ -57,7 +57,7 @@ impl State {
         let sessions = sessions.map_err(|why| unwritable(why.to_string()))?;
 
         // A state without a numbering is empty, and so equals that of a cluster whose kinds all came later.
-        let numbering = self.numbering.clone().unwrap_or_else(|| Numbering::new([]));
+        let kind_ids = self.kind_ids.clone().unwrap_or_else(|| KindIdTable::new([]));
         let mut kinds = self.unregistered.clone();
         for (index, (kind, machine)) in self.kinds.iter().zip(&self.state_machines).enumerate() {
             if let Some(part) = self.table_parts[index]
@@ -71,7 +71,7 @@ impl State {
             }
 
             // Omit new kinds until they have data, so that older versions can still read the snapshot.
-            if !self.has_data[index] && !numbering.workers().contains(&kind.name) {
+            if !self.has_data[index] && !kind_ids.workers().contains(&kind.name) {
                 continue;
             }
 
@@ -103,7 +103,7 @@ impl State {
         }
 
         let mut parts = vec![Bytes::copy_from_slice(&(sessions.len() as u64).to_le_bytes()), sessions];
-        format::write(&numbering, kinds, &mut parts);
+        format::write(&kind_ids, kinds, &mut parts);
         Ok(StateParts(parts))
     }
 
@@ -120,14 +120,14 @@ impl State {
         for (has_data, part) in state.has_data.iter_mut().zip(&state.table_parts) {
             *has_data = has_rows && part.is_some();
         }
-        let numbering = state.numbering.clone().ok_or(StateError::Unnumbered)?;
+        let kind_ids = state.kind_ids.clone().ok_or(StateError::Unnumbered)?;
         let sessions = format::take_part(&mut bytes).ok_or_else(truncated)?;
         (state.applied, state.sessions) =
             codec::read_state(&sessions).map_err(|why| unreadable(why.to_string()))?;
         if state.applied == LogPosition::ZERO {
             return Ok(state);
         }
-        for (kind, data) in format::read(&numbering, bytes).map_err(|why| unreadable(why.to_string()))? {
+        for (kind, data) in format::read(&kind_ids, bytes).map_err(|why| unreadable(why.to_string()))? {
             state.restore_kind(&kind, data).map_err(|why| unreadable(format!("{kind}: {why}")))?;
         }
         Ok(state)

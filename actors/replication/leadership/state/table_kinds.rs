@@ -1,6 +1,6 @@
 //! The kinds whose state is a part of the replica's table.
 
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::Kind;
 use tumen_core::partitions::entry::{Entry, KindId};
 use tumen_core::table::{Part, Payload};
@@ -10,9 +10,9 @@ use tumen_core::table::{Part, Payload};
 pub(crate) struct TableKinds(Vec<(KindId, Part)>);
 
 impl TableKinds {
-    pub(super) fn new<'a>(numbering: &Numbering, kinds: impl Iterator<Item = (&'a Kind, Part)>) -> Self {
+    pub(super) fn new<'a>(kind_ids: &KindIdTable, kinds: impl Iterator<Item = (&'a Kind, Part)>) -> Self {
         let ids =
-            |(kind, part): (&Kind, Part)| [(numbering.id_of(kind), part), (KindId::Name(kind.clone()), part)];
+            |(kind, part): (&Kind, Part)| [(kind_ids.id_of(kind), part), (KindId::Name(kind.clone()), part)];
         Self(kinds.flat_map(ids).collect())
     }
 

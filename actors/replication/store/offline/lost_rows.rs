@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::entities::backup::ExportPart;
@@ -46,7 +46,7 @@ struct Directory<'a> {
 struct Collector<'a> {
     partition: PartitionId,
     losses: AcceptedLosses,
-    numbering: &'a Numbering,
+    kind_ids: &'a KindIdTable,
     /// Sequence number of the first known entry of each epoch.
     epochs: BTreeMap<Epoch, u64>,
     layers: Layers,
@@ -58,7 +58,7 @@ impl LostRows {
     /// # Errors
     /// A directory may not be read. Damage is no error.
     pub fn read(paths: &[PathBuf], snapshot: &Snapshot, load_values: LoadValues) -> io::Result<Vec<Self>> {
-        let numbering = Numbering::recorded_in(snapshot).ok_or_else(|| {
+        let kind_ids = KindIdTable::recorded_in(snapshot).ok_or_else(|| {
             io::Error::other("the cluster has not recorded its kinds yet; finish its upgrade")
         })?;
         let stores = paths.iter().map(|path| StoreCopy::read(&path.join(REPLICAS_FILE_NAME)));
@@ -99,7 +99,7 @@ impl LostRows {
 
             let epochs = first_entries(&directories, partition);
             let mut collector =
-                Collector { partition, losses, numbering: &numbering, epochs, layers: Layers::default() };
+                Collector { partition, losses, kind_ids: &kind_ids, epochs, layers: Layers::default() };
             for (source, directory) in directories.iter_mut().enumerate() {
                 collector.add(source, directory)?;
             }
@@ -159,7 +159,7 @@ impl Collector<'_> {
             source,
         };
 
-        let state = sources.best_state(partition, &log, self.numbering).unwrap_or_default();
+        let state = sources.best_state(partition, &log, self.kind_ids).unwrap_or_default();
         let applied = state.applied;
         self.layers
             .add_table(&state.table, applied.sequence, |sequence| origin(applied.epoch, sequence))
@@ -187,7 +187,7 @@ impl Collector<'_> {
             });
             let changes = match entry.body {
                 _ if is_replaced => None,
-                Body::Data(data) => row_changes(data, self.numbering),
+                Body::Data(data) => row_changes(data, self.kind_ids),
                 Body::Opening => Some(Vec::new()),
             };
             if let Some(changes) = changes {

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::path::Path;
 use std::sync::Arc;
 
-use tumen_core::cluster::deploys::kinds::Numbering;
+use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::replication::Body;
 use tumen_core::partitions::routing::RoutingTable;
@@ -35,9 +35,9 @@ pub(super) struct Rebuilt {
 }
 
 impl Sources<'_> {
-    pub(super) fn rebuild(&self, partition: PartitionId, mut log: Log, numbering: &Numbering) -> Rebuilt {
+    pub(super) fn rebuild(&self, partition: PartitionId, mut log: Log, kind_ids: &KindIdTable) -> Rebuilt {
         let mut missing = Vec::new();
-        let mut state = self.best_state(partition, &log, numbering).unwrap_or_default();
+        let mut state = self.best_state(partition, &log, kind_ids).unwrap_or_default();
         let needed = log.state_position.sequence;
         let is_outdated = state.applied.sequence < needed;
         // The files of an outdated state may be gone, so the log has to have every entry.
@@ -65,7 +65,7 @@ impl Sources<'_> {
             has_hole |= sequence != last + 1;
             last = sequence;
             if let Body::Data(data) = entry.body
-                && let Err(why) = state.apply(data, numbering, !has_hole || partition.group == GroupId::Names)
+                && let Err(why) = state.apply(data, kind_ids, !has_hole || partition.group == GroupId::Names)
             {
                 has_hole = true;
                 failure
@@ -94,7 +94,7 @@ impl Sources<'_> {
         &self,
         partition: PartitionId,
         log: &Log,
-        numbering: &Numbering,
+        kind_ids: &KindIdTable,
     ) -> Option<DetachedState> {
         let mut states = records::states(self.store, partition).ok()?;
         states.retain(|state| !log.is_whole || Some(state.number) <= log.state);
@@ -102,7 +102,7 @@ impl Sources<'_> {
         states.into_iter().find_map(|state| {
             let mut bytes = records::read_state(self.store, partition, state).ok()?;
             let rows = Stored::open(&self.files, &mut bytes).ok()?.map(Rows::of).unwrap_or_default();
-            DetachedState::read(bytes, rows, numbering, self.load_values).ok()
+            DetachedState::read(bytes, rows, kind_ids, self.load_values).ok()
         })
     }
 

@@ -13,8 +13,8 @@ fn kind(name: &str) -> Kind {
     Kind::new(name).unwrap()
 }
 
-fn numbering(names: &[&str]) -> Numbering {
-    Numbering::new(names.iter().copied().map(kind))
+fn kind_ids(names: &[&str]) -> KindIdTable {
+    KindIdTable::new(names.iter().copied().map(kind))
 }
 
 /// A cluster with data, whose members `a`, `b` and so on announce these services.
@@ -52,11 +52,11 @@ fn program(replicated: &[&str], others: &[&str]) -> KnownKinds {
 
 #[test]
 fn workers_are_numbered_by_name_then_the_entities_and_later_kinds_have_no_number() {
-    let numbering = numbering(&["visits", WORKER_KIND, "credits"]);
-    let ids = ["credits", "visits", WORKER_KIND, "bonus"].map(|name| numbering.id_of(&kind(name)));
+    let kind_ids = kind_ids(&["visits", WORKER_KIND, "credits"]);
+    let ids = ["credits", "visits", WORKER_KIND, "bonus"].map(|name| kind_ids.id_of(&kind(name)));
     let index = |index| KindId::Index(KindIndex(index));
     assert_eq!(ids, [index(0), index(1), index(2), KindId::Name(kind("bonus"))]);
-    assert_eq!((numbering.kind_of(&ids[1]), numbering.kind_of(&index(3))), (Some(&kind("visits")), None));
+    assert_eq!((kind_ids.kind_of(&ids[1]), kind_ids.kind_of(&index(3))), (Some(&kind("visits")), None));
 }
 
 #[test]
@@ -64,16 +64,16 @@ fn snapshots_and_greetings_carry_any_numbering() {
     let long = "x".repeat(NAME_LEN_MAX);
     for names in [&[][..], &["1:a", "2", "kv", &long]] {
         let mut snapshot = cluster(&[&[NEW], &[NEW]]);
-        let expected = numbering(names);
-        numbering(&["former"]).record_in([&mut snapshot.members[1].info]);
+        let expected = kind_ids(names);
+        kind_ids(&["former"]).record_in([&mut snapshot.members[1].info]);
         expected.record_in(snapshot.members.iter_mut().map(|member| &mut member.info));
-        assert_eq!(Numbering::recorded_in(&snapshot).as_ref(), Some(&expected));
+        assert_eq!(KindIdTable::recorded_in(&snapshot).as_ref(), Some(&expected));
         assert_eq!(snapshot.members[1].info.services, [NEW]);
         assert_eq!(snapshot.members[0].info.hosted().count(), 0);
         let greeting =
-            greeting(&snapshot, 0, &["own", "tumen:store:1:2:3"]).with_numbering(ClusterId(7), &expected);
-        assert_eq!(greeting.numbering(), Some(Adopted { cluster: ClusterId(7), numbering: expected }));
-        assert_eq!(greeting.replicated_kinds(), numbering(&["own"]));
+            greeting(&snapshot, 0, &["own", "tumen:store:1:2:3"]).with_kind_ids(ClusterId(7), &expected);
+        assert_eq!(greeting.kind_ids(), Some(Adopted { cluster: ClusterId(7), kind_ids: expected }));
+        assert_eq!(greeting.replicated_kinds(), kind_ids(&["own"]));
     }
 }
 
@@ -81,22 +81,22 @@ fn snapshots_and_greetings_carry_any_numbering() {
 fn without_a_running_older_node_the_numbering_follows_from_its_services() {
     let snapshot = cluster(&[&["+recovery", "child:mail", "cache", "credits", WORKER_KIND]]);
     let grown = program(&["bonus", "credits"], &["cache"]);
-    assert_eq!(grown.numbering_of(&snapshot), Ok(numbering(&["credits"])));
-    let why = program(&["credits"], &[]).numbering_of(&snapshot).unwrap_err().to_string();
+    assert_eq!(grown.kind_ids_of(&snapshot), Ok(kind_ids(&["credits"])));
+    let why = program(&["credits"], &[]).kind_ids_of(&snapshot).unwrap_err().to_string();
     assert!(why.contains("deploy a program that still has `cache`"), "{why}");
     let mut without_data = snapshot;
     without_data.groups[0].assignments[0].members.clear();
-    assert_eq!(program(&[], &[]).numbering_of(&without_data), Ok(numbering(&[])));
+    assert_eq!(program(&[], &[]).kind_ids_of(&without_data), Ok(kind_ids(&[])));
 }
 
 #[test]
 fn a_witness_infers_the_numbering_by_the_program_of_a_peer() {
     let former = cluster(&[&["cache", "credits"]]);
     let mut witness = program(&["kv"], &[]);
-    assert!(matches!(witness.numbering_of(&former), Err(UnknownNumbering::Removed { .. })));
+    assert!(matches!(witness.kind_ids_of(&former), Err(UnknownKindIds::Removed { .. })));
     let upgraded = cluster(&[&[], &["bonus", "cache", "credits", NEW]]);
     witness.handle_peer_up(&greeting(&upgraded, 1, &["bonus", "credits"]));
-    assert_eq!(witness.numbering_of(&former), Ok(numbering(&["credits"])));
+    assert_eq!(witness.kind_ids_of(&former), Ok(kind_ids(&["credits"])));
 }
 
 #[test]
@@ -108,19 +108,19 @@ fn a_running_older_node_tells_which_of_its_workers_are_replicated() {
     assert_eq!(known.adopted(), None, "a snapshot without this boot may be outdated");
     assert_eq!(known.handle_snapshot(&snapshot, &boot("b", 1)), Ok(()));
     known.handle_peer_down(&boot("a", 1));
-    assert_eq!(known.numbering_of(&snapshot), Ok(numbering(&["credits", "gone"])));
+    assert_eq!(known.kind_ids_of(&snapshot), Ok(kind_ids(&["credits", "gone"])));
 }
 
 #[test]
 fn older_nodes_that_differ_are_an_error_unless_one_is_gone_or_a_witness() {
     let mut snapshot = cluster(&[&["credits"], &["bonus", "credits"]]);
     let known = program(&["bonus", "credits"], &[]);
-    let why = known.numbering_of(&snapshot).unwrap_err().to_string();
+    let why = known.kind_ids_of(&snapshot).unwrap_err().to_string();
     assert!(why.contains("[credits] on a and [bonus, credits] on b"), "{why}");
     snapshot.members[1].status = Status::Away;
-    assert_eq!(known.numbering_of(&snapshot), Ok(numbering(&["credits"])));
+    assert_eq!(known.kind_ids_of(&snapshot), Ok(kind_ids(&["credits"])));
     (snapshot.members[1].status, snapshot.members[1].info.weight) = (Status::Up, 0);
-    assert_eq!(known.numbering_of(&snapshot), Ok(numbering(&["credits"])));
+    assert_eq!(known.kind_ids_of(&snapshot), Ok(kind_ids(&["credits"])));
 }
 
 #[test]
@@ -128,40 +128,40 @@ fn under_an_older_witness_as_leader_peers_or_the_disk_tell_the_numbering() {
     let mut snapshot = cluster(&[&["kv"], &["bonus", "credits", NEW], &["bonus", "credits", NEW]]);
     snapshot.members[0].info.weight = 0;
     let mut known = program(&["bonus", "credits"], &[]);
-    let credits = numbering(&["credits"]);
+    let credits = kind_ids(&["credits"]);
     let mut with_disk = known.clone();
     with_disk.handle_stored(Arc::new(cluster(&[&["credits"]])));
-    assert_eq!(with_disk.numbering_of(&snapshot).as_ref(), Ok(&credits));
+    assert_eq!(with_disk.kind_ids_of(&snapshot).as_ref(), Ok(&credits));
     let peer = greeting(&snapshot, 1, &["bonus", "credits"]);
-    known.handle_peer_up(&peer.clone().with_numbering(ClusterId(99), &credits));
-    assert_eq!(known.numbering_of(&snapshot), Err(UnknownNumbering::NoWriter));
-    known.handle_peer_up(&peer.with_numbering(snapshot.cluster, &credits));
-    assert_eq!(known.numbering_of(&snapshot), Ok(credits));
+    known.handle_peer_up(&peer.clone().with_kind_ids(ClusterId(99), &credits));
+    assert_eq!(known.kind_ids_of(&snapshot), Err(UnknownKindIds::NoWriter));
+    known.handle_peer_up(&peer.with_kind_ids(snapshot.cluster, &credits));
+    assert_eq!(known.kind_ids_of(&snapshot), Ok(credits));
 }
 
 #[test]
 fn a_node_never_changes_its_numbering_within_a_cluster() {
     let recorded = |names: &[&str]| {
         let mut snapshot = cluster(&[&[NEW]]);
-        numbering(names).record_in([&mut snapshot.members[0].info]);
+        kind_ids(names).record_in([&mut snapshot.members[0].info]);
         snapshot
     };
     let mut known = program(&[], &[]);
     let me = boot("a", 1);
     known.handle_stored(Arc::new(recorded(&["credits"])));
     let mut other = recorded(&["bonus"]);
-    assert!(matches!(known.handle_snapshot(&other, &me), Err(UnknownNumbering::Contradicted { .. })));
+    assert!(matches!(known.handle_snapshot(&other, &me), Err(UnknownKindIds::Contradicted { .. })));
     other.cluster = ClusterId(2);
     assert_eq!(known.handle_snapshot(&other, &me), Ok(()));
-    assert_eq!(known.adopted(), Some(&Adopted { cluster: ClusterId(2), numbering: numbering(&["bonus"]) }));
+    assert_eq!(known.adopted(), Some(&Adopted { cluster: ClusterId(2), kind_ids: kind_ids(&["bonus"]) }));
 }
 
 #[test]
 fn an_older_node_with_other_replicated_workers_is_refused() {
     let mut snapshot = cluster(&[&[NEW], &[], &[NEW]]);
-    let credits = numbering(&["credits"]);
+    let credits = kind_ids(&["credits"]);
     credits.record_in([&mut snapshot.members[0].info]);
-    let ours = greeting(&snapshot, 0, &["bonus", "credits"]).with_numbering(snapshot.cluster, &credits);
+    let ours = greeting(&snapshot, 0, &["bonus", "credits"]).with_kind_ids(snapshot.cluster, &credits);
     let verdict = |peer: &Greeting| {
         let mut known = program(&[], &[]);
         known.handle_peer_up(peer);
@@ -180,7 +180,7 @@ fn an_older_node_with_other_replicated_workers_is_refused() {
 
 #[test]
 fn a_later_kind_and_the_first_log_wait_until_no_older_node_is_left() {
-    let credits = numbering(&["credits"]);
+    let credits = kind_ids(&["credits"]);
     let replicates = Mark::Replicates.service();
     let runs = |snapshot: &Snapshot, name| snapshot.kind_obstacle(&credits, &kind(name), None).is_none();
     let mut mixed = cluster(&[&[NEW, &replicates], &[]]);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::cluster::deploys::kinds::{KnownKinds, Numbering, UnknownNumbering};
+use crate::cluster::deploys::kinds::{KnownKinds, KindIdTable, UnknownKindIds};
 use crate::cluster::membership::member::{Member, NodeInfo};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::GroupId;
@@ -27,13 +27,13 @@ impl KindRecords {
     /// Returns whether a snapshot is missing a fact that [`Self::record`] adds.
     pub(crate) fn are_missing_in(&self, snapshot: &Snapshot) -> bool {
         self.kinds.is_some()
-            && (Numbering::recorded_in(snapshot).is_none() || snapshot.gets_replicated_state())
+            && (KindIdTable::recorded_in(snapshot).is_none() || snapshot.gets_replicated_state())
     }
 
     /// Adds the facts about kinds to the members of a cluster's first snapshot.
     pub(crate) fn record_first(&self, members: &mut [Member]) {
         if let Some(kinds) = &self.kinds {
-            kinds.first_numbering(members).record_in(members.iter_mut().map(|member| &mut member.info));
+            kinds.first_kind_ids(members).record_in(members.iter_mut().map(|member| &mut member.info));
         }
     }
 
@@ -41,9 +41,9 @@ impl KindRecords {
     ///
     /// # Errors
     /// No snapshot may follow, because it would replace the members that tell how the data was written.
-    pub(crate) fn record(&self, previous: &Snapshot, next: &mut Snapshot) -> Result<(), UnknownNumbering> {
+    pub(crate) fn record(&self, previous: &Snapshot, next: &mut Snapshot) -> Result<(), UnknownKindIds> {
         let Some(kinds) = &self.kinds else { return Ok(()) };
-        kinds.numbering_of(previous)?.record_in(next.members.iter_mut().map(|member| &mut member.info));
+        kinds.kind_ids_of(previous)?.record_in(next.members.iter_mut().map(|member| &mut member.info));
         let replicated = previous.users().spec.replicated || next.gets_replicated_state();
         for group in next.groups.iter_mut().filter(|group| group.id == GroupId::Users) {
             group.spec.replicated = replicated;

@@ -1,6 +1,6 @@
 //! Kind ids in a cluster with versions before 0.1.2, which number the kinds of their own program and record nothing.
 
-use crate::cluster::deploys::kinds::{KnownKinds, Numbering, Program};
+use crate::cluster::deploys::kinds::{KnownKinds, KindIdTable, Program};
 use crate::cluster::feature::Feature;
 use crate::cluster::membership::member::{Member, NodeInfo, workers_of};
 use crate::cluster::placement::snapshot::Snapshot;
@@ -13,7 +13,7 @@ pub(crate) const NEEDS_KIND_NAMES: &str =
 
 /// Reason why the kinds in a cluster's data can't be told apart.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UnknownNumbering {
+pub enum UnknownKindIds {
     /// The previous program had a kind that this program doesn't have. If that kind was replicated, it shifted the ids
     /// of the others.
     #[error(
@@ -33,7 +33,7 @@ pub enum UnknownNumbering {
          other's data as other kinds; nothing changed; run the program that wrote the data on all nodes, then upgrade",
         .0.1, .0.0, .1.1, .1.0
     )]
-    Differ((NodeName, Numbering), (NodeName, Numbering)),
+    Differ((NodeName, KindIdTable), (NodeName, KindIdTable)),
     /// No node is known that wrote the data.
     #[error(
         "tumen 0.1.1 or older stored this cluster's data without the names of its kinds, and no node that wrote it is \
@@ -47,9 +47,9 @@ pub enum UnknownNumbering {
     )]
     Contradicted {
         /// The kind ids that this node used.
-        ours: Numbering,
+        ours: KindIdTable,
         /// The cluster's.
-        recorded: Numbering,
+        recorded: KindIdTable,
     },
 }
 
@@ -60,7 +60,7 @@ impl Snapshot {
     }
 }
 
-impl Numbering {
+impl KindIdTable {
     /// Returns whether a node with these replicated kinds would read the numbers as other kinds. Before 0.1.2 a node
     /// numbers its own kinds. A witness holds no data.
     pub fn is_misread_by(&self, node: &NodeInfo, replicated: &Self) -> bool {
@@ -70,29 +70,29 @@ impl Numbering {
 
 impl KnownKinds {
     /// The numbering that a version before 0.1.2 would use for this program.
-    pub fn own_numbering(&self) -> Numbering {
-        Numbering::new(
+    pub fn own_kind_ids(&self) -> KindIdTable {
+        KindIdTable::new(
             self.own.iter().filter(|(_, is_replicated)| **is_replicated).map(|(kind, _)| kind.clone()),
         )
     }
 
     /// Returns the numbering for a new cluster of these members. Nodes of older versions can't adapt, so theirs comes first.
-    pub fn first_numbering(&self, members: &[Member]) -> Numbering {
+    pub fn first_kind_ids(&self, members: &[Member]) -> KindIdTable {
         let holders = members.iter().map(|member| &member.info).filter(|info| info.weight > 0);
         let first = holders.min_by_key(|info| info.has(Feature::KindNames));
         let greeted = first.and_then(|info| self.peers.get(&info.id));
-        greeted.map_or_else(|| self.own_numbering(), |peer| peer.replicated.clone())
+        greeted.map_or_else(|| self.own_kind_ids(), |peer| peer.replicated.clone())
     }
 
     /// Returns the numbering of a snapshot's cluster.
     ///
     /// # Errors
     /// None is recorded, and the data may have been written with different ones.
-    pub fn numbering_of(&self, snapshot: &Snapshot) -> Result<Numbering, UnknownNumbering> {
+    pub fn kind_ids_of(&self, snapshot: &Snapshot) -> Result<KindIdTable, UnknownKindIds> {
         let mut adopted = self.adopted.iter().chain(self.peers.values().flat_map(|peer| &peer.adopted));
-        let adopted = || Some(adopted.find(|it| it.cluster == snapshot.cluster)?.numbering.clone());
-        if let Some(numbering) = Numbering::recorded_in(snapshot).or_else(adopted) {
-            return Ok(numbering);
+        let adopted = || Some(adopted.find(|it| it.cluster == snapshot.cluster)?.kind_ids.clone());
+        if let Some(kind_ids) = KindIdTable::recorded_in(snapshot).or_else(adopted) {
+            return Ok(kind_ids);
         }
 
         let mut writers = older_holders(snapshot);
@@ -108,15 +108,15 @@ impl KnownKinds {
             |info: &&NodeInfo| Some((info.name().clone(), self.peers.get(&info.id)?.replicated.clone()));
         let mut found: Vec<_> = writers.iter().filter_map(greeted).collect();
         if found.is_empty() {
-            let infer = |info: &&NodeInfo| Ok((info.name().clone(), self.infer_numbering(info, has_data)?));
+            let infer = |info: &&NodeInfo| Ok((info.name().clone(), self.infer_kind_ids(info, has_data)?));
             found = writers.iter().map(infer).collect::<Result<_, _>>()?;
         }
 
         let Some(first) = found.first() else {
-            return if has_data { Err(UnknownNumbering::NoWriter) } else { Ok(self.own_numbering()) };
+            return if has_data { Err(UnknownKindIds::NoWriter) } else { Ok(self.own_kind_ids()) };
         };
-        match found.iter().find(|(_, numbering)| *numbering != first.1) {
-            Some(other) => Err(UnknownNumbering::Differ(first.clone(), other.clone())),
+        match found.iter().find(|(_, kind_ids)| *kind_ids != first.1) {
+            Some(other) => Err(UnknownKindIds::Differ(first.clone(), other.clone())),
             None => Ok(first.1.clone()),
         }
     }
@@ -127,37 +127,37 @@ impl KnownKinds {
         if node.has(Feature::KindNames) {
             return true;
         }
-        !self.numbering_of(snapshot).is_ok_and(|numbering| numbering.is_misread_by(node, &peer.replicated))
+        !self.kind_ids_of(snapshot).is_ok_and(|kind_ids| kind_ids.is_misread_by(node, &peer.replicated))
     }
 
     /// Derives the numbering of a node that no longer runs, by this program or else by that of a peer. This node may be a
     /// witness, which needs none of the application's kinds.
-    fn infer_numbering(&self, node: &NodeInfo, has_data: bool) -> Result<Numbering, UnknownNumbering> {
-        infer_numbering(node, &self.own, has_data).or_else(|why| {
+    fn infer_kind_ids(&self, node: &NodeInfo, has_data: bool) -> Result<KindIdTable, UnknownKindIds> {
+        infer_kind_ids(node, &self.own, has_data).or_else(|why| {
             let mut programs = self.peers.values().flat_map(|peer| &peer.program);
-            programs.find_map(|program| infer_numbering(node, program, has_data).ok()).ok_or(why)
+            programs.find_map(|program| infer_kind_ids(node, program, has_data).ok()).ok_or(why)
         })
     }
 }
 
 /// A snapshot lists the workers of a node, but not which of them are replicated. These are taken to be the same as in
 /// `program`.
-fn infer_numbering(
+fn infer_kind_ids(
     node: &NodeInfo,
     program: &Program,
     has_data: bool,
-) -> Result<Numbering, UnknownNumbering> {
+) -> Result<KindIdTable, UnknownKindIds> {
     let mut replicated = Vec::new();
     for name in node.hosted().filter(|name| *name != WORKER_KIND) {
         match Kind::new(name).ok().and_then(|kind| program.get_key_value(&kind)) {
             Some((kind, true)) => replicated.push(kind.clone()),
             None if has_data && workers_of(node).any(|worker| worker == name) => {
-                return Err(UnknownNumbering::Removed { node: node.name().clone(), kind: name.clone() });
+                return Err(UnknownKindIds::Removed { node: node.name().clone(), kind: name.clone() });
             }
             Some((_, false)) | None => {}
         }
     }
-    Ok(Numbering::new(replicated))
+    Ok(KindIdTable::new(replicated))
 }
 
 /// The members that hold data and run a version before 0.1.2: those that may serve, if there are any.
