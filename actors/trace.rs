@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use tracing::field::Empty;
 use tracing::{Level, Span};
 use tumen_core::ids::NodeName;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::CallError;
 use tumen_core::trace_context::TraceContext;
 
@@ -49,7 +49,7 @@ impl Outcome {
         match error {
             None => Self::Ok,
             Some(CallError::Rejected(failure)) if failure.has_failed_halfway() => Self::Failed,
-            Some(CallError::Rejected(failure)) if matches!(failure.refusal(), Some(Refusal::Unavailable)) => {
+            Some(CallError::Rejected(failure)) if matches!(failure.refusal(), Some(RejectReason::Unavailable)) => {
                 Self::Unavailable
             }
             Some(CallError::Rejected(_)) => Self::Rejected,

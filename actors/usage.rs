@@ -112,7 +112,7 @@ impl Usage {
 
     /// Counts a message that was shed, or expired before its turn. For an entity, `actor` is the worker that runs it.
     #[cold]
-    pub(crate) fn count_refusal(
+    pub(crate) fn count_rejection(
         &self,
         actor: &ActorName,
         entity: Option<&str>,

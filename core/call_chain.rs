@@ -13,7 +13,7 @@ use crate::fields::{self, Field, FieldError, Unknown};
 use crate::ids::{Kind, PartitionId};
 use crate::names::Name;
 use crate::overload::Work;
-use crate::partitions::refusal::refused;
+use crate::partitions::reject_reason::refused;
 use crate::partitions::request::CallError;
 use crate::trace_context::TraceContext;
 

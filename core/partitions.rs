@@ -28,7 +28,7 @@ pub mod invariants;
 pub mod message_names;
 pub mod public_error;
 pub mod reconcile;
-pub mod refusal;
+pub mod reject_reason;
 pub mod replica_check;
 pub mod replication;
 pub mod request;

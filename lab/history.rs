@@ -176,7 +176,7 @@ impl<K: Ord + Clone, V: Ord + Clone> History<K, V> {
     }
 
     /// Records a call that is about to be sent. Its outcome is unknown until [`Self::record_reply`] or
-    /// [`Self::record_refusal`].
+    /// [`Self::record_rejection`].
     pub fn record_call(&mut self, key: K, at: MonotonicTime, call: Call<V>) -> CallId<K> {
         let operations = self.keys.entry(key.clone()).or_default();
         operations.push(Some(Operation::new(at, call)));
@@ -192,7 +192,7 @@ impl<K: Ord + Clone, V: Ord + Clone> History<K, V> {
     }
 
     /// Records that the call had no effect, and never will.
-    pub fn record_refusal(&mut self, id: &CallId<K>) {
+    pub fn record_rejection(&mut self, id: &CallId<K>) {
         let slot = self.keys.get_mut(&id.key).and_then(|operations| operations.get_mut(id.at));
         if let Some(slot) = slot.filter(|slot| slot.as_ref().is_some_and(|o| o.reply.is_none())) {
             *slot = None;

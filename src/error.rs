@@ -24,7 +24,7 @@ use tumen_core::names::children::placement_registry::NameTaken;
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::partitions::failure::{self, Cause, Failure};
 use tumen_core::partitions::public_error::CallError;
-use tumen_core::partitions::refusal::{self, Refusal};
+use tumen_core::partitions::reject_reason::{self, RejectReason};
 use tumen_core::partitions::request;
 use tumen_core::partitions::routing::{KEY_LEN_MAX, RouteError};
 
@@ -87,17 +87,17 @@ pub enum Error {
     /// Too many durable ([sent](crate::EntityContext::send)) messages are pending for an entity or a partition. A
     /// handler that returns this error propagates it to its caller. Nothing changed, unless [`Error::changed`] is
     /// `None` for that caller.
-    #[error("{}", describe_refusal(.0))]
+    #[error("{}", describe_rejection(.0))]
     BacklogFull(String),
     /// The write needs more space, and a node with a replica of the partition has run out of disk or memory. A handler
     /// that returns this error propagates it to its caller. Nothing changed, unless [`Error::changed`] is `None` for
     /// that caller.
-    #[error("{}", describe_refusal(.0))]
+    #[error("{}", describe_rejection(.0))]
     NodeFull(String),
     /// A worker or child fails to start, hangs while starting, or is waiting to restart. The message includes the kind,
     /// the node and the error. Nothing changed, unless [`Error::changed`] is `None` because a handler has propagated
     /// this error.
-    #[error("{}", describe_refusal(.0))]
+    #[error("{}", describe_rejection(.0))]
     NotRunning(String),
     /// A child isn't running yet, for example because no node has the labels that it requires. The message gives the
     /// cause. The cluster keeps the child and starts it as soon as possible. This error has the same code as
@@ -119,7 +119,7 @@ pub enum Error {
     NotFound(String),
     /// The message is only for an [existing entity](crate::Node::existing_entity), but no entity is stored
     /// under the key. Nothing changed. If the call had an idempotency key, you can still use that key.
-    #[error("{}", refusal::NO_SUCH_ENTITY)]
+    #[error("{}", reject_reason::NO_SUCH_ENTITY)]
     NoSuchEntity,
     /// The cluster's leader rejected the request. Nothing changed.
     #[error(transparent)]
@@ -236,7 +236,7 @@ pub enum Error {
     StreamClosed,
 }
 
-fn describe_refusal(text: &String) -> String {
+fn describe_rejection(text: &String) -> String {
     if doubt::is_in(text) { failure::in_doubt(text) } else { text.clone() }
 }
 
@@ -277,18 +277,18 @@ impl Error {
     /// doesn't count as having rejected the call itself.
     #[cold]
     pub(crate) fn refused(why: impl Display) -> Self {
-        Self::Call(refusal::refused(why.to_string()).into())
+        Self::Call(reject_reason::refused(why.to_string()).into())
     }
 
     /// As [`Self::refused`], for a value that is invalid or exceeds a fixed limit. A sent message doesn't wait for a cure.
     #[cold]
     pub(crate) fn invalid(why: impl Display) -> Self {
-        Self::Call(refusal::invalid(why.to_string()).into())
+        Self::Call(reject_reason::invalid(why.to_string()).into())
     }
 
     /// As [`Self::refused`], for a fault of the node. Callers see it as a failure.
     pub(crate) fn unable(why: impl Display) -> Self {
-        let failure = Failure::new(Cause::Refused(Refusal::Other), why.to_string());
+        let failure = Failure::new(Cause::Refused(RejectReason::Other), why.to_string());
         Self::Call(request::CallError::WorkerFailed(failure).into())
     }
 
@@ -305,18 +305,18 @@ impl Error {
             Self::Handler(handler) => matches!(handler.error, request::CallError::Rejected(_)),
             other => matches!(other, Self::Typed(_) | Self::Call(CallError::Rejected(_))),
         };
-        is_rejected && !self.is_refusal()
+        is_rejected && !self.is_runtime_rejection()
     }
 
     /// True if the runtime has rejected something. A handler that returns this error counts as not run: its idempotency
     /// key stays unused unless it has changed other actors, and its sent message waits unless the error is
     /// [invalid](Self::invalid).
-    pub(crate) fn is_refusal(&self) -> bool {
+    pub(crate) fn is_runtime_rejection(&self) -> bool {
         match self {
             Self::Typed(_) => false,
             Self::BacklogFull(_) | Self::NodeFull(_) | Self::NotRunning(_) => true,
             Self::Call(failure @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => {
-                Refusal::of(&failure.clone().into()).is_some()
+                RejectReason::of(&failure.clone().into()).is_some()
             }
             Self::Handler(handler) => {
                 handler.error.failure().is_none_or(|failure| failure.refusal().is_some())
@@ -609,8 +609,8 @@ mod tests {
         assert!(matches!(inner(CallError::Timeout { maybe_applied: true }), CallError::WorkerFailed(_)));
         assert!(matches!(Error::NoAnswer.into_call_error(), CallError::WorkerFailed(_)));
         assert_eq!(
-            Refusal::of(&Error::NotRunning("child a waits".into()).into_call_error()),
-            Some(Refusal::Unavailable)
+            RejectReason::of(&Error::NotRunning("child a waits".into()).into_call_error()),
+            Some(RejectReason::Unavailable)
         );
         assert_eq!(Error::rejected("no").into_call_error(), CallError::Rejected("no".into()));
         assert_eq!(Error::failed("half").into_call_error(), CallError::WorkerFailed("half".into()));

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use tumen_actors::codec;
 use tumen_core::encoding::{self, Encoding};
 use tumen_core::partitions::content::Content;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Reply};
 use tumen_core::partitions::routing::KEY_LEN_MAX;
 
@@ -283,7 +283,7 @@ pub(crate) fn decode_message<M: Message>(body: &[u8], encoding: Encoding) -> Res
 /// The answer to a message that its receiver can't decode.
 #[cold]
 pub(crate) fn unreadable_message(name: &str, why: &encoding::Error) -> CallError {
-    Refusal::UnreadableMessage.error(format!("the message {name:?} cannot be read: {why}"))
+    RejectReason::UnreadableMessage.error(format!("the message {name:?} cannot be read: {why}"))
 }
 
 /// Returns the encoded result of a handler as the reply to the message with this name. The handler has already carried out the

@@ -218,7 +218,7 @@ impl Admin<'_> {
         state.check()?;
         if !overwrite {
             for partition in &state.kv {
-                self.node.kv_data().refuse_existing(&partition.entries).await?;
+                self.node.kv_data().reject_existing(&partition.entries).await?;
             }
         }
 

@@ -28,21 +28,21 @@ pub(crate) fn outcome(result: Result<()>) -> Result<(), Failure> {
         Ok(()) | Err(Error::StreamClosed) => Ok(()),
         Err(why) => {
             sources::log(&why, "task");
-            Err(Failure { text: sources::own_text(&why), is_refusal: why.is_passing() })
+            Err(Failure { text: sources::own_text(&why), is_runtime_rejection: why.is_passing() })
         }
     }
 }
 
 /// Converts the error of a linked ractor actor.
 pub(crate) fn failure_of_actor(why: &ActorProcessingErr) -> Failure {
-    Failure { text: why.to_string(), is_refusal: why.downcast_ref().is_some_and(Error::is_passing) }
+    Failure { text: why.to_string(), is_runtime_rejection: why.downcast_ref().is_some_and(Error::is_passing) }
 }
 
 /// Returns the error for a ractor actor that was not started. A rejection by the runtime in its `pre_start` stays safe
 /// to retry.
 pub(crate) fn not_spawned(why: &SpawnError, text: String) -> Error {
     match why {
-        SpawnError::Failed(failure) if failure.is_refusal => Error::NotRunning(text),
+        SpawnError::Failed(failure) if failure.is_runtime_rejection => Error::NotRunning(text),
         _ => Error::refused(text),
     }
 }

@@ -141,11 +141,11 @@ mod tests {
 
     #[test]
     fn other_encodings_are_named_and_never_guessed() {
-        let refusal = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err().to_string();
-        assert!(refusal(b"a = 1\n# zo\xeb\n").contains("not UTF-8 text from line 2 on"));
-        assert!(refusal(b"a\0 \0=\0").contains("UTF-16, save it as UTF-8"));
-        assert!(refusal(b"\xff\xfe\0\0a\0\0\0").contains("UTF-32"));
-        assert!(refusal(b"\xff\xfea").contains("damaged"));
-        assert!(refusal(b"\xff\xfe\x00\xd8").contains("damaged"));
+        let rejection = |bytes: &[u8]| decode(bytes.to_vec()).unwrap_err().to_string();
+        assert!(rejection(b"a = 1\n# zo\xeb\n").contains("not UTF-8 text from line 2 on"));
+        assert!(rejection(b"a\0 \0=\0").contains("UTF-16, save it as UTF-8"));
+        assert!(rejection(b"\xff\xfe\0\0a\0\0\0").contains("UTF-32"));
+        assert!(rejection(b"\xff\xfea").contains("damaged"));
+        assert!(rejection(b"\xff\xfe\x00\xd8").contains("damaged"));
     }
 }

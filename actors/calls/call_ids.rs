@@ -9,7 +9,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::runtime::Handle;
 use tumen_core::call_header::WITH_HEADER;
 use tumen_core::ids::{Boot, NodeBoot};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 use crate::caller::CallId;
@@ -156,7 +156,7 @@ pub(crate) fn unwrap(body: &mut Bytes) -> Option<(CallId, MessageId)> {
 /// Makes a call retryable if the receiver couldn't read its id or header. During a rollback, a node with an older
 /// version may receive these before the sender's snapshot lists that node.
 pub(crate) fn retry_if_unread(failure: CallError) -> CallError {
-    if matches!(Refusal::unknown_type(&failure), Some(WITH_ID | WITH_HEADER)) {
+    if matches!(RejectReason::unknown_type(&failure), Some(WITH_ID | WITH_HEADER)) {
         CallError::NotReady
     } else {
         failure

@@ -22,7 +22,7 @@ use tumen_core::call_header::{CallHeader, WITH_HEADER};
 use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::request_stats::RequestOutcome;
 use tumen_core::partitions::session::RequestVerdict;

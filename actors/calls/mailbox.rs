@@ -118,9 +118,9 @@ impl Mailbox {
         false
     }
 
-    pub(crate) fn count_refusal(&self, method: MessageId, actor_tracker: &ActorTracker) {
+    pub(crate) fn count_rejection(&self, method: MessageId, actor_tracker: &ActorTracker) {
         if let Some(owner) = self.owner() {
-            actor_tracker.usage().count_refusal(&owner, None, method, Limit::Actor);
+            actor_tracker.usage().count_rejection(&owner, None, method, Limit::Actor);
         }
     }
 
@@ -142,7 +142,7 @@ impl MailboxPlace {
             && let Err(rejection) = delivery.enter(backlog, delivery.message, || mailbox.sheds(actor_tracker))
         {
             mailbox.record_overload(actor_tracker);
-            mailbox.count_refusal(delivery.message, actor_tracker);
+            mailbox.count_rejection(delivery.message, actor_tracker);
             return Err(rejection);
         }
 

@@ -17,7 +17,7 @@ use tumen_core::cluster::health::outcomes::{
     KEPT_ROUNDS, LATE_DEADLINE_MAX, LATE_ROUNDS, Outcomes, Receiver, Tally, Verdict, is_hopeless,
 };
 use tumen_core::ids::NodeName;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{KEYS_MAX, Role, shortened};
 
@@ -124,11 +124,11 @@ pub(crate) struct CallEntry {
 /// Returns whether an error counts against health. An application's rejection and a caller's mistake don't.
 #[cold]
 pub(crate) fn is_fault(error: &CallError) -> bool {
-    use Refusal::{BacklogFull, KeysFull, NodeFull, NotRunning, Unavailable};
+    use RejectReason::{BacklogFull, KeysFull, NodeFull, NotRunning, Unavailable};
     match error {
         CallError::NoPartition(_) => false,
         CallError::Rejected(_) => {
-            matches!(Refusal::of(error), Some(NodeFull | BacklogFull | NotRunning | KeysFull | Unavailable))
+            matches!(RejectReason::of(error), Some(NodeFull | BacklogFull | NotRunning | KeysFull | Unavailable))
         }
         _ => true,
     }

@@ -585,7 +585,7 @@ impl AssignmentCoordinator {
 }
 
 /// Fails all waiting requests with `error`.
-fn refuse_waiting(state: &mut AssignmentCoordinatorState, error: &AskError) {
+fn reject_waiting(state: &mut AssignmentCoordinatorState, error: &AskError) {
     for waiting in state.waiting.drain(..) {
         drop(waiting.reply_to.send(Err(error.clone())));
     }
@@ -749,7 +749,7 @@ impl Actor for AssignmentCoordinator {
                 if !state.is_leader {
                     // The next leader may still commit what these requests proposed. This node signals that by naming
                     // itself as the leader.
-                    refuse_waiting(state, &AskError::NotLeader { leader: Some(self.me.node.clone()) });
+                    reject_waiting(state, &AskError::NotLeader { leader: Some(self.me.node.clone()) });
                 } else if let Some(contact) = self.environment.take_last_contact(term) {
                     state.coordinator.handle_last_contact(now, term, contact);
                 }
@@ -794,7 +794,7 @@ impl Actor for AssignmentCoordinator {
                     ProposalOutcome::TooLong { len, max } => {
                         let (effects, error) = coordinator.handle_proposal_too_large(now, len, max);
                         tracing::error!(%version, %error, "snapshot is too large to be committed");
-                        refuse_waiting(state, &error);
+                        reject_waiting(state, &error);
                         effects
                     }
                 }

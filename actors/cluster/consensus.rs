@@ -68,7 +68,7 @@ use tumen_core::time::MonotonicTime;
 
 pub use handle::{COMMAND_LEN_MAX, Handle};
 pub use raft_store::{StoredRaftState, StoredStateError, initial_records, read_stored_state};
-pub use rpc::{MESSAGE_LEN_MAX, PortError, RaftPort, Refusal};
+pub use rpc::{MESSAGE_LEN_MAX, PortError, RaftPort, VoterRejection};
 pub use settings::{Settings, SettingsError};
 pub use shared::ConsensusMsg;
 pub use status::{Ack, AppliedState, CommitError, Leadership, Metrics, VoterNotReady};

@@ -14,7 +14,7 @@ use tumen_core::MonotonicTime;
 use tumen_core::cluster::arbiter::{Permit, has_outsiders};
 use tumen_core::cluster::consensus::frames::LeaseFrame;
 use tumen_core::cluster::consensus::lease::{
-    Config, Decision, Effect, Holder, Need, Refusal, Release, Reply, Request, Tuner,
+    Config, Decision, Effect, Holder, Need, LeaseDenial, Release, Reply, Request, Tuner,
 };
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -92,7 +92,7 @@ impl Lease {
     }
 
     /// Returns why the last lease request was denied, if it was.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn refusal(&self) -> Option<LeaseDenial> {
         self.with(|holder| holder.refusal().cloned())
     }
 
@@ -329,11 +329,11 @@ impl Actor for LeaseKeeper {
 
             let newest = match answer {
                 Decision::Granted { newest, .. } => Some(newest.version),
-                Decision::Refused(Refusal::Expired { after: Some(snapshot) }) => Some(snapshot.version),
+                Decision::Refused(LeaseDenial::Expired { after: Some(snapshot) }) => Some(snapshot.version),
                 Decision::Refused(_) => None,
             };
-            if let Decision::Refused(refusal) = answer {
-                tracing::debug!(%refusal, "lease request denied");
+            if let Decision::Refused(denial) = answer {
+                tracing::debug!(refusal = %denial, "lease request denied");
             }
             if let Some(newest) = newest.filter(|newest| *newest > self.lease.applied_version()) {
                 (self.on_newer_snapshot)(newest);

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::entities::messages::requests::{CutPage, CutStep, Held};
-use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
+use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use crate::calls::delivery::{Answer, Delivery};
@@ -143,7 +143,7 @@ impl Cuts {
                 return Ok(Outcome::Page(Arc::clone(parts), from));
             }
             (CutStep::End, _) => drop(self.by_id.remove(&id)),
-            _ => return Err(Refusal::CutLost.error(CUT_LOST)),
+            _ => return Err(RejectReason::CutLost.error(CUT_LOST)),
         }
         Ok(Outcome::Reply(Bytes::new()))
     }
@@ -152,6 +152,6 @@ impl Cuts {
 /// Handles a [`CutStep::Read`]. May wait for the disk.
 fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
     let page = pages.lock().read(from, PART_LEN)?;
-    let (parts, more) = page.ok_or_else(|| Refusal::CutLost.error(CUT_LOST))?;
+    let (parts, more) = page.ok_or_else(|| RejectReason::CutLost.error(CUT_LOST))?;
     encode_reply(&CutPage { parts, more })
 }

@@ -23,7 +23,7 @@ use tumen_core::entities::indexes::IndexInfo;
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::projections::ProjectionInfo;
 use tumen_core::entities::requests::Envelope;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{HandlerKind, Supervision};
 use tumen_core::table::CollectionId;

@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::transaction::Transaction;

@@ -3,7 +3,7 @@
 use crate::codec;
 use bytes::BytesMut;
 use serde::Serialize;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 
 /// Maximum length of a page without its last entity, in bytes.

@@ -464,7 +464,7 @@ impl Runtime {
     pub fn set_seeds(&self, seeds: Vec<String>) {
         let former = self.parts.members.seeds();
         let refusing = if former.discover.is_some() { Vec::new() } else { seeds.clone() };
-        self.parts.admission.reset_refusals(refusing);
+        self.parts.admission.reset_rejections(refusing);
         self.parts.members.set_seeds(Seeds { fixed: seeds, ..former });
     }
 

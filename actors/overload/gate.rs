@@ -153,7 +153,7 @@ impl Gate {
             timer.as_mut().reset(late_at);
             ready!(timer.poll_unpin(cx));
         }
-        claim.limit.permits.count_refusal();
+        claim.limit.permits.count_rejection();
         Poll::Ready(false)
     }
 

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tumen_core::backup::{PAGE_LEN, Section, Step};
 use tumen_core::entities::messages::requests::CutPage;
 use tumen_core::entities::messages::{MARKS, Marks};
-use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
+use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::CopiedKey;
 use tumen_core::{PartitionId, SortedMap};
@@ -249,5 +249,5 @@ impl Copied {
 }
 
 fn lost() -> CallError {
-    Refusal::CutLost.error(CUT_LOST)
+    RejectReason::CutLost.error(CUT_LOST)
 }

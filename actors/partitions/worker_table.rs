@@ -210,11 +210,11 @@ impl Mailbox {
         let needs_room = delivery.needs_room(ahead) && !delivery.is_cast();
         if ahead >= MAILBOX_LEN_MAX || (needs_room && !self.find_room(delivery)) {
             self.supervised.record_overload();
-            delivery.count_refusal(&self.supervised);
+            delivery.count_rejection(&self.supervised);
             return false;
         }
         if delivery.must_enter(self.supervised.backlog()) && !self.admits(delivery) {
-            delivery.count_refusal(&self.supervised);
+            delivery.count_rejection(&self.supervised);
             return false;
         }
 
@@ -241,7 +241,7 @@ impl Mailbox {
             // A worker that has just stopped drops the batch, and each dropped delivery responds to its caller.
             drop(self.inbox.put(batch));
         }
-        refused.iter().for_each(|delivery| delivery.count_refusal(&self.supervised));
+        refused.iter().for_each(|delivery| delivery.count_rejection(&self.supervised));
         refused
     }
 

@@ -178,8 +178,8 @@ impl ActorTracker {
     /// Counts a message that was rejected, or expired before its turn, and [records the
     /// overload](Self::record_overload). For an entity, `actor` is the worker that runs it.
     #[cold]
-    pub fn record_refusal(&self, actor: &ActorName, entity: Option<&str>, method: MessageId, limit: Limit) {
-        self.usage().count_refusal(actor, entity, method, limit);
+    pub fn record_rejection(&self, actor: &ActorName, entity: Option<&str>, method: MessageId, limit: Limit) {
+        self.usage().count_rejection(actor, entity, method, limit);
         self.record_overload(entity.map(ActorName::entity).as_ref().unwrap_or(actor));
     }
 
@@ -268,11 +268,11 @@ impl ActorTracker {
         self.0.ledger.lock().add_failure(self.0.clock.now(), actor, Trouble::Overloaded, why);
     }
 
-    /// As [`Self::record_refusal`], for a cast to a worker on another node that receives one cast at a time.
+    /// As [`Self::record_rejection`], for a cast to a worker on another node that receives one cast at a time.
     #[cold]
     pub(crate) fn record_unstreamed_overflow(&self, worker: &ActorName, method: MessageId) {
         let why = "too many casts wait, because they travel to its node one at a time; declare its kind with `stream_casts`";
-        self.usage().count_refusal(worker, None, method, Limit::Actor);
+        self.usage().count_rejection(worker, None, method, Limit::Actor);
         self.0.ledger.lock().add_failure(self.0.clock.now(), worker, Trouble::Overloaded, why);
     }
 

@@ -10,13 +10,13 @@ pub struct Failure {
     pub text: String,
     /// True if the failure only passes on a rejection by tumen, which may not recur. Such a failure doesn't count
     /// against the restart limit.
-    pub is_refusal: bool,
+    pub is_runtime_rejection: bool,
 }
 
 impl Failure {
     /// Keeps the text of an error.
     pub fn of(why: impl Display) -> Self {
-        Self { text: why.to_string(), is_refusal: false }
+        Self { text: why.to_string(), is_runtime_rejection: false }
     }
 }
 

@@ -52,7 +52,7 @@ pub enum Interrupted {
     /// The code was not run, because it crashes the process or because a test has injected this error.
     #[error("{0}")]
     Failed(String),
-    /// A linked task or actor has failed with this [rejection by tumen](Failure::is_refusal).
+    /// A linked task or actor has failed with this [rejection by tumen](Failure::is_runtime_rejection).
     #[error("{0}")]
     PassedOn(String),
     /// The code was not run, because the node's threads are saturated or its concurrency limit is reached.
@@ -89,14 +89,14 @@ impl Interrupted {
 }
 
 impl From<Failure> for Interrupted {
-    fn from(Failure { text, is_refusal }: Failure) -> Self {
-        if is_refusal { Self::PassedOn(text) } else { Self::Failed(text) }
+    fn from(Failure { text, is_runtime_rejection }: Failure) -> Self {
+        if is_runtime_rejection { Self::PassedOn(text) } else { Self::Failed(text) }
     }
 }
 
 impl From<Interrupted> for Failure {
     fn from(why: Interrupted) -> Self {
-        Self { text: why.to_string(), is_refusal: matches!(why, Interrupted::PassedOn(_)) }
+        Self { text: why.to_string(), is_runtime_rejection: matches!(why, Interrupted::PassedOn(_)) }
     }
 }
 

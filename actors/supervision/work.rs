@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use tumen_core::partitions::failure::with_details;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::CallError;
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, FailingWork, Recovery, Role, Work, WorkStreak, shortened};
@@ -163,7 +163,7 @@ impl WorkOutcome {
     pub fn of<T>(result: &Result<T, CallError>) -> Self {
         match result {
             Ok(_) => Self::Succeeded,
-            Err(error @ CallError::Rejected(_)) if Refusal::of(error).is_none() => {
+            Err(error @ CallError::Rejected(_)) if RejectReason::of(error).is_none() => {
                 Self::Rejected(text_of(error))
             }
             Err(error) => Self::Failed(text_of(error)),

@@ -9,7 +9,7 @@ use futures_util::future::AbortHandle;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tumen_core::call_chain::CallChain;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::Tasks;

@@ -107,8 +107,8 @@ impl<M: ractor::Message> LinkedActor<M> {
             Err(why) => why.to_string(),
         };
         shared.named_below.wait_until_ended().await;
-        let is_refusal = matches!(shared.exit(), Err(Interrupted::PassedOn(_)));
-        Err(SpawnError::Failed(Failure { text, is_refusal }))
+        let is_runtime_rejection = matches!(shared.exit(), Err(Interrupted::PassedOn(_)));
+        Err(SpawnError::Failed(Failure { text, is_runtime_rejection }))
     }
 
     /// Returns a channel that closes once the actor has handled the messages that are in its mailbox now, or has

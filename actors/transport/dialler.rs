@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::net::TcpStream;
 use tokio::time::{timeout, timeout_at};
-use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::dial_schedule::{Dial, Target};
 use tumen_core::cluster::transport::reachability;
@@ -95,16 +95,16 @@ async fn dial_one(network: Arc<Network>, dial: Dial) {
     let now = network.now();
     match outcome {
         Ok(Ok(node)) => network.dial_schedule().handle_found(now, &dial.target, &node),
-        Ok(Err(HandshakeError::Refused { refusal, by_us })) => {
-            if refusal == PeerRefusal::Itself {
+        Ok(Err(HandshakeError::Refused { refusal: rejection, by_us })) => {
+            if rejection == PeerRejection::Itself {
                 network.dial_schedule().handle_found_self(&dial.target);
             } else {
                 let attempt = network.dial_schedule().handle_refused(now, &dial.target);
-                let cause = reachability::describe_refusal(&refusal, by_us);
+                let cause = reachability::describe_rejection(&rejection, by_us);
                 log_retry(&network, &dial, attempt, &cause);
                 record_cause(&network, &dial.target, &cause);
             }
-            network.notify(Event::Refused { address: dial.address, refusal, by_us });
+            network.notify(Event::Refused { address: dial.address, refusal: rejection, by_us });
         }
         Ok(Err(error)) => {
             tracing::debug!(address = dial.address, %error, "handshake failed");
@@ -168,7 +168,7 @@ async fn handshake_with(
 
         tried += 1;
         let wants_other_cookie =
-            matches!(&result, Err(HandshakeError::Refused { refusal: PeerRefusal::Cookie, .. }));
+            matches!(&result, Err(HandshakeError::Refused { refusal: PeerRejection::Cookie, .. }));
         if !wants_other_cookie || tried == cookies.len() {
             return Ok(result);
         }
@@ -212,8 +212,8 @@ async fn handshake(
     let theirs = Opening::read(&mut socket).await?;
     if theirs.protocol != greeting.protocol {
         // Each side has read the other's version, and cannot read anything further.
-        let refusal = PeerRefusal::Protocol { ours: theirs.protocol, theirs: greeting.protocol };
-        return Err(HandshakeError::Refused { refusal, by_us: false });
+        let rejection = PeerRejection::Protocol { ours: theirs.protocol, theirs: greeting.protocol };
+        return Err(HandshakeError::Refused { refusal: rejection, by_us: false });
     }
 
     let proofs = Proofs::new(cookie, &nonce, &theirs.secret);
@@ -222,10 +222,10 @@ async fn handshake(
 
     let (body, proven) = proofs.receive(&mut socket, Role::Acceptor).await?;
     let (peer, current) = match decode_message(&body)? {
-        Verdict::Refused(refusal) => return Err(HandshakeError::Refused { refusal, by_us: false }),
+        Verdict::Refused(rejection) => return Err(HandshakeError::Refused { refusal: rejection, by_us: false }),
         // The acceptor accepts any caller, without knowing the cookie itself.
         Verdict::Welcome { .. } if !proven => {
-            return Err(HandshakeError::Refused { refusal: PeerRefusal::Cookie, by_us: true });
+            return Err(HandshakeError::Refused { refusal: PeerRejection::Cookie, by_us: true });
         }
         Verdict::Welcome { greeting, current } => (greeting, current),
     };
@@ -235,10 +235,10 @@ async fn handshake(
         Ok(()) => network.check_name(&peer.info.id).await,
         refused => refused,
     };
-    if let Err(refusal) = judged {
-        proofs.send(&mut socket, Role::Dialler, &Decision::Refused(refusal.clone())).await?;
+    if let Err(rejection) = judged {
+        proofs.send(&mut socket, Role::Dialler, &Decision::Refused(rejection.clone())).await?;
         socket.shut_writing();
-        return Err(HandshakeError::Refused { refusal, by_us: true });
+        return Err(HandshakeError::Refused { refusal: rejection, by_us: true });
     }
 
     let node = peer.info.id.node.clone();

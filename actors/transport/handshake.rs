@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
 use tokio::io::AsyncReadExt;
-use tumen_core::cluster::membership::greeting::{Greeting, PeerRefusal};
+use tumen_core::cluster::membership::greeting::{Greeting, PeerRejection};
 use tumen_core::cluster::transport::Connection;
 
 use super::socket::Socket;
@@ -81,7 +81,7 @@ pub(super) enum Verdict {
         /// Connection of the session that the acceptor has with this boot of the dialler, if there is one.
         current: Option<Connection>,
     },
-    Refused(PeerRefusal),
+    Refused(PeerRejection),
 }
 
 /// The dialler's decision.
@@ -91,7 +91,7 @@ pub(super) enum Decision {
     Peers,
     /// Both have the same session already, so this connection is not needed.
     AlreadyPeers,
-    Refused(PeerRefusal),
+    Refused(PeerRejection),
 }
 
 /// Why a handshake failed.
@@ -108,7 +108,7 @@ pub(super) enum HandshakeError {
     Hostile(String),
     /// One of the two nodes rejects the other.
     #[error("{refusal}")]
-    Refused { refusal: PeerRefusal, by_us: bool },
+    Refused { refusal: PeerRejection, by_us: bool },
 }
 
 impl From<io::Error> for HandshakeError {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
-use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::transport::Connection;
 
 use super::handshake::{
@@ -27,7 +27,7 @@ use crate::task;
 const LOG_EVERY: Duration = Duration::from_secs(10);
 /// Maximum number of rejections per second that the subscriber receives. An unknown caller can connect as often as it
 /// likes.
-const REFUSAL_EVENTS_MAX: u32 = 32;
+const REJECTION_EVENTS_MAX: u32 = 32;
 
 /// Accepts connections until this future is dropped.
 pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
@@ -63,19 +63,19 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
 
                 let error = match result {
                     Ok(Ok(())) => return,
-                    Ok(Err(HandshakeError::Refused { refusal, by_us })) => {
+                    Ok(Err(HandshakeError::Refused { refusal: rejection, by_us })) => {
                         if by_us {
                             network.counts.refused.fetch_add(1, Ordering::Relaxed);
                         }
-                        if by_us && refusal == PeerRefusal::Cookie {
+                        if by_us && rejection == PeerRejection::Cookie {
                             refused_connections.log_wrong_cookie(address.ip());
-                        } else if refusal != PeerRefusal::Itself {
+                        } else if rejection != PeerRejection::Itself {
                             // A list of seeds may contain this node itself.
                             let who = if by_us { "refused by this node" } else { "refused by the caller" };
-                            refused_connections.log(address.ip(), &format!("{who}, {refusal}"));
+                            refused_connections.log(address.ip(), &format!("{who}, {rejection}"));
                         }
                         if refused_connections.may_notify() {
-                            network.notify(Event::Refused { address: caller, refusal, by_us });
+                            network.notify(Event::Refused { address: caller, refusal: rejection, by_us });
                         }
                         return;
                     }
@@ -92,7 +92,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
                 network.counts.refused.fetch_add(1, Ordering::Relaxed);
                 refused_connections.log(address.ip(), "too many connections wait for identification");
                 if let Ok(permit) = Arc::clone(&rejected).try_acquire_owned() {
-                    drop(task::spawn(reject(network, stream, PeerRefusal::Busy, permit)));
+                    drop(task::spawn(reject(network, stream, PeerRejection::Busy, permit)));
                 }
             }
         }
@@ -103,7 +103,7 @@ pub(super) async fn accept(network: &Arc<Network>, listener: TcpListener) {
 async fn reject(
     network: Arc<Network>,
     stream: TcpStream,
-    refusal: PeerRefusal,
+    rejection: PeerRejection,
     permit: OwnedSemaphorePermit,
 ) {
     let sending = async {
@@ -112,7 +112,7 @@ async fn reject(
         let opening = Opening { protocol, lane: Lane::Control, pass: 0, secret: random_secret() };
         opening.write(&mut socket).await?;
         let proofs = Proofs::new(&network.cookies.accepted()[0], &[0; 32], &opening.secret);
-        proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(refusal)).await?;
+        proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(rejection)).await?;
         socket.linger().await;
         Ok::<(), HandshakeError>(())
     };
@@ -167,9 +167,9 @@ async fn accept_peer(
     let opening = Opening { protocol: greeting.protocol, lane: Lane::Control, pass: 0, secret: nonce };
     opening.write(&mut socket).await?;
     if theirs.protocol != greeting.protocol {
-        let refusal = PeerRefusal::Protocol { ours: greeting.protocol, theirs: theirs.protocol };
+        let rejection = PeerRejection::Protocol { ours: greeting.protocol, theirs: theirs.protocol };
         socket.linger().await;
-        return Err(HandshakeError::Refused { refusal, by_us: true });
+        return Err(HandshakeError::Refused { refusal: rejection, by_us: true });
     }
 
     let statement = AuthenticatedMessage::read(&mut socket).await?;
@@ -177,19 +177,19 @@ async fn accept_peer(
     let proofs = |cookie| Proofs::new(cookie, &theirs.secret, &nonce);
     // During a change of cookies the caller may prove any of them.
     let Some(cookie) = cookies.iter().find(|cookie| proofs(cookie).verify(Role::Dialler, &statement)) else {
-        return refuse(&proofs(&cookies[0]), socket, PeerRefusal::Cookie).await;
+        return refuse(&proofs(&cookies[0]), socket, PeerRejection::Cookie).await;
     };
     let proofs = proofs(cookie);
 
     let Introduction { number, greeting: peer } = decode_message(&statement.body)?;
     socket.check_peer(&peer.info.id.node)?;
     let judged = match greeting.check_peer(&peer) {
-        Ok(()) if network.stopping.is_cancelled() => Err(PeerRefusal::Stopping),
+        Ok(()) if network.stopping.is_cancelled() => Err(PeerRejection::Stopping),
         Ok(()) => network.check_name(&peer.info.id).await,
         refused => refused,
     };
-    if let Err(refusal) = judged {
-        return refuse(&proofs, socket, refusal).await;
+    if let Err(rejection) = judged {
+        return refuse(&proofs, socket, rejection).await;
     }
 
     let current = match network.holder(&peer.info.id) {
@@ -206,7 +206,7 @@ async fn accept_peer(
 
     match decode_message(&body)? {
         Decision::AlreadyPeers => Ok(()),
-        Decision::Refused(refusal) => Err(HandshakeError::Refused { refusal, by_us: false }),
+        Decision::Refused(rejection) => Err(HandshakeError::Refused { refusal: rejection, by_us: false }),
         Decision::Peers => {
             let connection = Connection { dialler: peer.info.id.node.clone(), id: number };
             let key = proofs.session_key();
@@ -222,10 +222,10 @@ async fn accept_peer(
     }
 }
 
-async fn refuse(proofs: &Proofs, mut socket: Socket, refusal: PeerRefusal) -> Result<(), HandshakeError> {
-    proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(refusal.clone())).await?;
+async fn refuse(proofs: &Proofs, mut socket: Socket, rejection: PeerRejection) -> Result<(), HandshakeError> {
+    proofs.send(&mut socket, Role::Acceptor, &Verdict::Refused(rejection.clone())).await?;
     socket.linger().await;
-    Err(HandshakeError::Refused { refusal, by_us: true })
+    Err(HandshakeError::Refused { refusal: rejection, by_us: true })
 }
 
 /// Limits the log lines and the events about rejected callers.
@@ -248,7 +248,7 @@ impl RefusedConnections {
         let (since, count) =
             recent_events.filter(|(since, _)| now - *since < Duration::from_secs(1)).unwrap_or((now, 0));
         *recent_events = Some((since, count + 1));
-        count < REFUSAL_EVENTS_MAX
+        count < REJECTION_EVENTS_MAX
     }
 
     /// Writes an audit line, in the same form as for HTTP requests.

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tumen_core::cluster::feature::Feature;
-use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::transport::dial_schedule::DialSchedule;
 use tumen_core::cluster::transport::replacements::Replacements;
 use tumen_core::cluster::transport::{Connection, silence_limit};
@@ -298,12 +298,12 @@ impl Network {
 
     /// Checks that `peer` may use its name here. If another boot with that name has a session, that session is observed
     /// for a while. If data arrives on it, it keeps the name, and `peer` is rejected. Otherwise it is closed.
-    pub(super) async fn check_name(&self, peer: &NodeBoot) -> Result<(), PeerRefusal> {
+    pub(super) async fn check_name(&self, peer: &NodeBoot) -> Result<(), PeerRejection> {
         loop {
             let Holder::Another(link) = self.holder(peer) else { return Ok(()) };
             tokio::select! {
                 () = link.closing.cancelled() => {}
-                () = wait_for_data(&link) => return Err(PeerRefusal::NameTaken(peer.node.clone())),
+                () = wait_for_data(&link) => return Err(PeerRejection::NameTaken(peer.node.clone())),
                 // Use the configured limit, because the limit under a long lease would outlast the handshake.
                 () = tokio::time::sleep(self.settings.silent_after) => link.close(DownReason::Silence),
             }

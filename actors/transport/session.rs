@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tumen_core::cluster::membership::greeting::{Greeting, PeerRefusal};
+use tumen_core::cluster::membership::greeting::{Greeting, PeerRejection};
 use tumen_core::ids::{NodeBoot, NodeName};
 
 /// A session between two nodes, as one of them numbers it.
@@ -46,7 +46,7 @@ pub enum Event {
         /// The address that was dialled, or the caller's address.
         address: String,
         /// The reason for the rejection.
-        refusal: PeerRefusal,
+        refusal: PeerRejection,
         /// True if this node rejected the other node, and false if it was rejected.
         by_us: bool,
     },

@@ -254,15 +254,15 @@ pub(super) fn check_name(certificate: &CertificateDer<'_>, node: &NodeName) -> R
 /// A reason of this crate to end a connection. It travels in an [`io::Error`], as those of the library do.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct TlsRefusal(String);
+struct TlsRejection(String);
 
 pub(super) fn refusal(why: impl Into<String>) -> io::Error {
-    io::Error::other(TlsRefusal(why.into()))
+    io::Error::other(TlsRejection(why.into()))
 }
 
 /// Describes the failure of a connection, if TLS caused it.
 pub(super) fn describe_failure(error: &io::Error) -> Option<String> {
-    if let Some(TlsRefusal(why)) = error.get_ref()?.downcast_ref() {
+    if let Some(TlsRejection(why)) = error.get_ref()?.downcast_ref() {
         return Some(why.clone());
     }
     Some(match error.get_ref()?.downcast_ref::<rustls::Error>()? {

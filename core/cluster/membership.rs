@@ -4,7 +4,7 @@
 //!
 //! 1. [`member`], [`labels`] and [`start_marks`] are the node's description of itself.
 //! 2. [`greeting`] exchanges the descriptions on each new connection, and rejects a peer that doesn't fit. If every seed rejects
-//!    the node, [`seed_refusals`] makes it stop trying. If no node knows the cluster, [`bootstrap`] lets the node create it.
+//!    the node, [`seed_rejections`] makes it stop trying. If no node knows the cluster, [`bootstrap`] lets the node create it.
 //! 3. [`gossip`] finds the other nodes, and suspects those that don't respond. Only a committed snapshot adds or removes a member.
 //! 4. [`local_view`] restricts that snapshot to what the node can confirm.
 //! 5. A node that leaves on purpose is recorded in [`departures`]. One that stops responding is first in `silent_members`, unless
@@ -20,7 +20,7 @@ pub mod labels;
 pub mod local_view;
 pub mod loopback;
 pub mod member;
-pub mod seed_refusals;
+pub mod seed_rejections;
 pub mod sides;
 pub(crate) mod silent_members;
 pub mod start_marks;

@@ -14,9 +14,9 @@ use super::doubt;
 use crate::cluster::replication::capacity::{KEYS_FULL, NODE_FULL};
 use crate::partitions::failure::{Cause, Failure, Form, in_doubt, without_advice};
 use crate::partitions::identity::Fingerprint;
-use crate::partitions::refusal::{
+use crate::partitions::reject_reason::{
     BACKLOG_FULL, BEFORE_ID, CUT_LOST, NEEDS_CUT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_MESSAGE, NO_WORKER,
-    NOT_RUNNING, Refusal, UNDECIDED,
+    NOT_RUNNING, RejectReason, UNDECIDED,
 };
 use crate::partitions::request::{CallError, MessageId, PublicCallError};
 use crate::partitions::session::KEY_REUSED;
@@ -29,9 +29,9 @@ const TAGGED: u8 = 0xff;
 const AFTER_CHANGE: &str = "it may have changed other actors, and then rejected the call: ";
 /// Begins the text of an application's typed rejection, which continues with JSON.
 const TYPED: &str = "typed error ";
-/// Suffix of the text of [`Refusal::Other`].
+/// Suffix of the text of [`RejectReason::Other`].
 const MARK: &str = " (refused by tumen)";
-/// Suffix of the text of [`Refusal::Invalid`]. Older versions see [`MARK`] in it.
+/// Suffix of the text of [`RejectReason::Invalid`]. Older versions see [`MARK`] in it.
 const FINAL_MARK: &str = " (final) (refused by tumen)";
 
 /// Fragments of the runtime's rejections that have no marker, because they come from an older version or are rewritten
@@ -46,7 +46,7 @@ const UNMARKED: [&str; 6] = [
 ];
 
 /// Fragments of the runtime's own rejections, which versions before 0.1.2 store as replies.
-const FORMER_REFUSALS: [&str; 5] = [
+const FORMER_REJECTIONS: [&str; 5] = [
     " does not accept messages of type ",
     "\" cannot be read: ",
     "the entities of this partition have reached ",
@@ -61,8 +61,8 @@ pub fn spell(failure: &Failure) -> String {
         _ if failure.form == Form::Verbatim => text.clone(),
         Cause::Plain if needs_escape(text) => format!(" {text}"),
         Cause::Typed => format!("{TYPED}{text}"),
-        Cause::Refused(Refusal::Invalid) => marked(text, FINAL_MARK),
-        Cause::Refused(Refusal::Other | Refusal::Unavailable) => marked(text, MARK),
+        Cause::Refused(RejectReason::Invalid) => marked(text, FINAL_MARK),
+        Cause::Refused(RejectReason::Other | RejectReason::Unavailable) => marked(text, MARK),
         // The suffix is part of a user's text.
         Cause::Refused(_) if text.ends_with(MARK) => format!("{text} "),
         _ => text.clone(),
@@ -135,7 +135,7 @@ fn deserialize<'de, D: Deserializer<'de>>(
         // The frame may have the replies to other calls, so it stays readable.
         [TAGGED, fields @ ..] => Ok(Failure::read_fields(fields).unwrap_or_else(|why| {
             let mut failure = Failure::new(
-                Cause::Refused(Refusal::Unavailable),
+                Cause::Refused(RejectReason::Unavailable),
                 format!("its error cannot be read: {why}"),
             );
             failure.maybe_changed = true;
@@ -163,7 +163,7 @@ impl CallError {
     pub(crate) fn to_stored(&self) -> PublicCallError {
         match self {
             Self::Rejected(failure)
-                if failure.maybe_changed && failure.refusal() != Some(Refusal::Unavailable) =>
+                if failure.maybe_changed && failure.refusal() != Some(RejectReason::Unavailable) =>
             {
                 PublicCallError::WorkerFailed(format!("{AFTER_CHANGE}{}", spell(failure)))
             }
@@ -205,7 +205,7 @@ impl From<PublicCallError> for CallError {
             PublicCallError::Timeout { maybe_applied } => Self::Timeout { maybe_applied },
             PublicCallError::Rejected(text) => {
                 let error = Self::Rejected(read(&text));
-                match Refusal::of(&error) {
+                match RejectReason::of(&error) {
                     _ if !doubt::is_in(&text) => error,
                     Some(refusal) if !refusal.is_about_request() => error.after_unseen(),
                     _ => error.after_change(),
@@ -219,29 +219,29 @@ impl From<PublicCallError> for CallError {
     }
 }
 
-/// Returns [`Refusal::NeedsCut`] or [`Refusal::CutLost`] if the message of an HTTP error reports one of them.
+/// Returns [`RejectReason::NeedsCut`] or [`RejectReason::CutLost`] if the message of an HTTP error reports one of them.
 ///
 /// Over HTTP both have the general code `rejected`, and released codes never change, so only the message identifies them.
 /// If an earlier attempt got no response, the code is `worker_failed`, and the message quotes only the first clause of
 /// [`CUT_LOST`].
-pub fn backup_rejection(message: &str) -> Option<Refusal> {
+pub fn backup_rejection(message: &str) -> Option<RejectReason> {
     let first_clause = CUT_LOST.split_once(';').map_or(CUT_LOST, |(clause, _)| clause);
     if message.contains(first_clause) {
-        Some(Refusal::CutLost)
+        Some(RejectReason::CutLost)
     } else if message.ends_with(NEEDS_CUT) {
-        Some(Refusal::NeedsCut)
+        Some(RejectReason::NeedsCut)
     } else {
         None
     }
 }
 
 /// Returns whether a stored reply is a rejection by the runtime of a version before 0.1.2.
-pub(crate) fn is_former_refusal(error: &CallError) -> bool {
+pub(crate) fn is_former_rejection(error: &CallError) -> bool {
     let CallError::Rejected(failure) = error else { return false };
     let text = spell(failure);
     !text.starts_with(' ')
         && failure.cause != Cause::Typed
-        && FORMER_REFUSALS.iter().any(|part| text.contains(part))
+        && FORMER_REJECTIONS.iter().any(|part| text.contains(part))
 }
 
 /// Quotes a text whose beginning or end would change the meaning of the mark.
@@ -261,36 +261,36 @@ fn split(stored: &str) -> (Cause, &str) {
     } else if let Some(json) = stored.strip_prefix(TYPED) {
         (Cause::Typed, json)
     } else if let Some(text) = stored.strip_suffix(FINAL_MARK) {
-        (Cause::Refused(Refusal::Invalid), text)
+        (Cause::Refused(RejectReason::Invalid), text)
     } else if let Some(text) = stored.strip_suffix(MARK) {
-        (Cause::Refused(Refusal::Other), text)
+        (Cause::Refused(RejectReason::Other), text)
     } else if stored == REPLY_ERASED {
         (Cause::ReplyErased, stored)
     } else {
-        (unmarked_refusal(stored).map_or(Cause::Plain, Cause::Refused), stored)
+        (unmarked_rejection(stored).map_or(Cause::Plain, Cause::Refused), stored)
     }
 }
 
-fn unmarked_refusal(text: &str) -> Option<Refusal> {
+fn unmarked_rejection(text: &str) -> Option<RejectReason> {
     Some(match text {
-        KEYS_FULL => Refusal::KeysFull,
-        KEY_REUSED => Refusal::KeyReused,
-        NO_SUCH_MESSAGE => Refusal::NoSuchMessage,
-        NO_SUCH_ENTITY => Refusal::NoSuchEntity,
-        NEEDS_CUT => Refusal::NeedsCut,
-        CUT_LOST => Refusal::CutLost,
-        NEEDS_IDENTITY => Refusal::NeedsIdentity,
-        _ if text.starts_with(NODE_FULL) => Refusal::NodeFull,
-        _ if text.starts_with(BACKLOG_FULL) => Refusal::BacklogFull,
-        _ if text.starts_with(NOT_RUNNING) => Refusal::NotRunning,
+        KEYS_FULL => RejectReason::KeysFull,
+        KEY_REUSED => RejectReason::KeyReused,
+        NO_SUCH_MESSAGE => RejectReason::NoSuchMessage,
+        NO_SUCH_ENTITY => RejectReason::NoSuchEntity,
+        NEEDS_CUT => RejectReason::NeedsCut,
+        CUT_LOST => RejectReason::CutLost,
+        NEEDS_IDENTITY => RejectReason::NeedsIdentity,
+        _ if text.starts_with(NODE_FULL) => RejectReason::NodeFull,
+        _ if text.starts_with(BACKLOG_FULL) => RejectReason::BacklogFull,
+        _ if text.starts_with(NOT_RUNNING) => RejectReason::NotRunning,
         _ if text.starts_with("the message \"") && text.contains("\" cannot be read: ") => {
-            Refusal::UnreadableMessage
+            RejectReason::UnreadableMessage
         }
-        _ if UNMARKED.iter().any(|part| text.contains(part)) => Refusal::Other,
+        _ if UNMARKED.iter().any(|part| text.contains(part)) => RejectReason::Other,
         _ => match unknown_id(text) {
-            Some(message) if text.starts_with(NO_WORKER) => Refusal::NoWorker(message),
-            Some(message) => Refusal::UnknownMessage(message),
-            None => Refusal::KeyUndecided(Fingerprint(
+            Some(message) if text.starts_with(NO_WORKER) => RejectReason::NoWorker(message),
+            Some(message) => RejectReason::UnknownMessage(message),
+            None => RejectReason::KeyUndecided(Fingerprint(
                 u64::from_str_radix(text.strip_prefix(UNDECIDED)?, 16).ok()?,
             )),
         },

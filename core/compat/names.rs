@@ -76,7 +76,7 @@ impl NodeReport {
     }
 
     /// Returns the report for a primary without `Feature::TaggedFields`, which counts a rejected start as a failure.
-    pub fn without_refusal(self) -> Self {
+    pub fn without_rejection(self) -> Self {
         match self {
             Self::NotStarted { name, number, why: ChildStartError::Refused(why) } => {
                 Self::NotStarted { name, number, why: ChildStartError::Failed(why) }

@@ -127,7 +127,7 @@ impl Balancer {
             *self.keys.entry((counted.subject, counted.key)).or_default() += counted.calls;
         }
 
-        credit_refusals(&mut reports);
+        credit_rejections(&mut reports);
         reports.retain(|(node, _)| is_host(node));
         let costs = costs::of(&reports.iter().map(|(_, report)| report).collect::<Vec<_>>());
         let has_same_nodes = self.nodes.keys().eq(reports.iter().map(|(node, _)| node));
@@ -233,7 +233,7 @@ impl Balancer {
 }
 
 /// Attributes the calls that were shed on their senders' nodes to the actors for which they were meant.
-fn credit_refusals(reports: &mut [(NodeBoot, Report)]) {
+fn credit_rejections(reports: &mut [(NodeBoot, Report)]) {
     let mut at_senders: SortedMap<(MovableUnit, String), Vec<&mut f64>> = SortedMap::new();
     let mut receivers = Vec::new();
     for work in reports.iter_mut().flat_map(|(_, report)| &mut report.actors) {

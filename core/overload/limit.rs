@@ -252,7 +252,7 @@ impl<T> Limit<T> {
     }
 
     /// Counts a call that has got no permit in time.
-    pub const fn count_refusal(&mut self) {
+    pub const fn count_rejection(&mut self) {
         self.totals.refused += 1;
     }
 

@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::BytesMut;
 
 use super::identity::Fingerprint;
-use super::refusal::Refusal;
+use super::reject_reason::RejectReason;
 use crate::fields::{self, Field, FieldError, Unknown};
 use crate::ids::MessageId;
 
@@ -49,7 +49,7 @@ pub enum Cause {
     /// The request ran before, and a deletion has erased its reply.
     ReplyErased,
     /// The runtime rejected the request, or something that its handler needed.
-    Refused(Refusal),
+    Refused(RejectReason),
 }
 
 /// The error that a handler has passed on.
@@ -89,13 +89,13 @@ impl Failure {
     }
 
     /// The runtime's reason for the rejection, if that is the cause.
-    pub const fn refusal(&self) -> Option<Refusal> {
-        if let Cause::Refused(refusal) = self.cause { Some(refusal) } else { None }
+    pub const fn refusal(&self) -> Option<RejectReason> {
+        if let Cause::Refused(rejection) = self.cause { Some(rejection) } else { None }
     }
 
     /// True if a rejection that clients would retry has followed a change. Clients must not see its code.
     pub const fn has_failed_halfway(&self) -> bool {
-        use Refusal::{BacklogFull, NodeFull, NotRunning, Unavailable};
+        use RejectReason::{BacklogFull, NodeFull, NotRunning, Unavailable};
         self.maybe_changed
             && matches!(self.refusal(), Some(BacklogFull | NodeFull | NotRunning | Unavailable))
     }
@@ -112,8 +112,8 @@ impl Failure {
 
     pub(crate) fn put_fields(&self, into: &mut BytesMut) {
         let subject = match self.refusal() {
-            Some(Refusal::UnknownMessage(message) | Refusal::NoWorker(message)) => message.0,
-            Some(Refusal::KeyUndecided(fingerprint)) => fingerprint.0,
+            Some(RejectReason::UnknownMessage(message) | RejectReason::NoWorker(message)) => message.0,
+            Some(RejectReason::KeyUndecided(fingerprint)) => fingerprint.0,
             _ => 0,
         };
         let number = causes(subject).take_while(|cause| *cause != self.cause).count();
@@ -146,7 +146,7 @@ impl Failure {
         let cause = causes(number(subject)?).nth(number(cause)? as usize);
         let actor = string(actor)?;
         Ok(Box::new(Self {
-            cause: cause.unwrap_or(Cause::Refused(Refusal::Other)),
+            cause: cause.unwrap_or(Cause::Refused(RejectReason::Other)),
             text: string(text)?.unwrap_or_default(),
             maybe_changed: maybe_changed.is_some(),
             maybe_unseen: maybe_unseen.is_some(),
@@ -159,8 +159,8 @@ impl Failure {
 }
 
 /// Returns a text of the runtime without its last part, which states that nothing changed and what to do.
-pub fn without_advice(refusal: &str) -> &str {
-    refusal.rsplit_once("; nothing ").map_or(refusal, |(reason, _)| reason)
+pub fn without_advice(rejection: &str) -> &str {
+    rejection.rsplit_once("; nothing ").map_or(rejection, |(reason, _)| reason)
 }
 
 /// Returns the text of a rejection that has aborted a handler which may have changed something.
@@ -173,28 +173,28 @@ pub fn with_details(text: &str, details: Option<&str>) -> String {
     details.map_or_else(|| text.to_owned(), |details| format!("{text}: {details}"))
 }
 
-/// All causes by their numbers. Add a new cause at the end. A node that doesn't know it reads [`Refusal::Other`].
+/// All causes by their numbers. Add a new cause at the end. A node that doesn't know it reads [`RejectReason::Other`].
 fn causes(subject: u64) -> impl Iterator<Item = Cause> {
-    let refusals = [
-        Refusal::Other,
-        Refusal::Invalid,
-        Refusal::Unavailable,
-        Refusal::NodeFull,
-        Refusal::BacklogFull,
-        Refusal::NotRunning,
-        Refusal::KeysFull,
-        Refusal::KeyReused,
-        Refusal::KeyUndecided(Fingerprint(subject)),
-        Refusal::NoSuchMessage,
-        Refusal::NoSuchEntity,
-        Refusal::UnreadableMessage,
-        Refusal::UnknownMessage(MessageId(subject)),
-        Refusal::NoWorker(MessageId(subject)),
-        Refusal::NeedsCut,
-        Refusal::CutLost,
-        Refusal::NeedsIdentity,
+    let rejections = [
+        RejectReason::Other,
+        RejectReason::Invalid,
+        RejectReason::Unavailable,
+        RejectReason::NodeFull,
+        RejectReason::BacklogFull,
+        RejectReason::NotRunning,
+        RejectReason::KeysFull,
+        RejectReason::KeyReused,
+        RejectReason::KeyUndecided(Fingerprint(subject)),
+        RejectReason::NoSuchMessage,
+        RejectReason::NoSuchEntity,
+        RejectReason::UnreadableMessage,
+        RejectReason::UnknownMessage(MessageId(subject)),
+        RejectReason::NoWorker(MessageId(subject)),
+        RejectReason::NeedsCut,
+        RejectReason::CutLost,
+        RejectReason::NeedsIdentity,
     ];
-    [Cause::Plain, Cause::Typed, Cause::ReplyErased].into_iter().chain(refusals.map(Cause::Refused))
+    [Cause::Plain, Cause::Typed, Cause::ReplyErased].into_iter().chain(rejections.map(Cause::Refused))
 }
 
 impl From<String> for Box<Failure> {

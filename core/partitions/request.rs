@@ -11,7 +11,7 @@ use crate::partitions::failure::{self, Failure};
 use crate::partitions::fence::Fence;
 use crate::partitions::identity::RequestIdentity;
 pub use crate::partitions::public_error::CallError as PublicCallError;
-use crate::partitions::refusal::Refusal;
+use crate::partitions::reject_reason::RejectReason;
 
 /// Header of a call to one partition's worker. It contains the fence that the caller expects, the message type, which
 /// also determines the worker's kind, and an optional id that identifies retries of the call.
@@ -122,7 +122,7 @@ impl fmt::Display for CallError {
                 let text = PublicCallError::from(self.clone()).to_string();
                 f.write_str(&failure::with_details(&text, failure.details.as_deref()))
             }
-            Self::Rejected(failure) if failure.refusal() == Some(Refusal::Unavailable) => failure.fmt(f),
+            Self::Rejected(failure) if failure.refusal() == Some(RejectReason::Unavailable) => failure.fmt(f),
             other => PublicCallError::from(other.clone()).fmt(f),
         }
     }
@@ -174,7 +174,7 @@ impl CallError {
             Self::Stale { .. } | Self::NotReady | Self::Fenced { .. } => Self::Fenced { changed: true },
             Self::NoQuorum | Self::Timeout { .. } => Self::Timeout { maybe_applied: true },
             Self::Overloaded | Self::NoPartition(_) => {
-                Refusal::Unavailable.error(self.to_string()).after_change()
+                RejectReason::Unavailable.error(self.to_string()).after_change()
             }
         }
     }
@@ -185,7 +185,7 @@ impl CallError {
     #[must_use]
     pub fn after_unseen(mut self) -> Self {
         if let Self::Rejected(failure) = &mut self
-            && failure.refusal().is_some_and(|refusal| !refusal.is_about_request())
+            && failure.refusal().is_some_and(|rejection| !rejection.is_about_request())
         {
             failure.maybe_unseen = true;
         }

@@ -25,7 +25,7 @@ use crate::partitions::entry::{Entry, Expiry};
 use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
-use crate::partitions::refusal::Refusal;
+use crate::partitions::reject_reason::RejectReason;
 use crate::partitions::request::{CallError, Reply};
 use results::RecordedResults;
 use stored_reply::StoredReply;
@@ -123,7 +123,7 @@ impl RequestVerdict {
             }
             Self::ReplyDropped => Some(Err(CallError::Timeout { maybe_applied: false })),
             Self::Overloaded => Some(Err(CallError::Overloaded)),
-            Self::KeyReused => Some(Err(Refusal::KeyReused.error(KEY_REUSED))),
+            Self::KeyReused => Some(Err(RejectReason::KeyReused.error(KEY_REUSED))),
         }
     }
 }

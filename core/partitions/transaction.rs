@@ -1,7 +1,7 @@
 //! The writes of one handler to its partition's table. Entities and the key-value store both collect them here.
 
 use super::entry::{Changes, KindId};
-use super::refusal::{invalid, refused};
+use super::reject_reason::{invalid, refused};
 use super::request::CallError;
 use crate::table::entities::EntityRecord;
 use crate::table::{CollectionId, Part, Payload, Row, collections};

@@ -109,7 +109,7 @@ fn a_history_says_which_key_and_what_could_not_come_next() {
         let first = history.record_call(key, ms(1), Call::Write(1));
         history.record_reply(&first, ms(2), Reply::Done).unwrap();
         let refused = history.record_call(key, ms(2), Call::Write(9));
-        history.record_refusal(&refused);
+        history.record_rejection(&refused);
         assert_eq!(history.record_reply(&refused, ms(3), Reply::Done), Err(InvalidReply));
         let read = history.record_call(key, ms(3), Call::Read);
         assert_eq!(history.record_reply(&read, ms(4), Reply::Done), Err(InvalidReply));

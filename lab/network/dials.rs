@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::transport::dial_schedule::{Dial, Target};
 
 use super::state::{Destination, End, Lane, Link, ScheduledEvent, Stage, State, epoch};
@@ -124,9 +124,9 @@ impl State {
         self.schedule_dials(node);
     }
 
-    fn refuse(&mut self, node: usize, other: usize, dial: Dial, refusal: PeerRefusal, by_dialler: bool) {
+    fn refuse(&mut self, node: usize, other: usize, dial: Dial, refusal: PeerRejection, by_dialler: bool) {
         let now = self.moment();
-        if refusal == PeerRefusal::Itself {
+        if refusal == PeerRejection::Itself {
             self.nodes[node].dial_schedule.handle_found_self(&dial.target);
             self.notify(node, Event::Refused { address: dial.address, refusal, by_us: true });
             return;
@@ -140,14 +140,14 @@ impl State {
 
     /// Decides whether two nodes become peers. An error contains the reason for the rejection, and true if it is the
     /// dialler that rejects.
-    fn judge(&mut self, dialler: usize, other: usize) -> Result<Verdict, (PeerRefusal, bool)> {
+    fn judge(&mut self, dialler: usize, other: usize) -> Result<Verdict, (PeerRejection, bool)> {
         let ours = (self.nodes[other].greet)();
         let theirs = (self.nodes[dialler].greet)();
         if dialler == other {
-            return Err((PeerRefusal::Itself, true));
+            return Err((PeerRejection::Itself, true));
         }
         if self.nodes[dialler].cookie.as_bytes() != self.nodes[other].cookie.as_bytes() {
-            return Err((PeerRefusal::Cookie, false));
+            return Err((PeerRejection::Cookie, false));
         }
         ours.check_peer(&theirs).map_err(|refusal| (refusal, false))?;
         theirs.check_peer(&ours).map_err(|refusal| (refusal, true))?;
@@ -169,7 +169,7 @@ impl State {
                 }
                 Verdict::Wait if self.is_holder_reachable(at, peer) => {
                     let name = self.nodes[peer].local.node.clone();
-                    return Err((PeerRefusal::NameTaken(name), by_dialler));
+                    return Err((PeerRejection::NameTaken(name), by_dialler));
                 }
                 Verdict::Wait => return Ok(Verdict::Wait),
             }

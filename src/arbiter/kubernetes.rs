@@ -192,7 +192,7 @@ impl Lease {
             );
         }
         if body["kind"] != "Lease" {
-            return Err(self.client.describe_refusal(name, status, &body));
+            return Err(self.client.describe_rejection(name, status, &body));
         }
 
         match body["spec"]["holderIdentity"].as_str() {
@@ -215,7 +215,7 @@ impl Lease {
             }
             StatusCode::CONFLICT => Ok(false),
             StatusCode::UNPROCESSABLE_ENTITY if lacks_version => Ok(false),
-            _ => Err(self.client.describe_refusal(&self.name, status, &body)),
+            _ => Err(self.client.describe_rejection(&self.name, status, &body)),
         }
     }
 
@@ -324,7 +324,7 @@ impl Client {
             && let Some(wait) = parse_retry_after(header.to_str().unwrap_or_default(), SystemTime::now())
         {
             let reason =
-                format!("{}; the node waits for its Retry-After", self.describe_refusal(name, status, &body));
+                format!("{}; the node waits for its Retry-After", self.describe_rejection(name, status, &body));
             *self.pause.lock() = Some(Pause { until: Instant::now() + wait, reason });
         }
         Ok((status, body))
@@ -343,7 +343,7 @@ impl Client {
         Ok(Agent::with_parts(config.build(), DefaultConnector::default(), resolver))
     }
 
-    fn describe_refusal(&self, name: &str, status: StatusCode, body: &Json) -> String {
+    fn describe_rejection(&self, name: &str, status: StatusCode, body: &Json) -> String {
         let message = body["message"].as_str().unwrap_or("its body is not the expected Lease");
         let advice = match status {
             StatusCode::UNAUTHORIZED => "; check the token of the pod's service account",

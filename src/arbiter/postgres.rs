@@ -274,7 +274,7 @@ impl Connection {
 /// The client's error names only its kind, and has the reason as its source.
 fn describe(error: &Error) -> String {
     match (error.as_db_error(), error.source()) {
-        (Some(refusal), _) => refusal.message().to_owned(),
+        (Some(rejection), _) => rejection.message().to_owned(),
         (None, Some(source)) => format!("{error}: {source}"),
         (None, None) => error.to_string(),
     }

@@ -12,7 +12,7 @@ use tumen_actors::partitions::router::{CallOptions, Target};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::message_names::enclosing_names;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{GroupId, SortedMap};
 
@@ -56,24 +56,24 @@ impl MessageSender {
     }
 
     /// Sends a message under one path after the other, until the receiver knows it. The first is the one that it last knew.
-    /// `send` receives the path and its id. `refusal` finds the error in a result.
+    /// `send` receives the path and its id. `rejection` finds the error in a result.
     pub(crate) async fn try_paths<T, F: Future<Output = T>>(
         &self,
         name: &'static str,
         encoding: Encoding,
         send: impl Fn(String, MessageId) -> F,
-        refusal: fn(&T) -> Option<&CallError>,
+        rejection: fn(&T) -> Option<&CallError>,
     ) -> T {
         let paths = &self.names.paths;
         let first = paths.former().get(name).cloned().unwrap_or_else(|| name.to_owned());
         let send = |path: &str| send(path.to_owned(), MessageId::of(path).in_encoding(encoding));
         let result = send(&first).await;
-        if refusal(&result).is_some_and(is_unknown_type) {
+        if rejection(&result).is_some_and(is_unknown_type) {
             let others: Vec<String> =
                 enclosing_names(name).chain([name.to_owned()]).filter(|it| *it != first).collect();
             for path in others {
                 let result = send(&path).await;
-                if !refusal(&result).is_some_and(is_unknown_type) {
+                if !rejection(&result).is_some_and(is_unknown_type) {
                     paths.former().insert(name, path);
                     return result;
                 }
@@ -137,7 +137,7 @@ impl MessageSender {
         let options = CallOptions { idempotency_key: None, ..options };
         let send = |_, message| router.call(key, CALL, readdressed(CALL, &probe, message).1, options);
         let reply = self.try_paths(name, Encoding::Named, send, |reply| reply.as_ref().err()).await;
-        if reply.is_err_and(|why| Refusal::of(&why) == Some(Refusal::UnreadableMessage)) {
+        if reply.is_err_and(|why| RejectReason::of(&why) == Some(RejectReason::UnreadableMessage)) {
             paths.former().entry(name).or_insert_with(|| name.to_owned());
         }
     }

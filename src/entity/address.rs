@@ -10,7 +10,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::handlers::condition::Condition;
 use tumen_core::entities::requests::{CALL, Envelope, QUERY};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
 
 use crate::error::{Error, Result};
@@ -181,7 +181,7 @@ impl EntityAddress {
 pub(crate) fn check_understood(condition: Condition, reply: &Reply) -> Result<()> {
     match reply {
         Err(why)
-            if condition == Condition::IfExists && Refusal::of(why) == Some(Refusal::UnreadableMessage) =>
+            if condition == Condition::IfExists && RejectReason::of(why) == Some(RejectReason::UnreadableMessage) =>
         {
             Err(Error::refused(format!(
                 "a call that must not create its entity needs a primary with tumen 0.1.7 or later that can read the message; \

@@ -199,7 +199,7 @@ impl<E: Entity> EntityContext<E> {
     pub(super) fn fail(&mut self, error: Error) -> CallError {
         self.scope.has_rejected = error.is_rejection();
         // An idempotency key stays unused, so that the caller can retry with it.
-        self.scope.has_handler_begun &= !error.is_refusal();
+        self.scope.has_handler_begun &= !error.is_runtime_rejection();
         error.into_call_error()
     }
 

@@ -28,7 +28,7 @@ use tumen_core::encoding::{self, Encoding};
 use tumen_core::entities::effects::{self, EffectPolicy, History};
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{DurableMessage, MESSAGE_LEN_MAX};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId};
 
 pub use self::cancelling::{CancelEffects, CancelledEffects};
@@ -257,7 +257,7 @@ fn classify(error: Error, info: &AttemptInfo) -> EffectError {
     let is_rejection = error.is_rejection();
     match error.into_call_error() {
         CallError::Rejected(why) if is_rejection => EffectError::Rejected(failure::spell(&why)),
-        CallError::Rejected(why) if why.refusal() == Some(Refusal::Invalid) => EffectError::Fatal(why.text),
+        CallError::Rejected(why) if why.refusal() == Some(RejectReason::Invalid) => EffectError::Fatal(why.text),
         CallError::Rejected(why) | CallError::WorkerFailed(why) => {
             *info.details.lock() = why.details;
             EffectError::Failed(why.text)

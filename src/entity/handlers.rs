@@ -21,7 +21,7 @@ use tumen_core::entities::EntityRecord;
 use tumen_core::entities::effects::EMIT;
 use tumen_core::entities::projections::{BATCH_MAX, ProjectionInfo};
 use tumen_core::entities::requests::Envelope;
-use tumen_core::partitions::refusal::{Refusal, refused};
+use tumen_core::partitions::reject_reason::{RejectReason, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use super::context::{EntityContext, RunHandler, handler_of, read_message};
@@ -326,7 +326,7 @@ impl Messages {
 
 #[cold]
 fn unknown_message(kind: &str, message: MessageId, method: &str) -> CallError {
-    Refusal::UnknownMessage(message).error(format!(
+    RejectReason::UnknownMessage(message).error(format!(
         "{kind} does not accept messages of type {message}; nothing changed; register them with `.{method}()` on all nodes"
     ))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tumen_actors::entities::DecodedStates;
 use tumen_core::encoding;
 use tumen_core::entities::EntityRecord;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::Reply;
 
 use super::state;

@@ -12,7 +12,7 @@ use tumen_core::encoding::{self, Container, Encoding, Outcome, Place, Rewrite, r
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::handlers::origin::holds_origins;
 use tumen_core::entities::watches::events::holds_events;
-use tumen_core::partitions::refusal;
+use tumen_core::partitions::reject_reason;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::CollectionId;
 
@@ -245,7 +245,7 @@ fn decode_or_migrate(slot: &mut dyn Slot, record: &EntityRecord) -> Result<Readi
 }
 
 pub(super) fn unreadable(record: &EntityRecord, why: &ReadStateError) -> CallError {
-    refusal::refused(format!(
+    reject_reason::refused(format!(
         "the state of {:?} cannot be read: {why}; it stays stored; deploy a version that can read it, or show and \
          delete it with `tumen entity`",
         record.id()

@@ -12,7 +12,7 @@ use tumen_actors::node::ConfigFailure;
 use tumen_core::cluster::configuration::Invalid;
 use tumen_core::compat::{self, doubt};
 use tumen_core::partitions::failure::{Cause, Failure, Source};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, PublicCallError};
 
 use super::{Error, TypedError, sources};
@@ -87,7 +87,7 @@ impl HandlerError {
     /// True if tumen has seen no change, and the same request may succeed later.
     pub(crate) const fn is_unavailable(&self) -> bool {
         let CallError::Rejected(failure) = &self.error else { return false };
-        !failure.maybe_changed && matches!(failure.refusal(), Some(Refusal::Unavailable))
+        !failure.maybe_changed && matches!(failure.refusal(), Some(RejectReason::Unavailable))
     }
 }
 
@@ -150,7 +150,7 @@ impl Error {
     /// Creates a transient rejection, with one of the codes in `UNAVAILABLE`.
     #[cold]
     pub(crate) fn passing(code: &str, why: String) -> Self {
-        let mut failure = Failure::new(Cause::Refused(Refusal::Unavailable), why);
+        let mut failure = Failure::new(Cause::Refused(RejectReason::Unavailable), why);
         failure.source = Some(Source { code: code.to_owned(), actor: None });
         CallError::Rejected(failure).into()
     }
@@ -178,8 +178,8 @@ impl Error {
         if let CallError::Rejected(failure) | CallError::WorkerFailed(failure) = &mut error {
             failure.details = details;
             match failure.cause {
-                Cause::Refused(refusal) if refusal.is_about_request() => {
-                    failure.cause = Cause::Refused(Refusal::Other);
+                Cause::Refused(rejection) if rejection.is_about_request() => {
+                    failure.cause = Cause::Refused(RejectReason::Other);
                 }
                 Cause::Typed => *failure = compat::failure::spell(failure).into(),
                 _ => {}
@@ -191,7 +191,7 @@ impl Error {
     fn pass_on(&self) -> CallError {
         let code = self.code();
         // The router reports these as rejections.
-        let is_refusal = matches!(
+        let is_runtime_rejection = matches!(
             self,
             Self::BacklogFull(_)
                 | Self::NodeFull(_)
@@ -200,11 +200,11 @@ impl Error {
                 | Self::NoSuchEntity
         );
         let call = changes::take_failed_call()
-            .filter(|call| call.code == code || is_refusal && call.code == "rejected");
+            .filter(|call| call.code == code || is_runtime_rejection && call.code == "rejected");
         let actor = call.and_then(|call| call.actor);
 
-        let is_unchanged = is_refusal || self.changed() == Some(false);
-        let cause = if is_unchanged { Cause::Refused(self.as_refusal()) } else { Cause::Plain };
+        let is_unchanged = is_runtime_rejection || self.changed() == Some(false);
+        let cause = if is_unchanged { Cause::Refused(self.as_reject_reason()) } else { Cause::Plain };
         let mut failure = match self {
             Self::BacklogFull(text) | Self::NodeFull(text) | Self::NotRunning(text) => {
                 Failure::new(cause, text)
@@ -212,17 +212,17 @@ impl Error {
             other => Failure::new(cause, other.to_string()),
         };
         failure.maybe_unseen = is_unchanged && self.changed().is_none();
-        if actor.is_some() || !matches!(cause, Cause::Refused(Refusal::Invalid | Refusal::Other)) {
+        if actor.is_some() || !matches!(cause, Cause::Refused(RejectReason::Invalid | RejectReason::Other)) {
             failure.source = Some(Source { code: code.to_owned(), actor });
         }
         if is_unchanged { CallError::Rejected(failure) } else { CallError::WorkerFailed(failure) }
     }
 
-    fn as_refusal(&self) -> Refusal {
-        let (refusal, text) = match self {
-            Self::BacklogFull(text) => (Refusal::BacklogFull, text),
-            Self::NodeFull(text) => (Refusal::NodeFull, text),
-            Self::NotRunning(text) => (Refusal::NotRunning, text),
+    fn as_reject_reason(&self) -> RejectReason {
+        let (rejection, text) = match self {
+            Self::BacklogFull(text) => (RejectReason::BacklogFull, text),
+            Self::NodeFull(text) => (RejectReason::NodeFull, text),
+            Self::NotRunning(text) => (RejectReason::NotRunning, text),
             Self::Key { .. }
             | Self::EntityKey { .. }
             | Self::NoSuchEntity
@@ -230,12 +230,12 @@ impl Error {
             | Self::BadLookup(_)
             | Self::ClusterConfig(ConfigFailure::Invalid(
                 Invalid::KeyLen(_) | Invalid::KeyCharacter(_) | Invalid::Reserved(_) | Invalid::ValueLen(_),
-            )) => return Refusal::Invalid,
-            _ if unavailable(self.code()).is_some() => return Refusal::Unavailable,
-            _ => return Refusal::Other,
+            )) => return RejectReason::Invalid,
+            _ if unavailable(self.code()).is_some() => return RejectReason::Unavailable,
+            _ => return RejectReason::Other,
         };
         // These three can be stored only with the runtime's own texts.
-        if compat::failure::read(text).refusal() == Some(refusal) { refusal } else { Refusal::Unavailable }
+        if compat::failure::read(text).refusal() == Some(rejection) { rejection } else { RejectReason::Unavailable }
     }
 }
 
@@ -254,11 +254,11 @@ impl From<CallError> for Error {
         };
         match failure.refusal() {
             _ if failure.has_failed_halfway() => {}
-            Some(Refusal::NoSuchEntity) if !failure.maybe_changed => return Self::NoSuchEntity,
-            Some(Refusal::KeysFull) if !failure.maybe_changed => return Self::KeysFull,
-            Some(Refusal::BacklogFull) => return Self::BacklogFull(text()),
-            Some(Refusal::NodeFull) => return Self::NodeFull(text()),
-            Some(Refusal::NotRunning) => return Self::NotRunning(text()),
+            Some(RejectReason::NoSuchEntity) if !failure.maybe_changed => return Self::NoSuchEntity,
+            Some(RejectReason::KeysFull) if !failure.maybe_changed => return Self::KeysFull,
+            Some(RejectReason::BacklogFull) => return Self::BacklogFull(text()),
+            Some(RejectReason::NodeFull) => return Self::NodeFull(text()),
+            Some(RejectReason::NotRunning) => return Self::NotRunning(text()),
             _ if failure.source.is_none() => return Self::Call(error.into()),
             _ => {}
         }

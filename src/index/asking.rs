@@ -17,7 +17,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::indexes::found::{FoundBy, Withheld};
 use tumen_core::entities::indexes::requests::OTHER_PROGRAM;
 use tumen_core::entities::requests::{Envelope, QUERY};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::Cursor;
@@ -141,7 +141,7 @@ impl Request {
                 Some(Withheld::OtherProgram) => Err(self.not_ready(OTHER_PROGRAM)),
             },
             Err(why) if is_unknown_type(&why) => Err(with_message_name(why, query.name).into()),
-            Err(why) if Refusal::of(&why) == Some(Refusal::UnreadableMessage) => Err(self.not_ready(&format!(
+            Err(why) if RejectReason::of(&why) == Some(RejectReason::UnreadableMessage) => Err(self.not_ready(&format!(
                 "a lookup with a query needs primaries with tumen 0.1.8 or later that can read the query; finish the deploy ({why})"
             ))),
             Err(why @ (CallError::Rejected(_) | CallError::WorkerFailed(_))) => Ok(Outcome::Replied(Err(why))),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tumen_actors::calls::worker::FunctionIndex;
 use tumen_core::encoding::Encoding;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::sorting::SharedSort;
 
@@ -148,5 +148,5 @@ fn moved_id(entries: &[MessageEntry], message: MessageId) -> Option<MessageId> {
 /// The answer of an actor that has no handler for a message.
 #[cold]
 pub(crate) fn rejected(message: MessageId, why: String) -> BoxFuture<'static, Reply> {
-    Box::pin(ready(Err(Refusal::UnknownMessage(message).error(why))))
+    Box::pin(ready(Err(RejectReason::UnknownMessage(message).error(why))))
 }

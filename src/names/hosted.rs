@@ -24,7 +24,7 @@ use tumen_actors::transport::Deadline;
 use tumen_core::encoding::Encoding;
 use tumen_core::names::{ActorAddress, FencingToken, Name, Reason};
 use tumen_core::partitions::message_names::short_name;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId};
 use tumen_core::supervision::Supervision;
 use tumen_core::{NodeBoot, SortedMap};
@@ -91,7 +91,7 @@ impl Inbox {
         drop(by_message);
         let Some(MessageType { encoding, convert, .. }) = found else {
             let why = format!("the actor does not receive messages of type {}", delivery.message);
-            return Err(Refusal::UnknownMessage(delivery.message).error(why));
+            return Err(RejectReason::UnknownMessage(delivery.message).error(why));
         };
         convert(&delivery.body, encoding)
     }

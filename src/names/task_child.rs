@@ -100,8 +100,8 @@ where
 
 /// `text` has the alternate format, which includes the causes of an `anyhow::Error`.
 fn failure_of(error: &dyn Any, text: String) -> Failure {
-    let is_refusal = error.downcast_ref().is_some_and(Error::is_passing);
-    Failure { text: sources::with_causes(error, text), is_refusal }
+    let is_runtime_rejection = error.downcast_ref().is_some_and(Error::is_passing);
+    Failure { text: sources::with_causes(error, text), is_runtime_rejection }
 }
 
 impl TaskFunction {

@@ -119,7 +119,7 @@ impl KvData<'_> {
     ///
     /// # Errors
     /// A key has a value already, or a primary does not answer. Nothing changed.
-    pub(crate) async fn refuse_existing(&self, entries: &[KvEntry]) -> Result<()> {
+    pub(crate) async fn reject_existing(&self, entries: &[KvEntry]) -> Result<()> {
         let mut count = 0_u64;
         let mut example = None;
         for chunk in entries.chunks(CONCURRENCY) {

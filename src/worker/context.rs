@@ -231,7 +231,7 @@ impl<W> Context<W> {
             self.timers.roll_back(timers);
             self.spawner.roll_back();
             // An idempotency key stays unused, so that the caller can retry with it.
-            self.has_handler_begun &= !why.is_refusal();
+            self.has_handler_begun &= !why.is_runtime_rejection();
         }
         self.spawner.commit();
     }

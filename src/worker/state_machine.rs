@@ -17,7 +17,7 @@ use tumen_actors::supervision::{Failure, StopSignal};
 use tumen_actors::tasks::Tasks;
 use tumen_core::encoding::{Encoding, decode_positional, decode_reporting_skipped};
 use tumen_core::partitions::entry::Change;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::table::Part;
 
@@ -214,7 +214,7 @@ impl<W: Replicated> StateMachine for TypedStateMachine<W> {
             Some(&MessageEntry { query: Some(query), encoding, .. }) => {
                 query.get::<AnswerQuery<W>>()(&self.worker, &self.unknown, body, encoding)
             }
-            _ => Err(Refusal::UnknownMessage(message).error(format!(
+            _ => Err(RejectReason::UnknownMessage(message).error(format!(
                 "{} does not answer messages of type {message} on a replica; send it to the primary",
                 W::KIND
             ))),

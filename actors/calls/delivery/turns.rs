@@ -62,7 +62,7 @@ impl Delivery {
     /// Counts a call that a worker or one of its entities has shed before the call's turn. Casts are not counted,
     /// because the sender retries them automatically.
     #[cold]
-    pub(crate) fn count_refusal(&self, worker: &SupervisedInstance) {
+    pub(crate) fn count_rejection(&self, worker: &SupervisedInstance) {
         if self.is_cast {
             return;
         }
@@ -70,9 +70,9 @@ impl Delivery {
         if [CALL, QUERY].contains(&self.message)
             && let Some(Envelope { id, message, .. }) = Envelope::decode(&self.body)
         {
-            return usage.count_refusal(worker.actor(), Some(id), message, Limit::Actor);
+            return usage.count_rejection(worker.actor(), Some(id), message, Limit::Actor);
         }
-        usage.count_refusal(worker.actor(), None, self.message, Limit::Actor);
+        usage.count_rejection(worker.actor(), None, self.message, Limit::Actor);
     }
 
     /// Returns whether the message has to [enter](Self::enter) this backlog. A call from a handler that holds a permit
@@ -154,7 +154,7 @@ impl<'a> Turn<'a> {
         let Some(place) = &mut delivery.turn else { return Ok(()) };
 
         let cost = place.begin(&|| self.sheds());
-        if cost.inspect_err(|refusal| self.note_refusal(refusal))? >= LONG_FROM {
+        if cost.inspect_err(|rejection| self.note_rejection(rejection))? >= LONG_FROM {
             // The task that forwards the previous reply would otherwise wait on this thread until the long handler is
             // done.
             release_receiver(&Handle::current());
@@ -168,7 +168,7 @@ impl<'a> Turn<'a> {
         let last_resorts = self.supervised.actor_tracker().limits().last_resorts();
         if last_resorts.may_watch(self.method) && delivery.caller().is_some() && self.sheds() {
             let watch = last_resorts.enter(self.kind(), self.method, &delivery.callers);
-            delivery.watch = Some(Box::new(watch.inspect_err(|_| self.record_refusal(Limit::Node))?));
+            delivery.watch = Some(Box::new(watch.inspect_err(|_| self.record_rejection(Limit::Node))?));
         }
         Ok(())
     }
@@ -202,23 +202,23 @@ impl<'a> Turn<'a> {
 
     /// Records that the message was rejected, if the reason is the actor's load.
     #[cold]
-    pub(crate) fn note_refusal(self, refusal: &CallError) {
-        if matches!(refusal, CallError::Overloaded | CallError::Timeout { .. }) {
-            self.record_refusal(Limit::Actor);
+    pub(crate) fn note_rejection(self, rejection: &CallError) {
+        if matches!(rejection, CallError::Overloaded | CallError::Timeout { .. }) {
+            self.record_rejection(Limit::Actor);
         }
     }
 
     /// Records that `limit` has shed the message.
     #[cold]
-    pub(crate) fn record_refusal(self, limit: Limit) {
+    pub(crate) fn record_rejection(self, limit: Limit) {
         let entity = self.entity.map(|entity| entity.id);
-        self.supervised.actor_tracker().record_refusal(self.supervised.actor(), entity, self.method, limit);
+        self.supervised.actor_tracker().record_rejection(self.supervised.actor(), entity, self.method, limit);
     }
 
     /// Records that the call was shed at its gate.
     #[cold]
     pub(crate) fn handle_refused_at_gate(self, delivery: &mut Delivery) {
-        self.record_refusal(Limit::Node);
+        self.record_rejection(Limit::Node);
         if let Some(mut place) = delivery.turn.take() {
             place.end(true);
         }

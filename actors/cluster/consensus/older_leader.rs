@@ -12,7 +12,7 @@ use tumen_core::cluster::consensus::lease::Setting;
 use tumen_core::ids::NodeName;
 
 use super::raft_store::state_after_log;
-use super::rpc::Refusal;
+use super::rpc::VoterRejection;
 use super::shared::ConsensusParts;
 use super::types::{LogId, Raft, TypeConfig};
 
@@ -23,7 +23,7 @@ pub(super) async fn append(
     leader: &NodeName,
     lease: Duration,
     rpc: AppendEntriesRequest<TypeConfig>,
-) -> Result<AppendEntriesResponse<u64>, Refusal> {
+) -> Result<AppendEntriesResponse<u64>, VoterRejection> {
     let vote = rpc.vote;
     let is_of_term = |entry: LogId| entry.leader_id == vote.leader_id;
     let is_established = rpc.leader_commit.is_some_and(is_of_term);
@@ -35,13 +35,13 @@ pub(super) async fn append(
         return Err(other_lease(lease));
     }
 
-    let response = raft.append_entries(rpc).await.map_err(|error| Refusal::failed(&error))?;
+    let response = raft.append_entries(rpc).await.map_err(|error| VoterRejection::failed(&error))?;
     if is_established || !reaches_term || !response.is_success() {
         return Ok(response);
     }
 
     let applied = shared.published.applied.borrow().clone();
-    let state = state_after_log(&shared.store, &applied).map_err(|error| Refusal::failed(&error))?;
+    let state = state_after_log(&shared.store, &applied).map_err(|error| VoterRejection::failed(&error))?;
     let needed =
         state.snapshot.as_deref().and_then(Setting::recorded_in).map_or(lease, Setting::of_older_nodes);
     if needed == lease {
@@ -57,6 +57,6 @@ pub(super) async fn append(
 }
 
 /// Uses the generic `Failed`, because the old leader couldn't decode a new variant.
-fn other_lease(lease: Duration) -> Refusal {
-    Refusal::Failed(format!("the leader's lease of {lease:?} is not the cluster's"))
+fn other_lease(lease: Duration) -> VoterRejection {
+    VoterRejection::Failed(format!("the leader's lease of {lease:?} is not the cluster's"))
 }

@@ -20,7 +20,7 @@ use tumen_core::ids::{StoreId, Term};
 
 use super::absent_voters;
 use super::round_trips::GROWTH_MAX;
-use super::rpc::{Refusal, Reply, Request, RequestError, RpcChannel};
+use super::rpc::{VoterRejection, Reply, Request, RequestError, RpcChannel};
 use super::types::{TypeConfig, VoterNode};
 use crate::clock::Clock;
 use crate::store::Store;
@@ -106,7 +106,7 @@ impl VoterConnection {
             RequestError::Timeout | RequestError::UnexpectedReply => {
                 RPCError::Network(NetworkError::new(&error))
             }
-            RequestError::Refused(Refusal::TooLong) => PayloadTooLarge::new_entries_hint(1).into(),
+            RequestError::Refused(VoterRejection::TooLong) => PayloadTooLarge::new_entries_hint(1).into(),
             // openraft retries other errors immediately. `Unreachable` makes it wait, which prevents a busy loop.
             RequestError::Port(_) | RequestError::Refused(_) | RequestError::TooManyRequests => {
                 unreachable(&error)

@@ -125,7 +125,7 @@ pub(super) enum Reply {
     PreVote(bool),
     Done,
     StoreId(StoreId),
-    Refused(Refusal),
+    Refused(VoterRejection),
     /// A [`Reply::Vote`] with the time since the voter's last contact with a leader. It needs `Feature::LeaseSetting`.
     VoteAfterSilence {
         response: VoteResponse<u64>,
@@ -135,7 +135,7 @@ pub(super) enum Reply {
 
 /// Why a voter rejected a request. Nothing changed on the voter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum VoterRejection {
     /// The requested store id no longer exists, because the node has lost that data.
     #[error("the node lost that store, its store id is {0} now")]
     OtherStoreId(StoreId),
@@ -153,7 +153,7 @@ pub enum Refusal {
     TooLong,
 }
 
-impl Refusal {
+impl VoterRejection {
     pub(super) fn failed(error: &impl std::error::Error) -> Self {
         Self::Failed(error.to_string())
     }
@@ -167,7 +167,7 @@ pub(super) enum RequestError {
     #[error("no reply in time")]
     Timeout,
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] VoterRejection),
     #[error("too many requests are open")]
     TooManyRequests,
     #[error("the reply does not match the request")]
@@ -209,7 +209,7 @@ impl RpcChannel {
         deadline: Duration,
     ) -> Result<Reply, RequestError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let body = encode(&Message::Request { id, store_id, request }).ok_or(Refusal::TooLong)?;
+        let body = encode(&Message::Request { id, store_id, request }).ok_or(VoterRejection::TooLong)?;
 
         let (reply_to, reply) = oneshot::channel();
         let sent_at = Instant::now();

@@ -9,7 +9,7 @@ use openraft::raft::AppendEntriesResponse;
 use tokio::sync::oneshot;
 use tumen_core::ids::{StoreId, NodeName};
 
-use super::rpc::{self, Message, Refusal, Reply, Request};
+use super::rpc::{self, Message, VoterRejection, Reply, Request};
 use super::shared::{ConsensusMsg, ConsensusParts};
 use super::types::Raft;
 use super::{bare_heartbeats, older_leader};
@@ -42,7 +42,7 @@ pub(super) fn deliver(shared: &Arc<ConsensusParts>, from: &NodeName, body: &[u8]
             }
 
             let Ok(permit) = Arc::clone(&shared.serving_permits).try_acquire_owned() else {
-                return shared.connections.exchange.reply(from, id, Reply::Refused(Refusal::Busy));
+                return shared.connections.exchange.reply(from, id, Reply::Refused(VoterRejection::Busy));
             };
             let shared = Arc::clone(shared);
             let from = from.clone();
@@ -63,15 +63,15 @@ async fn serve(
     older_lease: Option<Duration>,
     store_id: Option<StoreId>,
     request: Request,
-) -> Result<Reply, Refusal> {
+) -> Result<Reply, VoterRejection> {
     let own_store_id = shared.store.store_id();
     if store_id.is_some_and(|store_id| store_id != own_store_id) {
-        return Err(Refusal::OtherStoreId(own_store_id));
+        return Err(VoterRejection::OtherStoreId(own_store_id));
     }
 
     if let Request::StoreId { prepare } = request {
         if prepare {
-            shared.start().await.ok_or(Refusal::Idle)?;
+            shared.start().await.ok_or(VoterRejection::Idle)?;
         }
         return Ok(Reply::StoreId(own_store_id));
     }
@@ -79,14 +79,14 @@ async fn serve(
     let Some(raft) = shared.raft.load_full() else {
         // Another node considers this node a voter or a learner, so start Raft. The sender's openraft retries soon.
         shared.cast(ConsensusMsg::Start { done: None });
-        return Err(Refusal::Idle);
+        return Err(VoterRejection::Idle);
     };
 
     match request {
         Request::Append(rpc) => {
             let response = match older_lease {
                 Some(lease) => older_leader::append(shared, &raft, from, lease, rpc).await?,
-                None => raft.append_entries(rpc).await.map_err(|error| Refusal::failed(&error))?,
+                None => raft.append_entries(rpc).await.map_err(|error| VoterRejection::failed(&error))?,
             };
             if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
                 shared.record_leader_message();
@@ -95,7 +95,7 @@ async fn serve(
         }
         Request::Vote(rpc) => {
             shared.cast(ConsensusMsg::RivalStands);
-            let response = raft.vote(rpc).await.map_err(|error| Refusal::failed(&error))?;
+            let response = raft.vote(rpc).await.map_err(|error| VoterRejection::failed(&error))?;
             let silence = shared.connections.contacts.lock().silence(shared.clock.now());
             if let Some(silence) = silence
                 && shared.connections.exchange.port.has_lease_setting(from)
@@ -108,18 +108,18 @@ async fn serve(
         Request::Snapshot(rpc) => {
             let end = rpc.offset.saturating_add(rpc.data.len() as u64);
             if end > FRAME_LEN_MAX as u64 {
-                return Err(Refusal::TooLong);
+                return Err(VoterRejection::TooLong);
             }
             install_snapshot(shared, &raft, rpc).await
         }
         Request::PreVote { last_log: last } => {
             let (answer, answered) = oneshot::channel();
             shared.cast(ConsensusMsg::PreVote { from: from.clone(), last_log: last, reply: answer });
-            answered.await.map(Reply::PreVote).map_err(|_| Refusal::Idle)
+            answered.await.map(Reply::PreVote).map_err(|_| VoterRejection::Idle)
         }
         Request::TakeLeadership => {
             if shared.published.leadership.borrow().leader.as_ref() != Some(from) {
-                return Err(Refusal::Failed(format!("{from} is not the leader according to this node")));
+                return Err(VoterRejection::Failed(format!("{from} is not the leader according to this node")));
             }
             shared.cast(ConsensusMsg::TakeLeadership);
             Ok(Reply::Done)
@@ -132,7 +132,7 @@ async fn install_snapshot(
     shared: &ConsensusParts,
     raft: &Raft,
     rpc: openraft::raft::InstallSnapshotRequest<super::types::TypeConfig>,
-) -> Result<Reply, Refusal> {
+) -> Result<Reply, VoterRejection> {
     let vote = rpc.vote;
     match raft.install_snapshot(rpc).await {
         Ok(response) => {
@@ -144,6 +144,6 @@ async fn install_snapshot(
         Err(RaftError::APIError(InstallSnapshotError::SnapshotMismatch(mismatch))) => {
             Ok(Reply::Mismatch(mismatch))
         }
-        Err(RaftError::Fatal(fatal)) => Err(Refusal::failed(&fatal)),
+        Err(RaftError::Fatal(fatal)) => Err(VoterRejection::failed(&fatal)),
     }
 }

@@ -8,7 +8,7 @@ use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::ids::{StoreId, NodeName, Term};
 use tumen_core::time::MonotonicTime;
 
-use super::rpc::Refusal;
+use super::rpc::VoterRejection;
 use super::types::LogId;
 
 /// The leadership as this voter knows it. On a partitioned voter this goes stale, so any action must depend on an
@@ -141,7 +141,7 @@ pub enum VoterNotReady {
     Silent,
     /// The node rejected the request.
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] VoterRejection),
     /// It did not catch up within the deadline.
     #[error("it did not catch up in time")]
     Behind,

@@ -176,7 +176,7 @@ pub(super) fn of_attempt(
             return Some(Step { number: effect.number, plan: Plan::Advance(delivered), resume_at });
         }
         End::Returned { result: Err(EffectError::Refused(why)), .. } => {
-            return Some(of_refusal(partition, messages, before, why));
+            return Some(of_rejection(partition, messages, before, why));
         }
         End::Returned { result, next_pause, details } => (result, next_pause, details),
     };
@@ -284,12 +284,12 @@ pub(super) fn of_unknown_kind(partition: &Partition, messages: &MessageStore, ef
     }
     let why =
         format!("this program has no effect {name}; deploy one that has it, with #[was] if it was renamed");
-    of_refusal(partition, messages, effect, why)
+    of_rejection(partition, messages, effect, why)
 }
 
 /// Returns the step for an effect that this program can't run. Like a message of an unknown type, it waits for a
 /// deploy. The wait doesn't count as an attempt.
-fn of_refusal(partition: &Partition, messages: &MessageStore, effect: &Effect, error: String) -> Step {
+fn of_rejection(partition: &Partition, messages: &MessageStore, effect: &Effect, error: String) -> Step {
     let now = partition.unix();
     let waited = between(messages.shared.effects().handle_refused(now, effect.number), now);
     if waited >= RETRY_REFUSED_FOR {
@@ -313,8 +313,8 @@ fn giving_up(
 ) -> Step {
     let answer = match catch_panic(|| kind.code.give_up(effect.letter(), error)) {
         Ok(Ok(answer)) => answer,
-        Ok(Err(why)) => return of_refusal(partition, messages, effect, why.to_string()),
-        Err(panic) => return of_refusal(partition, messages, effect, format!("it panicked: {panic}")),
+        Ok(Err(why)) => return of_rejection(partition, messages, effect, why.to_string()),
+        Err(panic) => return of_rejection(partition, messages, effect, format!("it panicked: {panic}")),
     };
 
     if !effect.is_cancelled() {

@@ -59,7 +59,7 @@ impl Mailboxes {
     ) {
         if activation.queue.len() >= QUEUE_LEN_MAX || !find_room(partition, activation, &mut delivery) {
             partition.supervised.actor_tracker().record_overload(&ActorName::entity(&activation.id));
-            delivery.count_refusal(&partition.supervised);
+            delivery.count_rejection(&partition.supervised);
             return delivery.reply(Err(CallError::Overloaded));
         }
         self.push_unlimited(activation, delivery);

@@ -18,7 +18,7 @@ use tumen_core::entities::messages::MessageLocation;
 use tumen_core::entities::watches::events::collection_of;
 use tumen_core::entities::{COLLECTIONS_MAX, EntityRecord, STATE_LEN_MAX};
 use tumen_core::partitions::entry::Changes;
-use tumen_core::partitions::refusal::{invalid, refused};
+use tumen_core::partitions::reject_reason::{invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::HandlerKind;
 use tumen_core::table::collections::ItemChanges;

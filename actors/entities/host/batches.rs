@@ -49,9 +49,9 @@ impl EntityHost {
         let has_room = self.lanes.admits_call(kind, self.partition.supervised.actor_tracker().threads())
             && !self.would_prolong_stop(kind, message, &delivery);
         let room = if has_room { Ok(()) } else { Err(CallError::Overloaded) };
-        let allowed = self.admit(&delivery).and(room).inspect_err(|refusal| turn.note_refusal(refusal));
-        if let Err(refusal) = allowed.and_then(|()| turn.admit(&mut delivery)) {
-            return delivery.reply(Err(refusal));
+        let allowed = self.admit(&delivery).and(room).inspect_err(|rejection| turn.note_rejection(rejection));
+        if let Err(rejection) = allowed.and_then(|()| turn.admit(&mut delivery)) {
+            return delivery.reply(Err(rejection));
         }
 
         let mut body = delivery.take_body();

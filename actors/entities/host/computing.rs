@@ -38,8 +38,8 @@ impl EntityHost {
         };
         let entity = TurnEntity { id, kind, backlog: None };
         let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
-        if let Err(refusal) = turn.leave_queue(&mut delivery) {
-            return delivery.reply(Err(refusal));
+        if let Err(rejection) = turn.leave_queue(&mut delivery) {
+            return delivery.reply(Err(rejection));
         }
 
         let place = delivery.turn.take();

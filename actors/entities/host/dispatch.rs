@@ -47,12 +47,12 @@ impl EntityHost {
         }
         let sheds = || self.partition.supervised.actor_tracker().sheds(activation.kind.name);
         if let Some(backlog) = activation.backlog.get()
-            && let Err(refusal) = delivery.enter(backlog, method, sheds)
+            && let Err(rejection) = delivery.enter(backlog, method, sheds)
         {
             Turn::new(&self.partition.supervised, method)
                 .of_entity(&activation.for_turn())
-                .note_refusal(&refusal);
-            return delivery.reply(Err(refusal));
+                .note_rejection(&rejection);
+            return delivery.reply(Err(rejection));
         }
         if activation.running.is_some() {
             return self.mailboxes.push(&self.partition, activation, delivery);

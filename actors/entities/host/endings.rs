@@ -7,7 +7,7 @@ use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::messages::{DurableMessage, Moves, MessageLocation};
 use tumen_core::partitions::entry::Changes;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::supervision::{ActorName, Work};
 
@@ -100,7 +100,7 @@ impl EntityHost {
         let activation = &self.active[place];
         let outcome = match reply {
             Ok(_) => WorkOutcome::Succeeded,
-            Err(why) if ending == HandlerOutcome::Rejected || Refusal::of(why) == Some(Refusal::NoSuchEntity) => {
+            Err(why) if ending == HandlerOutcome::Rejected || RejectReason::of(why) == Some(RejectReason::NoSuchEntity) => {
                 WorkOutcome::Rejected(text_of(why))
             }
             Err(why) => WorkOutcome::Failed(text_of(why)),

@@ -46,7 +46,7 @@ impl EntityHost {
         let entity = TurnEntity { id, kind, backlog: None };
         let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
         if self.long_queries.len() >= WAITING_MAX {
-            turn.record_refusal(Limit::Node);
+            turn.record_rejection(Limit::Node);
             return delivery.reply(Err(CallError::Overloaded));
         }
 
@@ -75,12 +75,12 @@ impl EntityHost {
         let turn = Turn::new(&self.partition.supervised, message).of_entity(&entity);
 
         if !may_run {
-            turn.record_refusal(Limit::Node);
+            turn.record_rejection(Limit::Node);
             return delivery.reply(Err(CallError::Overloaded));
         }
-        if let Err(refusal) = self.admit(&delivery) {
-            turn.note_refusal(&refusal);
-            return delivery.reply(Err(refusal));
+        if let Err(rejection) = self.admit(&delivery) {
+            turn.note_rejection(&rejection);
+            return delivery.reply(Err(rejection));
         }
         self.run_query(delivery, message);
     }

@@ -79,8 +79,8 @@ impl EntityHost {
     /// Handles a request whose turn has come.
     #[cold]
     pub(super) fn restore_entity(&mut self, mut delivery: Delivery) {
-        if let Err(refusal) = self.admit(&delivery) {
-            return delivery.reply(Err(refusal));
+        if let Err(rejection) = self.admit(&delivery) {
+            return delivery.reply(Err(rejection));
         }
         let begun = self.partition.lock_log().begin(&mut delivery);
         if let Err(outcome) = begun {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tumen_core::entities::messages::requests::MessageCommand;
 use tumen_core::entities::messages::{DurableMessage, Moves, Number, MessageLocation};
 use tumen_core::entities::projections::is_projection;
-use tumen_core::partitions::refusal::{NO_SUCH_MESSAGE, Refusal};
+use tumen_core::partitions::reject_reason::{NO_SUCH_MESSAGE, RejectReason};
 use tumen_core::partitions::request::CallError;
 
 /// Prefetches the message that an encoded [`MessageCommand`] refers to.
@@ -45,7 +45,7 @@ pub(super) fn carry_out(
     };
     let (moves, receiver) = match plan(partition, messages, active, suspects, number, order) {
         Ok(Some(planned)) => planned,
-        Ok(None) => return partition.reject(delivery, Refusal::NoSuchMessage.error(NO_SUCH_MESSAGE)),
+        Ok(None) => return partition.reject(delivery, RejectReason::NoSuchMessage.error(NO_SUCH_MESSAGE)),
         Err(why) => return partition.reject(delivery, why),
     };
     if messages.log_request(

@@ -15,7 +15,7 @@ use tumen_core::entities::projections::LAGS;
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::entities::watches::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
-use tumen_core::partitions::refusal::{NEEDS_CUT, Refusal};
+use tumen_core::partitions::reject_reason::{NEEDS_CUT, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::orders;
@@ -68,11 +68,11 @@ impl EntityHost {
 
             delivery.count_with(counters.detach_request());
             match (self.admit(&delivery), delivery.message) {
-                (Err(refusal), _) => {
-                    if matches!(refusal, CallError::Timeout { .. }) {
-                        delivery.count_refusal(&self.partition.supervised);
+                (Err(rejection), _) => {
+                    if matches!(rejection, CallError::Timeout { .. }) {
+                        delivery.count_rejection(&self.partition.supervised);
                     }
-                    delivery.reply(Err(refusal));
+                    delivery.reply(Err(rejection));
                 }
                 (Ok(()), CALL)
                     if delivery.turn.is_some() || self.partition.supervised.backlog().is_measured() =>
@@ -157,7 +157,7 @@ impl EntityHost {
             COUNT_RECEIVED => Some(inbox::count_received(&self.messages)),
             LAGS => Some(encode_reply(&self.projections.lags(&self.messages))),
             COUNT_SENT => Some(self.outbox_sender.count_sent(&self.messages, body)),
-            EXPORT if self.needs_cut(body) => Some(Err(Refusal::NeedsCut.error(NEEDS_CUT))),
+            EXPORT if self.needs_cut(body) => Some(Err(RejectReason::NeedsCut.error(NEEDS_CUT))),
             QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
             _ if !self.partition.records.read().has_files() => {
                 Some(self.partition.records.handle_read(self.partition.now.instant, message, body.clone()))
@@ -269,7 +269,7 @@ impl EntityHost {
                 // the read.
                 match self.admit(&delivery) {
                     Ok(()) => self.handle_cached(*delivery),
-                    Err(refusal) => delivery.reply(Err(refusal)),
+                    Err(rejection) => delivery.reply(Err(rejection)),
                 }
             }
             Finished::Entities(loaded) => {

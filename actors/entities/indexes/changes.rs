@@ -3,7 +3,7 @@
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::{Progress, UNSAMPLED, row_of};
 use tumen_core::entities::messages::MARKS;
-use tumen_core::partitions::refusal::{invalid, refused};
+use tumen_core::partitions::reject_reason::{invalid, refused};
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::transaction::Transaction;
 use tumen_core::table::collections::ItemChanges;

@@ -20,7 +20,7 @@ use futures_util::{FutureExt, StreamExt};
 use tokio::sync::OwnedMutexGuard;
 use tumen_core::entities::indexes::requests::{Check, Checked, Find, Findings, OTHER_PROGRAM, Wanted};
 use tumen_core::entities::indexes::{Progress, address_of};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::transaction::Transaction;
 

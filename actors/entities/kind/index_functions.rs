@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, oneshot};
 use tumen_core::entities::EntityRecord;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::supervision::{ActorName, Trouble};
 
 use crate::entities::kind::{EntityKind, EntityKinds};

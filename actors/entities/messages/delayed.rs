@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tumen_core::UnixMillis;
 use tumen_core::entities::messages::requests::{Listed, Search};
 use tumen_core::entities::messages::{DELAYED_LEN_MAX, DelayedShares, DurableMessage, Moves, Number, MessageLocation};
-use tumen_core::partitions::refusal::{NO_SUCH_MESSAGE, Refusal};
+use tumen_core::partitions::reject_reason::{NO_SUCH_MESSAGE, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::dead_letters::page;
@@ -102,7 +102,7 @@ fn find(table: &Table, body: &[u8]) -> Result<(Moves, Bytes), CallError> {
     let location = MessageLocation::Delayed(due);
     let row = table
         .item(MessageLocation::DELAYED, &location.key(number))?
-        .ok_or_else(|| Refusal::NoSuchMessage.error(NO_SUCH_MESSAGE))?;
+        .ok_or_else(|| RejectReason::NoSuchMessage.error(NO_SUCH_MESSAGE))?;
     let message = with_id(table, location, number, Bytes::copy_from_slice(row.value()));
     Ok((Moves { removed: [(location, number)].into(), ..Moves::default() }, message))
 }

@@ -9,7 +9,7 @@ use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::messages::requests::{Batch, Posted, Receipt};
 use tumen_core::entities::messages::{DurableMessage, Moves, Received, Tally, MessageLocation};
 use tumen_core::entities::split_id;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::store::{MOVED_AT_ONCE, MOVED_LEN, MessageEntry, MessageStore};

@@ -13,7 +13,7 @@ use tumen_core::PartitionId;
 use tumen_core::entities::messages::requests::{Batch, DELIVER, Receipt, stamp};
 use tumen_core::entities::messages::{Marks, Moves, Number, Sent, MessageLocation};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::sorting::CollectOrdered;
 
@@ -194,7 +194,7 @@ async fn carry(router: Router, target: u32, batch: Batch, earlier: Option<u64>) 
     };
     match &reply {
         Ok(_) => {}
-        Err(CallError::Rejected(error)) if error.refusal() != Some(Refusal::NodeFull) => {
+        Err(CallError::Rejected(error)) if error.refusal() != Some(RejectReason::NodeFull) => {
             tracing::warn!(%source, %partition, error = error.text, "partition rejects sent messages, retrying later");
         }
         Err(error) => tracing::debug!(%source, %partition, %error, "sent messages not confirmed, retrying"),

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tumen_core::compat::failure::spell;
 use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, Moves, Number, MessageLocation};
 use tumen_core::partitions::failure::{Cause, Failure, with_details};
-use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
+use tumen_core::partitions::reject_reason::{NO_SUCH_ENTITY, RejectReason};
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::Supervision;
 
@@ -45,9 +45,9 @@ impl Verdict {
         let why =
             failure.map_or_else(|| error.to_string(), |it| with_details(&spell(it), it.details.as_deref()));
         match outcome {
-            _ if Refusal::of(error) == Some(Refusal::NodeFull) => Self::LacksRoom(why),
-            HandlerOutcome::Refused if Refusal::of(error) == Some(Refusal::NoSuchEntity) => Self::NoReceiver,
-            HandlerOutcome::Refused if Refusal::of(error) == Some(Refusal::Invalid) => {
+            _ if RejectReason::of(error) == Some(RejectReason::NodeFull) => Self::LacksRoom(why),
+            HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::NoSuchEntity) => Self::NoReceiver,
+            HandlerOutcome::Refused if RejectReason::of(error) == Some(RejectReason::Invalid) => {
                 let text = failure.map_or("", |failure| &failure.text);
                 Self::Rejected(spell(&Failure::new(Cause::Plain, text)))
             }
@@ -81,7 +81,7 @@ pub(crate) fn judge(
             );
         }
         // The sender expected that the receiver may be missing, so no operator is needed.
-        Verdict::Rejected(_) if message.read_rejection().refusal() == Some(Refusal::NoSuchEntity) => {
+        Verdict::Rejected(_) if message.read_rejection().refusal() == Some(RejectReason::NoSuchEntity) => {
             return Some(dropped());
         }
         Verdict::Rejected(why) => {

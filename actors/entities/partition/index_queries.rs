@@ -2,7 +2,7 @@
 
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::found::{FoundBy, Withheld};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::Reply;
 
 use crate::entities::kind::EntityKind;

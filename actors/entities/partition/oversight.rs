@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use tokio::time::Instant;
 use tumen_core::crashes::{Suspension, Work};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::supervision::{HandlerKind, ActorName, Supervision};
 

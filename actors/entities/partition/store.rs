@@ -24,7 +24,7 @@ use tumen_core::entities::requests::{
 use tumen_core::entities::watches::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::entities::{EntityRecord, WORKER_KIND};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{HandlerKind, ActorName};
 use tumen_core::table::Part;

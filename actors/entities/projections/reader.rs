@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::projections::{CHANGES_LEN_MAX, Change, Cursor, ProjectionInfo, Unread};
 use tumen_core::entities::watches::events::{EventId, StoredEvent, collection_of};
-use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal};
+use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason};
 use tumen_core::partitions::request::CallError;
 
 use crate::entities::kind::EntityKind;
@@ -192,7 +192,7 @@ pub(crate) async fn prefetch(kind: &EntityKind, scope: &mut EntityScope) {
 }
 
 pub(super) fn too_much_unread(id: &str, name: &str) -> CallError {
-    Refusal::BacklogFull.error(format!(
+    RejectReason::BacklogFull.error(format!(
         "{BACKLOG_FULL}: {name} has too many unread changes of {id:?} or of its partition; nothing changed; retry later, and see `tumen effects list`"
     ))
 }

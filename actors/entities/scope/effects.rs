@@ -5,7 +5,7 @@ use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::effects::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
-use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
+use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, refused};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
 
@@ -57,7 +57,7 @@ impl EntityScope {
         let count = self.outgoing.produced.as_ref().map_or(0, |produced| produced.letters.len()) + 1;
         let len = self.outgoing.produced_len() + message.len();
         if !self.outgoing.messages.effects().has_room(&self.id, posted.name, count, len) {
-            return Err(Refusal::BacklogFull.error(format!(
+            return Err(RejectReason::BacklogFull.error(format!(
                 "{BACKLOG_FULL}: {:?} has used up its share of the effects {}; nothing changed; retry later, and see `tumen effects list`",
                 self.id, posted.name
             )));

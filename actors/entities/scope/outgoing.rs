@@ -15,7 +15,7 @@ use tumen_core::entities::messages::{
     DelayedShares, Fill, DurableMessage, MESSAGE_LEN_MAX, Outbox, SENT_AT_ONCE_MAX, MessageLocation,
 };
 use tumen_core::entities::watches::events::{EVENT_LEN_MAX, new_collection};
-use tumen_core::partitions::refusal::{BACKLOG_FULL, Refusal, invalid, refused};
+use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, refused};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::{CollectionId, Row};
 use tumen_core::trace_context::TraceContext;
@@ -63,7 +63,7 @@ impl SharedMessages {
         if has_room {
             return Ok(());
         }
-        Err(Refusal::BacklogFull.error(format!(
+        Err(RejectReason::BacklogFull.error(format!(
             "{BACKLOG_FULL}: those of this sender, or those named {name}, have used up their share of the node's memory; nothing changed; retry later, and see `tumen messages status`"
         )))
     }
@@ -90,7 +90,7 @@ impl SharedMessages {
         if self.delayed().has_room(entity, len, used) {
             return Ok(());
         }
-        Err(Refusal::BacklogFull.error(format!(
+        Err(RejectReason::BacklogFull.error(format!(
             "{BACKLOG_FULL}: {entity:?} has used up its share of the delayed ones; nothing changed; retry later, and see `tumen messages delayed`"
         )))
     }
@@ -320,7 +320,7 @@ pub(crate) fn after(now: UnixMillis, delay: Duration) -> UnixMillis {
 }
 
 pub(crate) fn backlog_full(to: &str) -> CallError {
-    Refusal::BacklogFull.error(format!(
+    RejectReason::BacklogFull.error(format!(
         "{BACKLOG_FULL}: too many wait for {to:?} or for its partition; nothing changed; retry later, and see `tumen messages failing`"
     ))
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tumen_core::call_chain::CallChain;
 use tumen_core::entities::requests::QUERY;
 use tumen_core::entities::watches::waits::{Accepted, Collect, Collected, Question, Wait};
-use tumen_core::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
+use tumen_core::partitions::reject_reason::{NO_SUCH_ENTITY, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::{SortedMap, encoding};
 
@@ -360,5 +360,5 @@ pub(crate) fn prefetch(partition: &Partition, delivery: &Delivery) -> impl FnOnc
 }
 
 fn deleted() -> CallError {
-    Refusal::NoSuchEntity.error(NO_SUCH_ENTITY)
+    RejectReason::NoSuchEntity.error(NO_SUCH_ENTITY)
 }

@@ -67,7 +67,7 @@ impl ReportSender<'_> {
             reports = reports.into_iter().map(NodeReport::without_refused_end).collect();
         }
         if member.is_none_or(|member| !member.info.has(Feature::TaggedFields)) {
-            reports = reports.into_iter().map(NodeReport::without_refusal).collect();
+            reports = reports.into_iter().map(NodeReport::without_rejection).collect();
         }
         if member.is_none_or(|member| !member.info.has(Feature::Supervision)) {
             return reports.into_iter().filter_map(NodeReport::for_older_primary).collect();

@@ -632,7 +632,7 @@ impl Messenger {
             && !delivery.is_cast()
             && delivery.unwrap_header().is_ok()
         {
-            actors.count_refusal(actor, delivery.message, lease_guard.actor_tracker());
+            actors.count_rejection(actor, delivery.message, lease_guard.actor_tracker());
         }
         admitted
     }

@@ -29,7 +29,7 @@ use tumen_core::names::registry::request::{DirectoryReply, EntryState, Request, 
 use tumen_core::names::registry::{era, fences};
 use tumen_core::names::{Directory, FencingToken, Name, Reason, Specification};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::{CUT_LOST, Refusal, refused};
+use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -238,11 +238,11 @@ impl StateMachine for DirectoryWorker {
         {
             // A backup would treat the children that are still only in the arbiter's copy as missing.
             if self.id.is_some_and(|id| self.context.table.state_awaits_copy(id, &self.directory)) {
-                return Err(Refusal::CutLost.error(CUT_LOST));
+                return Err(RejectReason::CutLost.error(CUT_LOST));
             }
             return Ok(codec::encode(&query.answer(&self.directory)));
         }
-        Err(Refusal::UnknownMessage(message)
+        Err(RejectReason::UnknownMessage(message)
             .error(format!("a directory replica does not handle messages of type {message}")))
     }
 

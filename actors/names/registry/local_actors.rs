@@ -356,9 +356,9 @@ impl LocalActors {
 
     /// Counts a call that [`Self::admit`] has rejected for lack of capacity.
     #[cold]
-    pub(crate) fn count_refusal(&self, actor: u64, method: MessageId, actor_tracker: &ActorTracker) {
+    pub(crate) fn count_rejection(&self, actor: u64, method: MessageId, actor_tracker: &ActorTracker) {
         if let Some(local) = self.shared.actors.get(&actor) {
-            local.mailbox.count_refusal(method, actor_tracker);
+            local.mailbox.count_rejection(method, actor_tracker);
         }
     }
 

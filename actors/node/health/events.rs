@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::broadcast;
 use tumen_core::cluster::health::Change;
-use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 
@@ -28,7 +28,7 @@ pub enum Event {
         /// The other node's address.
         address: String,
         /// The reason.
-        refusal: PeerRefusal,
+        refusal: PeerRejection,
         /// True if this node refused the other one, false if it was refused.
         by_us: bool,
     },

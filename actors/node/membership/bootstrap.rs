@@ -164,15 +164,15 @@ pub(crate) fn handle_greeting(parts: &Arc<Opaque<NodeParts>>, peer: &Greeting) {
             });
         }
         MeetingOutcome::Conflict => {
-            let refusal = tumen_core::cluster::membership::greeting::PeerRefusal::TwoClusters {
+            let rejection = tumen_core::cluster::membership::greeting::PeerRejection::TwoClusters {
                 name: peer.cluster.clone(),
                 ours: ours.id,
                 theirs: theirs.id,
             };
             parts.transport.disconnect(&peer.info.id);
             let address = peer.info.address.clone();
-            parts.admission.record_rival(&address, &refusal, true);
-            parts.view.events.publish(Event::SessionRefused { address, refusal, by_us: true });
+            parts.admission.record_rival(&address, &rejection, true);
+            parts.view.events.publish(Event::SessionRefused { address, refusal: rejection, by_us: true });
         }
     }
 }

@@ -9,10 +9,10 @@ use parking_lot::{Mutex, MutexGuard};
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::bootstrap::members_file::KnownMember;
 use tumen_core::cluster::membership::bootstrap::{FoundingAction, FoundingDecision, Search};
-use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_core::cluster::membership::member::NodeInfo;
-use tumen_core::cluster::membership::seed_refusals::SeedRefusals;
+use tumen_core::cluster::membership::seed_rejections::SeedRejections;
 use tumen_core::cluster::placement::coordinator::CrashDetection;
 use tumen_core::cluster::placement::snapshot::GroupSpec;
 use tumen_core::ids::{ClusterId, ClusterName, GroupId};
@@ -49,7 +49,7 @@ pub(crate) struct ClusterAdmission {
     /// The loopback interface that this node's dials use.
     pub(crate) loopback: Option<Loopback>,
     /// The rejections that this node has received from its seeds.
-    seed_refusals: Mutex<SeedRefusals>,
+    seed_rejections: Mutex<SeedRejections>,
     /// The other cluster of the same name that this node met last, and the time of the meeting.
     last_rival: Mutex<Option<(RivalCluster, MonotonicTime)>>,
 }
@@ -109,9 +109,9 @@ impl ClusterAdmission {
         loopback: Option<Loopback>,
         seeds: Vec<String>,
     ) -> Self {
-        let seed_refusals = Mutex::new(SeedRefusals::new(seeds));
+        let seed_rejections = Mutex::new(SeedRejections::new(seeds));
         let last_rival = Mutex::default();
-        Self { clock, identity, founder, members_store, crash_detection, loopback, seed_refusals, last_rival }
+        Self { clock, identity, founder, members_store, crash_detection, loopback, seed_rejections, last_rival }
     }
 
     /// Records that no node of this cluster's name listens at an address. If that proves a crash, the process that listened
@@ -245,36 +245,36 @@ impl ClusterAdmission {
         self.crash_detection == CrashDetection::Always || CrashDetection::Loopback.holds_for(address)
     }
 
-    fn lock_seed_refusals(&self) -> MutexGuard<'_, SeedRefusals> {
-        self.seed_refusals.lock()
+    fn lock_seed_rejections(&self) -> MutexGuard<'_, SeedRejections> {
+        self.seed_rejections.lock()
     }
 
     /// Replaces the seeds, and forgets the rejections by the previous seeds.
-    pub(crate) fn reset_refusals(&self, seeds: Vec<String>) {
-        *self.lock_seed_refusals() = SeedRefusals::new(seeds);
+    pub(crate) fn reset_rejections(&self, seeds: Vec<String>) {
+        *self.lock_seed_rejections() = SeedRejections::new(seeds);
     }
 
     /// Records that a node accepted this one.
     pub(crate) fn handle_accepted(&self) {
-        self.lock_seed_refusals().handle_accepted();
+        self.lock_seed_rejections().handle_accepted();
     }
 
     /// Records that a dial to this address was not rejected.
     pub(crate) fn handle_not_refused(&self, address: &str) {
-        self.lock_seed_refusals().handle_not_refused(address);
+        self.lock_seed_rejections().handle_not_refused(address);
     }
 
     /// Records a rejected session. Returns the reason if no seed will ever admit this node.
-    pub(crate) fn handle_refused(&self, address: &str, refusal: &PeerRefusal) -> Option<String> {
+    pub(crate) fn handle_refused(&self, address: &str, rejection: &PeerRejection) -> Option<String> {
         let now = self.clock.now();
-        let mut seed_refusals = self.lock_seed_refusals();
-        seed_refusals.handle_refused(now, address, refusal);
-        seed_refusals.hopeless_reason(now)
+        let mut seed_rejections = self.lock_seed_rejections();
+        seed_rejections.handle_refused(now, address, rejection);
+        seed_rejections.hopeless_reason(now)
     }
 
     /// Records a rejected session, if the reason is that the two nodes belong to different clusters.
-    pub(crate) fn record_rival(&self, address: &str, refusal: &PeerRefusal, by_us: bool) {
-        let PeerRefusal::TwoClusters { ours, theirs, .. } = refusal else { return };
+    pub(crate) fn record_rival(&self, address: &str, rejection: &PeerRejection, by_us: bool) {
+        let PeerRejection::TwoClusters { ours, theirs, .. } = rejection else { return };
         // In a rejection, `ours` is the rejecting node's cluster.
         let (ours, theirs) = if by_us { (*ours, *theirs) } else { (*theirs, *ours) };
         let rival = RivalCluster { ours, theirs, address: address.to_owned() };

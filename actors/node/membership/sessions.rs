@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tumen_core::cluster::consensus::frames::{CoordinatorFrame, LeaseFrame};
-use tumen_core::cluster::membership::greeting::PeerRefusal;
+use tumen_core::cluster::membership::greeting::PeerRejection;
 use tumen_core::cluster::placement::coordinator::Urgency;
 use tumen_core::ids::NodeBoot;
 
@@ -213,17 +213,17 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
         Session::ControlStalled { peer } => {
             parts.runtime.ports.coordinator.cast(AssignmentCoordinatorMsg::PeerStalled(peer));
         }
-        Session::Refused { address, refusal, by_us } => {
+        Session::Refused { address, refusal: rejection, by_us } => {
             // The transport logs the first rejection, but not later ones.
-            tracing::debug!(%address, %refusal, by_us, "session rejected");
-            handle_refused(parts, &address, &refusal);
-            parts.admission.record_rival(&address, &refusal, by_us);
-            let is_vacant = matches!(refusal, PeerRefusal::Cluster { .. } | PeerRefusal::Itself);
+            tracing::debug!(%address, refusal = %rejection, by_us, "session rejected");
+            handle_refused(parts, &address, &rejection);
+            parts.admission.record_rival(&address, &rejection, by_us);
+            let is_vacant = matches!(rejection, PeerRejection::Cluster { .. } | PeerRejection::Itself);
             parts.admission.handle_failed_dial(&address, is_vacant);
-            if matches!(refusal, PeerRefusal::Cluster { .. }) {
+            if matches!(rejection, PeerRejection::Cluster { .. }) {
                 parts.admission.handle_vacant_address(&address);
             }
-            parts.view.events.publish(Event::SessionRefused { address, refusal, by_us });
+            parts.view.events.publish(Event::SessionRefused { address, refusal: rejection, by_us });
         }
         Session::DialFailed { address, probe, .. } => {
             parts.admission.handle_not_refused(&address);
@@ -243,8 +243,8 @@ fn handle_session(parts: &Arc<Opaque<NodeParts>>, event: transport::Event) {
 /// Handles a rejected session. If no seed will ever admit this node, the node shuts down with the reason, because it
 /// would otherwise look as if it were waiting for others. A node that has belonged to a cluster keeps running, because
 /// it may still find members.
-fn handle_refused(parts: &Arc<Opaque<NodeParts>>, address: &str, refusal: &PeerRefusal) {
-    let hopeless = parts.admission.handle_refused(address, refusal);
+fn handle_refused(parts: &Arc<Opaque<NodeParts>>, address: &str, rejection: &PeerRejection) {
+    let hopeless = parts.admission.handle_refused(address, rejection);
     if let Some(why) = hopeless
         && !parts.raft.belongs_to_cluster()
         && !parts.lifecycle.is_stopping()

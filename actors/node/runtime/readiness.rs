@@ -83,7 +83,7 @@ impl Runtime {
     pub fn ready(&self) -> Result<(), NotReady> {
         let parts = &self.parts;
         let arbiter_obstacle = || parts.arbitration.as_ref()?.obstacle();
-        let refusal = || {
+        let rejection = || {
             if let Some(why) = arbiter_obstacle() {
                 return why;
             }
@@ -108,7 +108,7 @@ impl Runtime {
         let Some(snapshot) = parts.view.snapshots.newest() else {
             // A new node first sends its lease request to itself, and that denial explains nothing.
             let is_new = recovering::lineage(parts).is_none() && parts.transport.sessions().is_empty();
-            let why = || if is_new { "this node is not in a cluster yet".to_owned() } else { refusal() };
+            let why = || if is_new { "this node is not in a cluster yet".to_owned() } else { rejection() };
             // A node finds its cluster through the arbiter, so a failure there explains why it meets nobody.
             let obstacle = parts.arbitration.as_ref().and_then(|it| it.failure());
             let obstacle = obstacle.or_else(|| parts.admission.founding_obstacle()).or_else(arbiter_obstacle);
@@ -116,11 +116,11 @@ impl Runtime {
         };
         if snapshot.member(parts.id.node.as_str()).is_none_or(|member| *member.id() != parts.id) {
             let unknown = parts.runtime.replication.cluster_kinds().known().kind_ids_of(&snapshot).err();
-            return Err(NotReady::NotMember(unknown.map_or_else(refusal, |why| why.to_string())));
+            return Err(NotReady::NotMember(unknown.map_or_else(rejection, |why| why.to_string())));
         }
 
         if !parts.runtime.lease_guard.is_open() {
-            return Err(NotReady::NoLease(refusal()));
+            return Err(NotReady::NoLease(rejection()));
         }
         if !parts.identity.info.is_caller() && parts.arbitration.as_ref().is_some_and(|it| !it.has_written())
         {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use tumen_core::cluster::replication::capacity::{CHECK_EVERY, WriteLimits};
 use tumen_core::ids::{GroupId, PartitionId};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::CallError;
 use tumen_core::storage::Pressure;
 
@@ -57,9 +57,9 @@ impl WriteGate {
     #[inline]
     pub(crate) fn check_room(&self, partition: PartitionId) -> Result<(), CallError> {
         if self.has_limits.load(Ordering::Relaxed)
-            && let Some(Some(refusal)) = self.limits.load().partitions.get(&partition)
+            && let Some(Some(rejection)) = self.limits.load().partitions.get(&partition)
         {
-            return Err(Refusal::NodeFull.error(refusal.to_string()));
+            return Err(RejectReason::NodeFull.error(rejection.to_string()));
         }
         Ok(())
     }

@@ -69,7 +69,7 @@ impl LastResorts {
         let tenant = callers.identity().cloned().map_or(Tenant::Anonymous, Tenant::Named);
         let permit = limit.request(Request { tenant, depth: 0, work: Work::New, sort: Sort::Handler });
         if !permit.is_granted() {
-            limit.count_refusal();
+            limit.count_rejection();
             return Err(CallError::Overloaded);
         }
         Ok(Watch { permit: Some(permit) })

@@ -127,8 +127,8 @@ impl ConcurrencyLimit {
     }
 
     /// Counts a call that has got no permit in time.
-    pub(crate) fn count_refusal(&self) {
-        self.state.lock().limit.count_refusal();
+    pub(crate) fn count_rejection(&self) {
+        self.state.lock().limit.count_rejection();
     }
 
     /// Begins the next window if that is due, and returns the recent utilisation.

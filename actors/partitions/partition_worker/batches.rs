@@ -132,8 +132,8 @@ impl PartitionWorker {
             }
 
             let turn = Turn::new(&self.supervised, delivery.message);
-            if let Err(refusal) = self.admit(slot, delivery, context).and_then(|()| turn.admit(delivery)) {
-                context.reply(delivery, Err(refusal));
+            if let Err(rejection) = self.admit(slot, delivery, context).and_then(|()| turn.admit(delivery)) {
+                context.reply(delivery, Err(rejection));
                 continue;
             }
             // The sender has mistaken this kind for a replicated one. After this error, it resends the cast on its own.
@@ -189,8 +189,8 @@ impl PartitionWorker {
         let ends_at = context.now + BATCH_WITHIN;
         let mut steps = CastSteps::default();
         loop {
-            if let Err(refusal) = self.admit(slot, run, context) {
-                return context.reply(run, Err(refusal));
+            if let Err(rejection) = self.admit(slot, run, context) {
+                return context.reply(run, Err(rejection));
             }
 
             context.counters.record_started();
@@ -260,9 +260,9 @@ impl PartitionWorker {
     #[inline(always)]
     fn admit(&self, slot: &WorkerSlot, delivery: &Delivery, context: &BatchContext) -> Result<(), CallError> {
         let has_expired = self.lease_guard.has_passed(delivery.deadline);
-        if let Err(refusal) = slot.admit(&self.lease_guard, delivery, has_expired, context.now) {
-            Turn::new(&self.supervised, delivery.message).note_refusal(&refusal);
-            return Err(refusal);
+        if let Err(rejection) = slot.admit(&self.lease_guard, delivery, has_expired, context.now) {
+            Turn::new(&self.supervised, delivery.message).note_rejection(&rejection);
+            return Err(rejection);
         }
 
         if context.failure.is_some() {
@@ -331,10 +331,10 @@ impl PartitionWorker {
         for mut delivery in batch {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             let turn = Turn::new(&self.supervised, delivery.message);
-            if let Err(refusal) =
+            if let Err(rejection) =
                 self.admit(slot, &delivery, context).and_then(|()| turn.admit(&mut delivery))
             {
-                context.reply(&mut delivery, Err(refusal));
+                context.reply(&mut delivery, Err(rejection));
                 continue;
             }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tumen_core::partitions::refusal::{NOT_RUNNING, Refusal};
+use tumen_core::partitions::reject_reason::{NOT_RUNNING, RejectReason};
 use tumen_core::partitions::request::CallError;
 
 use super::{PartitionWorker, PartitionWorkerState};
@@ -69,7 +69,7 @@ impl PartitionWorker {
 
         let mut counters = BatchCounters::accept(Arc::clone(slot.counters()), batch.len());
         let now = self.lease_guard.now();
-        let refusal = format!(
+        let rejection = format!(
             "{NOT_RUNNING}: {} on {}: {}; nothing changed; it is started again, retry later",
             state.label,
             state.info.node,
@@ -91,11 +91,11 @@ impl PartitionWorker {
                 (Ok(()), Some(log)) => {
                     let begun = log.begin_request(now, Some(&mut delivery)).map(drop);
                     match begun {
-                        Ok(()) => delivery.reply(Err(Refusal::NotRunning.error(refusal.clone()))),
+                        Ok(()) => delivery.reply(Err(RejectReason::NotRunning.error(rejection.clone()))),
                         Err(outcome) => delivery.send_outcome(outcome),
                     }
                 }
-                (Ok(()), None) => delivery.reply(Err(Refusal::NotRunning.error(refusal.clone()))),
+                (Ok(()), None) => delivery.reply(Err(RejectReason::NotRunning.error(rejection.clone()))),
             }
         }
     }

@@ -13,7 +13,7 @@ use tumen_core::compat::call_header as old_header;
 use tumen_core::ids::{GroupId, NodeName, Version};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::RequestIdentity;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, Header, MessageId};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::control::SessionControl;

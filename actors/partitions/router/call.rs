@@ -19,7 +19,7 @@ use tumen_core::entities::watches::events::WATCH;
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
 use tumen_core::ids::{GroupId, NodeName, PartitionId, Version};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity};
-use tumen_core::partitions::refusal::{Refusal, refused};
+use tumen_core::partitions::reject_reason::{RejectReason, refused};
 use tumen_core::partitions::request::{BODY_LEN_MAX, CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::erasure::ERASE;
@@ -426,7 +426,7 @@ impl Router {
             let is_in_doubt = retry_policy.maybe_applied && !matches!(call.target, Target::Cast(_));
             let of_all_tries = |last| if is_in_doubt { after_doubt(last) } else { last };
 
-            if Refusal::of(&failure) == Some(Refusal::NeedsIdentity) {
+            if RejectReason::of(&failure) == Some(RejectReason::NeedsIdentity) {
                 return self
                     .execute_exactly_once(call, Deadline::at(deadline), None)
                     .await

@@ -31,7 +31,7 @@ use tumen_core::call_chain::CallChain;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::PartitionId;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::{ActorName, Role};
 
@@ -269,7 +269,7 @@ impl Router {
         if !is_idempotent && self.lacks_streaming(id) {
             actor_tracker.record_unstreamed_overflow(&self.receiver_of(id), method);
         } else {
-            actor_tracker.record_refusal(&self.receiver_of(id), None, method, Limit::Actor);
+            actor_tracker.record_rejection(&self.receiver_of(id), None, method, Limit::Actor);
         }
     }
 
@@ -302,10 +302,10 @@ impl Router {
                 let actor_tracker = self.shared.lease_guard.actor_tracker();
                 let sheds = || actor_tracker.sheds(&self.receiver_of(line).kind);
                 let waited = self.shared.casts.wait_for(line, call.message, call.options.within, sheds);
-                if let Err(refusal) = waited.await {
-                    actor_tracker.record_refusal(&self.receiver_of(line), None, call.message, Limit::Actor);
+                if let Err(rejection) = waited.await {
+                    actor_tracker.record_rejection(&self.receiver_of(line), None, call.message, Limit::Actor);
                     counted.end(true);
-                    return Err(refusal);
+                    return Err(rejection);
                 }
                 counted.pass_on();
                 call.options.within = call.options.within.saturating_sub(deadline.elapsed());
@@ -400,7 +400,7 @@ impl Router {
 /// Returns whether a failure is transient: it has changed nothing, and a later attempt may succeed.
 fn is_passing(failure: &CallError) -> bool {
     match failure {
-        CallError::Rejected(_) => Refusal::of(failure) == Some(Refusal::NotRunning),
+        CallError::Rejected(_) => RejectReason::of(failure) == Some(RejectReason::NotRunning),
         CallError::NoPartition(_) => false,
         other => !other.maybe_changed(),
     }

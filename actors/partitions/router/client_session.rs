@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::partitions::identity::{Keyed, NumberedRequest, RequestIdentity, SessionId};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::SessionLimits;
@@ -143,7 +143,7 @@ impl Router {
 
             // A failover undoes a handler's own changes, but not those of the calls that it has made.
             reply.map_err(|error| match error {
-                _ if Refusal::of(&error).is_some_and(Refusal::is_about_request) => error,
+                _ if RejectReason::of(&error).is_some_and(RejectReason::is_about_request) => error,
                 CallError::Rejected(_) => error.after_change(),
                 _ => after_doubt(error),
             })

@@ -8,7 +8,7 @@ use tumen_core::backup;
 use tumen_core::cluster::backup::restore;
 use tumen_core::ids::GroupId;
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::refusal::{NEEDS_IDENTITY, NO_WORKER, Refusal};
+use tumen_core::partitions::reject_reason::{NEEDS_IDENTITY, NO_WORKER, RejectReason};
 use tumen_core::partitions::request::{CallError, Header, MessageId, Reply};
 use tumen_core::partitions::session::erasure::ERASE;
 
@@ -56,8 +56,8 @@ impl Serve for Router {
             let mut delivery = Delivery::remote(message, body, deadline, identity, reply);
             delivery.reads_fields = reads_fields;
             delivery.arrived_at = Some(arrived_at);
-            if let Err(refusal) = delivery.unwrap_header() {
-                delivery.reply(Err(refusal));
+            if let Err(rejection) = delivery.unwrap_header() {
+                delivery.reply(Err(rejection));
                 continue;
             }
             delivery.unwrap_casts();
@@ -77,7 +77,7 @@ impl Serve for Router {
             if delivery.identity.is_none()
                 && self.needs_identity(fence.partition.group, kind, delivery.message)
             {
-                delivery.reply(Err(Refusal::NeedsIdentity.error(NEEDS_IDENTITY)));
+                delivery.reply(Err(RejectReason::NeedsIdentity.error(NEEDS_IDENTITY)));
                 continue;
             }
 
@@ -155,7 +155,7 @@ impl Router {
     /// Index of the kind on this node that handles messages of this type.
     pub(super) fn kind_for(&self, group: GroupId, message: MessageId) -> Result<usize, CallError> {
         self.shared.kinds.of(group).index_for(message).ok_or_else(|| {
-            Refusal::NoWorker(message).error(format!("{NO_WORKER} messages of type {message}"))
+            RejectReason::NoWorker(message).error(format!("{NO_WORKER} messages of type {message}"))
         })
     }
 
@@ -219,7 +219,7 @@ impl Router {
 /// Returns whether the primary has rejected an attempt without checking its log for an earlier attempt.
 pub(super) fn is_refused_unseen(failure: &CallError) -> bool {
     let CallError::Rejected(failure) = failure else { return false };
-    failure.source.is_none() && matches!(failure.refusal(), Some(Refusal::NotRunning | Refusal::NoWorker(_)))
+    failure.source.is_none() && matches!(failure.refusal(), Some(RejectReason::NotRunning | RejectReason::NoWorker(_)))
 }
 
 /// Handles [`ERASE`].

@@ -22,7 +22,7 @@ use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::{Kind, PartitionId};
 use tumen_core::partitions::entry::{Change, Entry, KindIndex};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::Sessions;
 use tumen_core::table::Part;
@@ -285,7 +285,7 @@ impl State {
     pub(crate) fn query(&self, message: MessageId, body: Bytes) -> Reply {
         match self.kinds.kind_of(message) {
             Some(index) => self.state_machines[index].query(message, body),
-            None => Err(Refusal::UnknownMessage(message)
+            None => Err(RejectReason::UnknownMessage(message)
                 .error(format!("no replicated worker handles messages of type {message}"))),
         }
     }

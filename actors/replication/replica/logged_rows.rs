@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
 use tumen_core::partitions::entry::{Changes, Entry};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::partitions::session::erasure::Erase;
 use tumen_core::partitions::session::key_rows::{CopiedKey, ErasableReply, KeyClock, KeyRows, owner_of_row};

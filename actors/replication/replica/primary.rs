@@ -13,7 +13,7 @@ use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
 use tumen_core::partitions::entry::{CHANGES_MAX, Changes, Entry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::replication::{
     AppendError, Body, Config, Effect, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
@@ -268,7 +268,7 @@ impl PrimaryState {
                 let verdict;
                 (*keyed, verdict) = checked.map_err(|conflict| AttemptOutcome::Final(conflict.into()))?;
                 if verdict == RequestVerdict::Overloaded && has_note {
-                    return Err(AttemptOutcome::Final(Refusal::KeysFull.error(KEYS_FULL)));
+                    return Err(AttemptOutcome::Final(RejectReason::KeysFull.error(KEYS_FULL)));
                 }
                 verdict
             }

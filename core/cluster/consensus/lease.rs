@@ -116,12 +116,12 @@ pub enum Decision {
         newest: SnapshotId,
     },
     /// No lease. A lease that the node still holds stays valid until its end.
-    Refused(Refusal),
+    Refused(LeaseDenial),
 }
 
 /// Why a node grants no lease. Nothing changed; the holder retries automatically.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
-pub enum Refusal {
+pub enum LeaseDenial {
     /// Another node leads.
     #[error("the asked node is not the leader{}", leader.as_ref().map(|l| format!(", {l} is")).unwrap_or_default())]
     NotLeader {

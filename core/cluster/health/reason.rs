@@ -915,10 +915,10 @@ impl fmt::Display for Reason {
                 write!(f, "replicas are unevenly distributed: {moves} have to move")
             }
             Self::MessagesStuck { messages, seconds, full } => {
-                let refusal = if *full > 0 { ", and further ones are refused" } else { "" };
+                let rejection = if *full > 0 { ", and further ones are refused" } else { "" };
                 write!(
                     f,
-                    "sent messages, effects or projections are waiting ({messages}, the oldest for {seconds} s){refusal}; \
+                    "sent messages, effects or projections are waiting ({messages}, the oldest for {seconds} s){rejection}; \
                      `tumen messages failing` shows why"
                 )
             }

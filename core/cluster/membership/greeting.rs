@@ -98,7 +98,7 @@ impl ClusterSummary {
 
 /// Why a node does not accept another as its peer. Nothing changed on either side.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum PeerRefusal {
+pub enum PeerRejection {
     /// The two builds have no common protocol version.
     #[error("protocol {theirs} is not supported here (this node uses {ours}): upgrade the older node")]
     Protocol {
@@ -176,29 +176,29 @@ impl Greeting {
     ///
     /// Two clusters of one name may connect if one of them can yield. The nodes decide which one does after they have
     /// connected. If availability has priority, one of them can always yield.
-    pub fn check_peer(&self, theirs: &Self) -> Result<(), PeerRefusal> {
+    pub fn check_peer(&self, theirs: &Self) -> Result<(), PeerRejection> {
         if self.protocol != theirs.protocol {
-            return Err(PeerRefusal::Protocol { ours: self.protocol, theirs: theirs.protocol });
+            return Err(PeerRejection::Protocol { ours: self.protocol, theirs: theirs.protocol });
         }
         if self.cluster != theirs.cluster {
-            return Err(PeerRefusal::Cluster { ours: self.cluster.clone(), theirs: theirs.cluster.clone() });
+            return Err(PeerRejection::Cluster { ours: self.cluster.clone(), theirs: theirs.cluster.clone() });
         }
         if self.info.id == theirs.info.id {
-            return Err(PeerRefusal::Itself);
+            return Err(PeerRejection::Itself);
         }
         if self.info.name() == theirs.info.name() {
-            return Err(PeerRefusal::NameTaken(self.info.name().clone()));
+            return Err(PeerRejection::NameTaken(self.info.name().clone()));
         }
 
         match self.mismatches(theirs) {
             none if none.is_empty() => {}
-            some => return Err(PeerRefusal::SettingsDiffer(some)),
+            some => return Err(PeerRejection::SettingsDiffer(some)),
         }
         match (&self.member_of, &theirs.member_of) {
             (Some(ours), Some(others))
                 if !self.consistency.is_available() && ours.meet(others) == MeetingOutcome::Conflict =>
             {
-                Err(PeerRefusal::TwoClusters { name: self.cluster.clone(), ours: ours.id, theirs: others.id })
+                Err(PeerRejection::TwoClusters { name: self.cluster.clone(), ours: ours.id, theirs: others.id })
             }
             _ => Ok(()),
         }

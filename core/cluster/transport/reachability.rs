@@ -8,7 +8,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::cluster::membership::greeting::PeerRefusal;
+use crate::cluster::membership::greeting::PeerRejection;
 use crate::time::MonotonicTime;
 
 /// Time for which an address must lead to no node before that is reported. Nodes that are started together find each other
@@ -99,38 +99,38 @@ impl DialAttempts {
 
 /// Describes why the node at a dialled address does not become a peer, as part of a sentence in which "it" is that
 /// node. `by_us` is true if the dialling node rejected the peer, and false if the peer rejected the dialling node.
-pub fn describe_refusal(refusal: &PeerRefusal, by_us: bool) -> String {
+pub fn describe_rejection(rejection: &PeerRejection, by_us: bool) -> String {
     // A rejection calls the rejecting node's values "ours".
     fn sides<T>(by_us: bool, ours: T, theirs: T) -> (T, T) {
         if by_us { (ours, theirs) } else { (theirs, ours) }
     }
 
-    match refusal {
-        PeerRefusal::Protocol { ours, theirs } => {
+    match rejection {
+        PeerRejection::Protocol { ours, theirs } => {
             let (here, there) = sides(by_us, ours, theirs);
             format!("it uses protocol {there} and this node {here}, upgrade the older one")
         }
-        PeerRefusal::Cookie => "it has another cookie, give both nodes the same --cookie-file".to_owned(),
-        PeerRefusal::Cluster { ours, theirs } => {
+        PeerRejection::Cookie => "it has another cookie, give both nodes the same --cookie-file".to_owned(),
+        PeerRejection::Cluster { ours, theirs } => {
             let (here, there) = sides(by_us, ours, theirs);
             format!("it belongs to cluster {there} and this node to {here}, check --cluster and the address")
         }
-        PeerRefusal::SettingsDiffer(divergences) => {
+        PeerRejection::SettingsDiffer(divergences) => {
             let differing = divergences.iter().map(|one| {
                 let (here, there) = sides(by_us, &one.ours, &one.theirs);
                 format!("{} is {there} there and {here} here", one.setting)
             });
             format!("it is configured differently, {}", differing.collect::<Vec<_>>().join(", "))
         }
-        PeerRefusal::NameTaken(name) => {
+        PeerRejection::NameTaken(name) => {
             format!("a running node is named {name} already, choose another --name")
         }
-        PeerRefusal::Itself => "it is this node's own address".to_owned(),
-        PeerRefusal::TwoClusters { .. } => {
+        PeerRejection::Itself => "it is this node's own address".to_owned(),
+        PeerRejection::TwoClusters { .. } => {
             "it belongs to another cluster of the same name, see `tumen doctor`".to_owned()
         }
-        PeerRefusal::Stopping => "it is shutting down".to_owned(),
-        PeerRefusal::Busy => "it has too many connections that wait to be accepted".to_owned(),
+        PeerRejection::Stopping => "it is shutting down".to_owned(),
+        PeerRejection::Busy => "it has too many connections that wait to be accepted".to_owned(),
     }
 }
 
@@ -175,12 +175,12 @@ mod tests {
     fn refusals_name_both_sides_as_the_dialling_node_sees_them() {
         let shop = ClusterName::new("shop").unwrap();
         let bar = ClusterName::new("bar").unwrap();
-        let refusal = PeerRefusal::Cluster { ours: shop, theirs: bar };
-        assert!(describe_refusal(&refusal, false).contains("cluster shop and this node to bar"));
-        assert!(describe_refusal(&refusal, true).contains("cluster bar and this node to shop"));
+        let rejection = PeerRejection::Cluster { ours: shop, theirs: bar };
+        assert!(describe_rejection(&rejection, false).contains("cluster shop and this node to bar"));
+        assert!(describe_rejection(&rejection, true).contains("cluster bar and this node to shop"));
         let one = SettingMismatch { setting: "partitions".into(), ours: "32".into(), theirs: "48".into() };
         assert!(
-            describe_refusal(&PeerRefusal::SettingsDiffer(vec![one]), false)
+            describe_rejection(&PeerRejection::SettingsDiffer(vec![one]), false)
                 .contains("partitions is 32 there and 48 here")
         );
     }

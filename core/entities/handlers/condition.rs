@@ -3,7 +3,7 @@
 //! The marker travels wherever the message does: in calls, durable messages and backups. No encoded value begins with
 //! it, so a primary that knows no conditions can't read such a message, and runs no handler for it.
 
-use crate::partitions::refusal::{NO_SUCH_ENTITY, Refusal};
+use crate::partitions::reject_reason::{NO_SUCH_ENTITY, RejectReason};
 use crate::partitions::request::CallError;
 
 const MARK: u8 = 0xfe;
@@ -40,7 +40,7 @@ pub fn strip(body: &[u8]) -> &[u8] {
 #[inline]
 pub fn check(body: &[u8], is_stored: bool) -> Result<&[u8], CallError> {
     if !is_stored && body.first() == Some(&MARK) {
-        return Err(Refusal::NoSuchEntity.error(NO_SUCH_ENTITY));
+        return Err(RejectReason::NoSuchEntity.error(NO_SUCH_ENTITY));
     }
     Ok(strip(body))
 }

@@ -25,7 +25,7 @@ const NODE_MAX: Usage = Usage { messages: 16 * MAILBOX_LEN_MAX, bytes: 256 << 20
 /// The message that reaches this limit is the last of its batch.
 const BATCH_MAX: Usage = Usage { messages: 4096, bytes: 1 << 20 };
 /// Pause of an actor's queue after a rejection.
-const REFUSAL_PAUSE: Duration = Duration::from_millis(25);
+const REJECTION_DELAY: Duration = Duration::from_millis(25);
 
 /// A message to an actor of the other node.
 #[derive(Debug)]
@@ -156,7 +156,7 @@ impl<T> Outbox<T> {
             let Some(message) = self.messages.get(*number) else { continue };
             let line = self.lines.entry(message.actor).or_insert_with(ReceiverQueue::new);
             line.unsent.push_front(*number);
-            line.paused_until = now + REFUSAL_PAUSE;
+            line.paused_until = now + REJECTION_DELAY;
             line.share = 1;
         }
         self.lines.retain(|_, line| {
@@ -257,7 +257,7 @@ mod tests {
         outbox.handle_answer(MonotonicTime::ZERO, &[2, 3]);
         assert_eq!(outbox.next_batch(MonotonicTime::ZERO), [5]);
         outbox.handle_answer(MonotonicTime::ZERO, &[]);
-        assert_eq!(outbox.next_batch(MonotonicTime::ZERO + REFUSAL_PAUSE), [2]);
+        assert_eq!(outbox.next_batch(MonotonicTime::ZERO + REJECTION_DELAY), [2]);
         let delivered: Vec<bool> = outbox.close().iter().map(|message| message.maybe_delivered).collect();
         assert_eq!(delivered, [true, true, false, false, true]);
     }

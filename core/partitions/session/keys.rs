@@ -18,11 +18,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use twox_hash::{XxHash3_64, XxHash3_128};
 
 use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
-use crate::compat::failure::is_former_refusal;
+use crate::compat::failure::is_former_rejection;
 use crate::partitions::content::Digest;
 use crate::partitions::entry::{Changes, Entry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
-use crate::partitions::refusal::{Refusal, UNDECIDED};
+use crate::partitions::reject_reason::{RejectReason, UNDECIDED};
 use crate::partitions::request::{CallError, Reply};
 use crate::wire::stable_hash;
 
@@ -170,9 +170,9 @@ pub enum KeyConflict {
 impl KeyConflict {
     /// Returns the conflict that a reply reports.
     pub fn of(reply: &Reply) -> Option<Self> {
-        match Refusal::of(reply.as_ref().err()?)? {
-            Refusal::KeyReused => Some(Self::OtherRequest),
-            Refusal::KeyUndecided(fingerprint) => Some(Self::Undecided(fingerprint)),
+        match RejectReason::of(reply.as_ref().err()?)? {
+            RejectReason::KeyReused => Some(Self::OtherRequest),
+            RejectReason::KeyUndecided(fingerprint) => Some(Self::Undecided(fingerprint)),
             _ => None,
         }
     }
@@ -181,10 +181,10 @@ impl KeyConflict {
 impl From<KeyConflict> for CallError {
     fn from(conflict: KeyConflict) -> Self {
         match conflict {
-            KeyConflict::OtherWay => Refusal::Other.error(OTHER_WAY),
-            KeyConflict::OtherRequest => Refusal::KeyReused.error(KEY_REUSED),
+            KeyConflict::OtherWay => RejectReason::Other.error(OTHER_WAY),
+            KeyConflict::OtherRequest => RejectReason::KeyReused.error(KEY_REUSED),
             KeyConflict::Undecided(fingerprint) => {
-                Refusal::KeyUndecided(fingerprint).error(format!("{UNDECIDED}{:016x}", fingerprint.0))
+                RejectReason::KeyUndecided(fingerprint).error(format!("{UNDECIDED}{:016x}", fingerprint.0))
             }
         }
     }
@@ -196,7 +196,7 @@ impl Sessions {
         let note = self.keys.get(&note_key(key, record.first_seen)).and_then(KeyRecord::reply);
         Some(match note.and_then(|note| KeyNote::decode(&mut note.ok()?)) {
             Some(note) => FirstUse::Noted(record.fingerprint, note),
-            None if record.reply().is_some_and(|reply| reply.as_ref().is_err_and(is_former_refusal)) => {
+            None if record.reply().is_some_and(|reply| reply.as_ref().is_err_and(is_former_rejection)) => {
                 FirstUse::Refused
             }
             None => FirstUse::WithoutNote(record.fingerprint),

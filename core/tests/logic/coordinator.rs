@@ -587,7 +587,7 @@ fn storm_of_replicated_partitions(seed: u64) -> usize {
 fn a_loss_is_accepted_only_if_fewer_than_s_replicas_can_answer() {
     let mut world = replicated_cluster_of(3, 5);
     let partition = PartitionId::user(0);
-    let refusal = |world: &mut World| {
+    let rejection = |world: &mut World| {
         world.accept_loss(partition).unwrap();
         world.pass(ms(200));
         match world.take_losses().as_slice() {
@@ -595,7 +595,7 @@ fn a_loss_is_accepted_only_if_fewer_than_s_replicas_can_answer() {
             other => panic!("{other:?}"),
         }
     };
-    assert!(refusal(&mut world).contains("not lost"));
+    assert!(rejection(&mut world).contains("not lost"));
     assert_eq!(
         world.accept_loss(PartitionId::user(99)),
         Err(AskError::NoSuchPartition(PartitionId::user(99)))
@@ -623,7 +623,7 @@ fn a_loss_is_accepted_only_if_fewer_than_s_replicas_can_answer() {
     assert_eq!((accepted.partition, accepted.epoch), (partition, before.epoch.next()));
     assert_eq!((accepted.survivors.len(), accepted.given_up.len()), (1, 2));
     assert_eq!(accepted.survivors[0].0.node, name(1));
-    assert!(refusal(&mut world).contains("not lost"), "it continues and has three replicas again");
+    assert!(rejection(&mut world).contains("not lost"), "it continues and has three replicas again");
     assert_eq!(world.snapshot().assignment(partition).unwrap().members.len(), 3);
     assert_eq!(world.lost().len(), 15, "nobody else's loss was accepted");
 }

@@ -5,57 +5,57 @@ use proptest::test_runner::RngSeed;
 use tumen_core::compat::failure;
 use tumen_core::partitions::failure::{Cause, Failure, Source};
 use tumen_core::partitions::identity::Fingerprint;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, PublicCallError};
 
-const RELEASED: &[(&str, Refusal)] = &[
-    ("a node is full: a has a replica", Refusal::NodeFull),
-    ("a backlog of sent messages is full: too many wait", Refusal::BacklogFull),
-    ("a worker does not run: kv on a", Refusal::NotRunning),
-    ("the message \"Add\" cannot be read: it is truncated", Refusal::UnreadableMessage),
+const RELEASED: &[(&str, RejectReason)] = &[
+    ("a node is full: a has a replica", RejectReason::NodeFull),
+    ("a backlog of sent messages is full: too many wait", RejectReason::BacklogFull),
+    ("a worker does not run: kv on a", RejectReason::NotRunning),
+    ("the message \"Add\" cannot be read: it is truncated", RejectReason::UnreadableMessage),
     (
         "the partition stores as many idempotency keys as it may: 256 MiB with their replies, or \
                  65,536 keys and 64 MiB before `tumen cluster upgrade`",
-        Refusal::KeysFull,
+        RejectReason::KeysFull,
     ),
     (
         "this idempotency key was used for another request: nothing changed, choose another key",
-        Refusal::KeyReused,
+        RejectReason::KeyReused,
     ),
     (
         "this idempotency key was used for another request, or for this one with other bytes; a \
                  release before 0.1.2 took part in the first call and stored too little to tell; nothing \
                  changed now; check whether the first call took effect before you choose another key; \
                  fingerprint 00000000000000ff",
-        Refusal::KeyUndecided(Fingerprint(255)),
+        RejectReason::KeyUndecided(Fingerprint(255)),
     ),
-    ("there is no such message, or this order doesn't apply to it; nothing changed", Refusal::NoSuchMessage),
+    ("there is no such message, or this order doesn't apply to it; nothing changed", RejectReason::NoSuchMessage),
     (
         "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` \
                  of version 0.1.2 or later",
-        Refusal::NeedsCut,
+        RejectReason::NeedsCut,
     ),
     (
         "a partition moved or was too slow while a consistent copy of the entities was read; \
                  nothing changed; repeat the command",
-        Refusal::CutLost,
+        RejectReason::CutLost,
     ),
     (
         "cart does not accept messages of type 00000000000000ff; nothing changed",
-        Refusal::UnknownMessage(MessageId(255)),
+        RejectReason::UnknownMessage(MessageId(255)),
     ),
-    ("this node has no worker for messages of type 00000000000000ff", Refusal::NoWorker(MessageId(255))),
+    ("this node has no worker for messages of type 00000000000000ff", RejectReason::NoWorker(MessageId(255))),
     (
         "the entity does not exist, and this message is only for one that does; nothing changed",
-        Refusal::NoSuchEntity,
+        RejectReason::NoSuchEntity,
     ),
     (
         "this message was sent as a query, but changes its worker here; nothing changed",
-        Refusal::NeedsIdentity,
+        RejectReason::NeedsIdentity,
     ),
-    ("too large; the entity is unchanged", Refusal::Other),
-    ("no (refused by tumen)", Refusal::Other),
-    ("no (final) (refused by tumen)", Refusal::Invalid),
+    ("too large; the entity is unchanged", RejectReason::Other),
+    ("no (refused by tumen)", RejectReason::Other),
+    ("no (final) (refused by tumen)", RejectReason::Invalid),
 ];
 
 fn texts() -> impl Strategy<Value = String> {
@@ -76,11 +76,11 @@ fn sent(error: &CallError, reads_fields: bool) -> CallError {
 
 #[test]
 fn released_texts_keep_their_meaning() {
-    for &(text, refusal) in RELEASED {
-        assert_eq!(failure::read(text).refusal(), Some(refusal), "{text}");
-        let is_about_backup = matches!(refusal, Refusal::NeedsCut | Refusal::CutLost);
+    for &(text, rejection) in RELEASED {
+        assert_eq!(failure::read(text).refusal(), Some(rejection), "{text}");
+        let is_about_backup = matches!(rejection, RejectReason::NeedsCut | RejectReason::CutLost);
         let recognised = failure::backup_rejection(&format!("rejected: {text}"));
-        assert_eq!(recognised, is_about_backup.then_some(refusal), "{text}");
+        assert_eq!(recognised, is_about_backup.then_some(rejection), "{text}");
     }
 }
 
@@ -102,11 +102,11 @@ proptest! {
         for own in [CallError::Rejected(text.as_str().into()), CallError::WorkerFailed(text.as_str().into())] {
             prop_assert_eq!(sent(&own, false), own);
         }
-        for refusal in [Refusal::Other, Refusal::Invalid] {
-            prop_assert_eq!(Refusal::of(&sent(&refusal.error(&text), false)), Some(refusal));
+        for rejection in [RejectReason::Other, RejectReason::Invalid] {
+            prop_assert_eq!(RejectReason::of(&sent(&rejection.error(&text), false)), Some(rejection));
         }
-        let not_running = Refusal::NotRunning.error(format!("a worker does not run: {text}"));
-        prop_assert_eq!(Refusal::of(&sent(&not_running, false)), Some(Refusal::NotRunning));
+        let not_running = RejectReason::NotRunning.error(format!("a worker does not run: {text}"));
+        prop_assert_eq!(RejectReason::of(&sent(&not_running, false)), Some(RejectReason::NotRunning));
     }
 
     #[test]
@@ -121,8 +121,8 @@ proptest! {
 
     #[test]
     fn tagged_fields_carry_everything(text in texts(), maybe_changed: bool, maybe_unseen: bool, source: Option<(String, Option<String>)>) {
-        let refusals = RELEASED.iter().map(|(_, refusal)| *refusal).chain([Refusal::Unavailable]);
-        for cause in refusals.map(Cause::Refused).chain([Cause::Plain, Cause::Typed, Cause::ReplyErased]) {
+        let rejections = RELEASED.iter().map(|(_, rejection)| *rejection).chain([RejectReason::Unavailable]);
+        for cause in rejections.map(Cause::Refused).chain([Cause::Plain, Cause::Typed, Cause::ReplyErased]) {
             let mut failure = Failure::new(cause, &text);
             failure.maybe_changed = maybe_changed;
             failure.maybe_unseen = maybe_unseen;

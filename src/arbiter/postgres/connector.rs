@@ -210,22 +210,22 @@ async fn negotiate(
         Mode::Prefer => SslMode::Prefer,
         Mode::Require | Mode::VerifyCa | Mode::VerifyFull => SslMode::Require,
     };
-    let refusal = match log_in(config.ssl_mode(first), tls).await {
+    let rejection = match log_in(config.ssl_mode(first), tls).await {
         Ok(connection) => return Ok(connection),
         Err(why) => why,
     };
 
-    let has_no_rule = refusal.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
+    let has_no_rule = rejection.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION);
     // libpq gives up TLS after any failed handshake, but some fail only with rustls. So only a default file of authorities,
     // which may be meant for another server, is a reason to send in the clear.
-    let may_give_up_tls = is_tls_failure(&refusal) && matches!(authorities, Authorities::Default(_));
+    let may_give_up_tls = is_tls_failure(&rejection) && matches!(authorities, Authorities::Default(_));
     let second = match mode {
-        Mode::Allow if refusal.as_db_error().is_some() => SslMode::Require,
+        Mode::Allow if rejection.as_db_error().is_some() => SslMode::Require,
         Mode::Prefer if has_no_rule || may_give_up_tls => SslMode::Disable,
-        _ => return Err(describe(&refusal)),
+        _ => return Err(describe(&rejection)),
     };
     let outcome = log_in(config.ssl_mode(second), tls).await;
-    outcome.map_err(|why| format!("{}, and then: {}", describe(&refusal), describe(&why)))
+    outcome.map_err(|why| format!("{}, and then: {}", describe(&rejection), describe(&why)))
 }
 
 async fn log_in(config: &Config, tls: &MakeRustlsConnect) -> Result<Connection, Error> {

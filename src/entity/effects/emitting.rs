@@ -12,7 +12,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::entities::effects::{EMIT, Emission, STARTER_DELETED};
 use tumen_core::entities::handlers::condition::Condition;
 use tumen_core::entities::requests::{CALL, Envelope};
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::CallError;
 
 use super::EffectContext;
@@ -121,7 +121,7 @@ impl EffectContext {
                 Err(
                     CallError::Overloaded | CallError::NoQuorum | CallError::Timeout { maybe_applied: false },
                 ) => {}
-                Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchEntity) => {
+                Err(why) if RejectReason::of(&why) == Some(RejectReason::NoSuchEntity) => {
                     return Err(Error::invalid(STARTER_DELETED));
                 }
                 Err(why) => return Err(Error::from(why)),

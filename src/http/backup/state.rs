@@ -67,7 +67,7 @@ pub(crate) async fn import(State(app): State<AppState>, body: Body) -> Result<Js
             "rejected" => ErrorResponse::new(StatusCode::CONFLICT, "exists", why.to_string()),
             _ => why.into(),
         };
-        app.node.kv_data().refuse_existing(&entries).await.map_err(error_response)?;
+        app.node.kv_data().reject_existing(&entries).await.map_err(error_response)?;
     }
 
     if dry_run {

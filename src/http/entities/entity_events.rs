@@ -40,8 +40,8 @@ pub(crate) fn too_many_watchers(app: &AppState) -> Response {
         "this node has reached its limit of {} watchers and streams; use another node, or retry later",
         watchers_max(&app.node)
     );
-    let refusal = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
-    (axum::Extension(ShareUsedUp), refusal).into_response()
+    let rejection = ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message);
+    (axum::Extension(ShareUsedUp), rejection).into_response()
 }
 
 /// Adds the header with the id from which a client can watch what it has just read.

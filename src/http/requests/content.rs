@@ -52,7 +52,7 @@ mod tests {
     fn only_whole_and_unencoded_bodies_are_taken() {
         let status = |method: Method, name, value| {
             let headers = [(name, HeaderValue::from_static(value))].into_iter().collect();
-            check_headers(&method, &headers).map(|refusal| refusal.into_response().status().as_u16())
+            check_headers(&method, &headers).map(|rejection| rejection.into_response().status().as_u16())
         };
         assert_eq!(status(Method::PUT, CONTENT_RANGE, "bytes 0-4/10"), Some(400));
         assert_eq!(status(Method::GET, CONTENT_RANGE, "bytes 0-4/10"), None);

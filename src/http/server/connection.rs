@@ -255,8 +255,8 @@ impl AsyncWrite for Socket {
         ready!(self.poll_error_response(cx))?;
         let SharedSocket { is_responding, is_upgraded, .. } = &*self.shared;
         let is_of_routes = is_responding.load(Ordering::Relaxed) || is_upgraded.load(Ordering::Relaxed);
-        if !is_of_routes && let Some(refusal) = with_error_body(bytes) {
-            self.error_response = refusal;
+        if !is_of_routes && let Some(rejection) = with_error_body(bytes) {
+            self.error_response = rejection;
             return Poll::Ready(Ok(bytes.len()));
         }
         let polled = Pin::new(&mut *self.shared.stream()).poll_write(cx, bytes);

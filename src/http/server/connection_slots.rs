@@ -95,7 +95,7 @@ impl Slots {
 
     /// Records a rejection, and returns its response.
     pub(crate) fn refuse(&self) -> ErrorResponse {
-        self.record_refusal();
+        self.record_rejection();
         let message = format!(
             "too many connections: this node allows {} (http_connections), and keeps an eighth for short requests; use another node, or retry later",
             self.limit()
@@ -103,7 +103,7 @@ impl Slots {
         ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", message)
     }
 
-    pub(crate) fn record_refusal(&self) {
+    pub(crate) fn record_rejection(&self) {
         self.refused.notify_one();
     }
 
@@ -148,7 +148,7 @@ impl Slots {
         while !self.is_almost_full() {
             sleep(SHORT).await;
         }
-        self.record_refusal();
+        self.record_rejection();
     }
 }
 
@@ -166,8 +166,8 @@ impl ShortRequest {
         let is_stream = response.status() == StatusCode::SWITCHING_PROTOCOLS
             || is_event_stream(response.headers().get(CONTENT_TYPE));
         if is_stream && !self.may_stream {
-            let refusal = self.slots.refuse();
-            return if self.is_get { refusal } else { refusal.after_handler() }.into_response();
+            let rejection = self.slots.refuse();
+            return if self.is_get { rejection } else { rejection.after_handler() }.into_response();
         }
         if !self.is_timed || HttpBody::size_hint(response.body()).exact().is_some() {
             return response;

@@ -257,7 +257,7 @@ impl Acceptor {
             Either::Right(response.inspect_ok(move |response| {
                 if response.status().is_server_error() && response.extensions().get::<ShareUsedUp>().is_some()
                 {
-                    slots.record_refusal();
+                    slots.record_rejection();
                 }
                 is_streaming.store(is_event_stream(response.headers().get(CONTENT_TYPE)), Ordering::Relaxed);
                 match response.status() {

@@ -44,7 +44,7 @@ impl Shortcut {
         let required = required_roles(request.method(), request.uri(), &self.app.node.json().routes);
         let response = match self.guard.admit(&mut request, required) {
             Ok(_) => calls::answer(&self.app, request).await.into_response(),
-            Err(refusal) => *refusal,
+            Err(rejection) => *rejection,
         };
         measuring::record(&self.app.durations, &response, begun);
         response

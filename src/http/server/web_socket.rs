@@ -98,7 +98,7 @@ impl<S: Send + Sync> FromRequestParts<S> for SocketUpgrade {
         let node = Node::from_request_parts(parts, state).await?;
         let upgrade =
             WebSocketUpgrade::from_request_parts(parts, state).await.map_err(IntoResponse::into_response)?;
-        let login = SocketLogin::check(&node, parts).await.map_err(|refusal| *refusal)?;
+        let login = SocketLogin::check(&node, parts).await.map_err(|rejection| *rejection)?;
 
         // The socket is counted first, so a stop that begins now either waits for it or rejects it.
         let counted = node.sockets().open.token();

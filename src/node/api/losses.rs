@@ -90,7 +90,7 @@ impl Admin<'_> {
             result => return result.map(|replicas| GivenUp { replicas, rows: Vec::new() }),
         };
         let rows = self.node.runtime().replication().give_up_rows(partition).await;
-        let rows = rows_or_refusal(partition, rows, why)?;
+        let rows = rows_or_rejection(partition, rows, why)?;
         let epoch = snapshot.epoch_of(partition).unwrap_or_default();
         let copies = self.node.cluster().report(partition).await.into_iter().flat_map(|report| report.copies);
         let survivors =
@@ -151,7 +151,7 @@ impl Admin<'_> {
             }
             Err(why) => {
                 let rows = self.node.runtime().replication().lost_rows(partition).await;
-                preview.given_up_rows = rows_or_refusal(partition, rows, why.to_string())?;
+                preview.given_up_rows = rows_or_rejection(partition, rows, why.to_string())?;
             }
         }
         Ok(preview)
@@ -189,7 +189,7 @@ fn check_versions(snapshot: &Snapshot) -> Result<()> {
 }
 
 /// Returns the unreadable rows of a partition if there are any. `not_lost` is the reason why no replica is abandoned.
-fn rows_or_refusal(
+fn rows_or_rejection(
     partition: PartitionId,
     rows: std::result::Result<Vec<String>, RowsNotGivenUp>,
     not_lost: String,

@@ -16,7 +16,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::messages::Number;
 use tumen_core::entities::messages::requests::CutPage;
-use tumen_core::partitions::refusal::{CUT_LOST, Refusal};
+use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason};
 use tumen_core::partitions::session::key_rows::CopiedKey;
 use tumen_core::{GroupId, Kind, PartitionId};
 
@@ -95,7 +95,7 @@ impl Cuts {
 
     async fn try_take(&self, cut: u64, places: &[PartitionId], within: Duration) -> Result<()> {
         let held = timeout(within, self.hold(cut, places, within)).await;
-        let configuration = held.map_err(|_| Refusal::CutLost.error(CUT_LOST))??;
+        let configuration = held.map_err(|_| RejectReason::CutLost.error(CUT_LOST))??;
         self.ask_all(places, |place| self.step(cut, place, Step::Release)).await?;
 
         let marks = self
@@ -241,5 +241,5 @@ impl Cuts {
 fn is_worth_repeating(error: &Error) -> bool {
     let Error::Call(failure) = error else { return false };
     let failure = failure.clone().into();
-    is_transient(&failure) || Refusal::of(&failure) == Some(Refusal::CutLost)
+    is_transient(&failure) || RejectReason::of(&failure) == Some(RejectReason::CutLost)
 }

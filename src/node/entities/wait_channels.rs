@@ -20,7 +20,7 @@ use tumen_actors::{call_chain, codec, task};
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::split_id;
 use tumen_core::entities::watches::waits::{Accepted, COLLECT, Collect, Collected, Question, WAIT, Wait};
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{GroupId, PartitionId, SortedMap};

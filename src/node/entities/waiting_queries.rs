@@ -65,8 +65,8 @@ impl WaitingQueries {
                 Ok(None) => pause = PAUSES.first,
                 // As for any call, these errors are returned immediately. But a wait that has already begun outlasts
                 // them.
-                Err(refusal @ (CallError::Overloaded | CallError::NoQuorum)) if !progress.was_parked => {
-                    return Ok(Err(refusal));
+                Err(rejection @ (CallError::Overloaded | CallError::NoQuorum)) if !progress.was_parked => {
+                    return Ok(Err(rejection));
                 }
                 Err(failure) if is_transient(&failure) => {
                     progress.failure = Some(failure);

@@ -19,7 +19,7 @@ use tumen_core::entities::messages::requests::{
 };
 use tumen_core::entities::messages::{DurableMessage, Number};
 use tumen_core::entities::split_id;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::MessageId;
 use tumen_core::{PartitionId, UnixMillis};
 
@@ -307,7 +307,7 @@ impl MessageClient {
             .call_partition(partition, request, body, self.partitions.call_options())
             .await
         {
-            Err(why) if Refusal::of(&why) == Some(Refusal::NoSuchMessage) => Err(no_such_message(id)),
+            Err(why) if RejectReason::of(&why) == Some(RejectReason::NoSuchMessage) => Err(no_such_message(id)),
             Err(why) if is_unknown_type(&why) => Err(needs_release()),
             reply => Ok(reply.map(drop)?),
         }

@@ -254,13 +254,13 @@ impl EncodedMessage {
         self,
         sender: &MessageSender,
         send: impl Fn(MessageId, Bytes) -> F,
-        refusal: fn(&T) -> Option<&CallError>,
+        rejection: fn(&T) -> Option<&CallError>,
     ) -> T {
         let Self { id, body, encoding, forms, .. } = self;
         match forms.and_then(|forms| forms.moved) {
             None => send(id, body).await,
             Some(name) => {
-                Box::pin(sender.try_paths(name, encoding, |_, id| send(id, body.clone()), refusal)).await
+                Box::pin(sender.try_paths(name, encoding, |_, id| send(id, body.clone()), rejection)).await
             }
         }
     }

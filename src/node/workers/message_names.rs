@@ -15,7 +15,7 @@ use tumen_core::SortedMap;
 use tumen_core::encoding::Encoding;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::message_names::short_name;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 
 use crate::compat::message_paths::Paths;
@@ -166,16 +166,16 @@ impl MessageSender {
 
 /// True if the receiver doesn't know the message's type. Nothing changed.
 pub(crate) fn is_unknown_type(error: &CallError) -> bool {
-    Refusal::unknown_type(error).is_some()
+    RejectReason::unknown_type(error).is_some()
 }
 
 /// Puts the message's name into the rejection of an unknown type. The receiver knows only its id.
 #[cold]
 pub(crate) fn with_message_name(error: CallError, name: &str) -> CallError {
     let CallError::Rejected(why) = &error else { return error };
-    let Some(id) = Refusal::unknown_type(&error) else { return error };
+    let Some(id) = RejectReason::unknown_type(&error) else { return error };
     let named = why.text.replace(&id.to_string(), name);
-    Refusal::Other.error(format!(
+    RejectReason::Other.error(format!(
         "{named}; if the receiver has this type under a former name, return that name from \
          Message::name (docs/guide/new-versions.md)"
     ))

@@ -17,7 +17,7 @@ use tumen_core::entities::backup::one_entity::RESTORE_ONE;
 use tumen_core::entities::messages::requests::DROP_ALL;
 use tumen_core::entities::requests::RESTORE;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::{ConfigVersion, Epoch, GroupId, Kind, PartitionId};
@@ -247,8 +247,8 @@ impl PartitionClient {
     ) -> Result<()> {
         let Err(failure) = reply else { return Ok(()) };
         if matches!(
-            Refusal::of(failure),
-            Some(Refusal::KeysFull | Refusal::BacklogFull | Refusal::NodeFull | Refusal::NotRunning)
+            RejectReason::of(failure),
+            Some(RejectReason::KeysFull | RejectReason::BacklogFull | RejectReason::NodeFull | RejectReason::NotRunning)
         ) {
             return Err(failure.clone().into());
         }

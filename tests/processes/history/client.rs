@@ -96,7 +96,7 @@ impl<'a> Client<'a> {
                 true
             }
             Outcome::Refused(_) | Outcome::Unknown(_) => {
-                self.history.record_refusal(&id);
+                self.history.record_rejection(&id);
                 false
             }
         }
@@ -108,7 +108,7 @@ impl<'a> Client<'a> {
         match self.ask("put", within, "PUT", key, "", value.to_string().as_bytes()) {
             Outcome::Answered(_) => self.history.record_reply(&id, now(), Reply::Done).is_ok(),
             Outcome::Refused(_) => {
-                self.history.record_refusal(&id);
+                self.history.record_rejection(&id);
                 false
             }
             Outcome::Unknown(_) => false,
@@ -138,7 +138,7 @@ impl<'a> Client<'a> {
                 true
             }
             Outcome::Refused(_) => {
-                self.history.record_refusal(&id);
+                self.history.record_rejection(&id);
                 false
             }
             Outcome::Unknown(_) => false,
@@ -153,7 +153,7 @@ impl<'a> Client<'a> {
                 true
             }
             Outcome::Refused(_) => {
-                self.history.record_refusal(&id);
+                self.history.record_rejection(&id);
                 false
             }
             Outcome::Unknown(_) => false,

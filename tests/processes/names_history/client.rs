@@ -116,7 +116,7 @@ impl<'a> Client<'a> {
                 result
             }
             Outcome::Refused => {
-                log.history.record_refusal(&id);
+                log.history.record_rejection(&id);
                 "refused"
             }
             Outcome::Unknown => "unknown",

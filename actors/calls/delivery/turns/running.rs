@@ -219,7 +219,7 @@ impl Turn<'_> {
     ) -> Option<Arc<KeptReply>> {
         let kept = handlers.take_kept();
         if kept.is_none() && *failure == CallError::Overloaded {
-            self.record_refusal(Limit::Actor);
+            self.record_rejection(Limit::Actor);
         }
         kept
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tumen_core::cluster::deploys::format::needs_upgrade;
 use tumen_core::entities::indexes::{Progress, STAMP, Stamp, UNSAMPLED};
 use tumen_core::entities::messages::MARKS;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::Row;
 use tumen_core::table::collections::ItemChanges;

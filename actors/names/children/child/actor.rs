@@ -291,11 +291,11 @@ impl ChildActor {
                 self.end_tasks().await;
                 Ok(())
             }
-            Next::Exit(Err(Failure { text: why, is_refusal })) => {
-                self.control.outcome.lock().is_refused = is_refusal;
+            Next::Exit(Err(Failure { text: why, is_runtime_rejection })) => {
+                self.control.outcome.lock().is_refused = is_runtime_rejection;
                 self.end_tasks().await;
                 supervised.actor_tracker().record_failure(supervised.actor(), &why);
-                supervised.record_restart(&Failure { text: why.clone(), is_refusal }.into());
+                supervised.record_restart(&Failure { text: why.clone(), is_runtime_rejection }.into());
                 Err(Blameless::escape(why).into())
             }
             Next::Interrupted(why) => {

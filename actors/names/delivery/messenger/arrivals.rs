@@ -153,7 +153,7 @@ impl Arrivals {
                 Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline, now),
                 Err(why) if deadline.is_some() || matches!(why, CallError::Fenced { .. }) => {
                     if why == CallError::Overloaded {
-                        self.actors.count_refusal(
+                        self.actors.count_rejection(
                             actor,
                             MessageId(offered.message),
                             self.lease_guard.actor_tracker(),

@@ -47,7 +47,7 @@ impl CastReceipt {
 
         // Record the rejection here, because the receiver's node never sees a cast for which this node has no capacity.
         if matches!(failure, NameFailure::QueueFull(_) | NameFailure::Call(CallError::Overloaded)) {
-            self.actor_tracker.record_refusal(&self.receiver, None, method, Limit::Actor);
+            self.actor_tracker.record_rejection(&self.receiver, None, method, Limit::Actor);
         }
         Err(failure)
     }

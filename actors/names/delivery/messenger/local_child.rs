@@ -107,7 +107,7 @@ impl Messenger {
             match mailbox.reserve(Some(deadline.instant()), Entry::Receive, delivery.body_len(), actor_tracker) {
                 Some(place) => place.admit(&mut delivery, actor_tracker),
                 None => {
-                    route.mailbox.count_refusal(message, actor_tracker);
+                    route.mailbox.count_rejection(message, actor_tracker);
                     Err(CallError::Overloaded)
                 }
             };

@@ -8,7 +8,7 @@ use tumen_core::names::children::jobs::{self, JobOrder};
 use tumen_core::names::children::shards::{self, SetCommand, Record, Step};
 use tumen_core::names::registry::era::{self, Era};
 use tumen_core::names::registry::request::{DirectoryReply, EntryState};
-use tumen_core::partitions::refusal;
+use tumen_core::partitions::reject_reason;
 use tumen_core::partitions::request::CallError;
 
 use super::Primary;
@@ -89,12 +89,12 @@ impl Primary {
     pub(super) fn check_not_shard(&self, name: &Name) -> Result<(), CallError> {
         match shards::set_of(name) {
             Some((set, _)) if Record::read(&self.directory, &set).is_some() => {
-                Err(refusal::invalid(format!(
+                Err(reject_reason::invalid(format!(
                     "{name} is a shard of the set {set}; nothing changed; resize the set instead, to 0 for a pause"
                 )))
             }
             None if self.directory.get(name).is_some() && Record::read(&self.directory, name).is_some() => {
-                Err(refusal::invalid(format!(
+                Err(reject_reason::invalid(format!(
                     "{name} is a set of shards; nothing changed; pause or remove the set"
                 )))
             }

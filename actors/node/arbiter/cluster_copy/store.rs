@@ -134,7 +134,7 @@ impl Store {
     pub(crate) async fn holds(&self, stored: &Stored) -> Result<bool, CopyFailure> {
         let mut has_all = self.id_at(HEAD).await? == stored.id;
         for Link { place, id } in &stored.header.parts {
-            has_all &= self.id_at(*place).await.inspect_err(|why| self.note_refusal(why))? == Some(*id);
+            has_all &= self.id_at(*place).await.inspect_err(|why| self.note_rejection(why))? == Some(*id);
         }
         Ok(has_all)
     }
@@ -157,7 +157,7 @@ impl Store {
         let head = loop {
             let writes = self.encode(&fetched, &copy, time, form, taken.clone()).await?;
             let Some((place, part)) = writes.part else { break writes.head };
-            let free = self.places.peek(place).await.inspect_err(|why| self.note_refusal(why))?;
+            let free = self.places.peek(place).await.inspect_err(|why| self.note_rejection(why))?;
             if free.as_ref().is_some_and(|it| text::is_former_copy(&it.text)) {
                 taken.push(place);
                 continue;
@@ -165,7 +165,7 @@ impl Store {
 
             version = Some(self.renew_id(version.as_deref(), &fetched.head).await?);
             let swap = self.places.overwrite(place, free.as_ref().map(|it| &*it.version), &part, reason);
-            swap.await.inspect_err(|why| self.note_refusal(why))?;
+            swap.await.inspect_err(|why| self.note_rejection(why))?;
             break writes.head;
         };
         self.places.overwrite(HEAD, version.as_deref(), &head, reason).await?;
@@ -218,26 +218,26 @@ impl Store {
 
     /// Returns whether the store has places for parts, and has not rejected a part recently.
     pub(crate) fn takes_parts(&self) -> bool {
-        !self.places.for_parts().is_empty() && self.recent_refusal().is_none()
+        !self.places.for_parts().is_empty() && self.recent_rejection().is_none()
     }
 
     /// Returns the error for accessing a part, if the store responds normally for the head.
-    pub(crate) async fn find_refusal(&self) -> Option<String> {
+    pub(crate) async fn find_rejection(&self) -> Option<String> {
         self.places.peek(HEAD).await.ok()?;
         for place in self.places.for_parts() {
             if let Err(CopyFailure::Store(why)) = self.places.peek(place).await {
                 return Some(why);
             }
         }
-        self.recent_refusal()
+        self.recent_rejection()
     }
 
-    fn recent_refusal(&self) -> Option<String> {
+    fn recent_rejection(&self) -> Option<String> {
         let (at, why) = self.refusal.lock().clone()?;
         (at.elapsed() < self.window * REFUSED_FOR_WINDOWS).then_some(why)
     }
 
-    fn note_refusal(&self, failure: &CopyFailure) {
+    fn note_rejection(&self, failure: &CopyFailure) {
         let CopyFailure::Store(why) = failure else { return };
         if self.refusal.lock().replace((Instant::now(), why.clone())).is_none() {
             tracing::warn!(target: LOG_TARGET, %why, "arbiter rejected a part of the copy, each change writes the whole copy for now");

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tumen_core::cluster::backup::restore::read_id;
 use tumen_core::ids::GroupId;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::Row;
 
@@ -57,7 +57,7 @@ impl StateAtCut {
         match self.machines.iter().find(|copied| copied.query == message).map(|copied| &copied.machine) {
             Some(Ok(machine)) => machine.query(message, body),
             Some(Err(why)) => Err(CallError::Rejected(format!("the state cannot be copied: {why}").into())),
-            None => Err(Refusal::UnknownMessage(message)
+            None => Err(RejectReason::UnknownMessage(message)
                 .error(format!("no replicated worker handles messages of type {message}"))),
         }
     }

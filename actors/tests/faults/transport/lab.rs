@@ -308,8 +308,8 @@ fn describe(event: &Event) -> String {
     match event {
         Event::SessionUp { peer, session } => format!("up {} {session}", peer.info.id.node),
         Event::SessionDown { peer, session, reason } => format!("down {} {session} {reason:?}", peer.node),
-        Event::Refused { refusal, by_us, .. } => {
-            let kind = format!("{refusal:?}");
+        Event::Refused { refusal: rejection, by_us, .. } => {
+            let kind = format!("{rejection:?}");
             let kind = kind.split([' ', '(']).next().unwrap_or_default().to_owned();
             format!("refused {kind} {}", if *by_us { "by us" } else { "by them" })
         }
@@ -473,12 +473,12 @@ pub async fn strangers_are_refused_with_the_reason_on_both_sides(lab: &mut impl 
         (Start { protocol: PROTOCOL + 1, ..Start::new("d") }, "Protocol"),
         (Start::new("a"), "NameTaken"),
     ];
-    for (stranger, refusal) in strangers {
+    for (stranger, rejection) in strangers {
         let node = if stranger.node == "a" { "a2".to_owned() } else { stranger.node.clone() };
         lab.start_as(&node, stranger).await;
         lab.run_command(&node, &format!("meet {a}")).await;
-        lab.until(&node, "log", |log| log.contains(&format!("refused {refusal} by them"))).await;
-        lab.until("a", "log", |log| log.contains(&format!("refused {refusal} by us"))).await;
+        lab.until(&node, "log", |log| log.contains(&format!("refused {rejection} by them"))).await;
+        lab.until("a", "log", |log| log.contains(&format!("refused {rejection} by us"))).await;
         lab.kill(&node).await;
     }
     lab.run_command("a", &format!("meet {a}")).await;

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tumen::http::shapes::{MissingData, PartitionDetail};
 use tumen_core::PartitionId;
 use tumen_core::compat::failure::backup_rejection;
-use tumen_core::partitions::refusal::Refusal;
+use tumen_core::partitions::reject_reason::RejectReason;
 
 use crate::commands::client::{CliError, Client};
 
@@ -104,7 +104,7 @@ pub(crate) fn is_unavailable(error: &CliError) -> bool {
 /// the snapshot, for example after a failover, or if the primary needs a snapshot and the request specified none.
 pub(crate) fn needs_new_cut(error: &CliError) -> bool {
     let CliError::Rejected(response) = error else { return false };
-    matches!(backup_rejection(&response.message), Some(Refusal::NeedsCut | Refusal::CutLost))
+    matches!(backup_rejection(&response.message), Some(RejectReason::NeedsCut | RejectReason::CutLost))
 }
 
 /// Formats gaps as indented lines, each after a line end.
@@ -116,14 +116,14 @@ pub(crate) fn missing_text(missing: &[MissingData]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::partitions::refusal::CUT_LOST;
+    use tumen_core::partitions::reject_reason::CUT_LOST;
     use tumen_core::partitions::request::after_doubt;
 
     use super::*;
 
     #[test]
     fn a_cut_that_a_failover_has_lost_is_no_gap() {
-        let message = after_doubt(Refusal::CutLost.error(CUT_LOST)).to_string();
+        let message = after_doubt(RejectReason::CutLost.error(CUT_LOST)).to_string();
         let body = serde_json::json!({ "code": "worker_failed", "message": message });
         let error = CliError::Rejected(serde_json::from_value(body).unwrap());
         assert!(needs_new_cut(&error) && !is_unavailable(&error), "{error}");

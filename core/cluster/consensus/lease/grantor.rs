@@ -13,7 +13,7 @@ mod invariants;
 
 use std::collections::BTreeSet;
 
-use super::{Config, Decision, Origin, Refusal, Release, Reply, Request, Setting, SnapshotId};
+use super::{Config, Decision, Origin, LeaseDenial, Release, Reply, Request, Setting, SnapshotId};
 use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
@@ -200,7 +200,7 @@ impl Grantor {
     pub fn handle_last_request(&mut self, request: &Request, newest: &Snapshot) -> RequestOutcome {
         let releases_changed =
             self.leader_state.as_mut().is_some_and(|state| state.record_releases(request, newest));
-        let decision = Decision::Refused(Refusal::Leaving);
+        let decision = Decision::Refused(LeaseDenial::Leaving);
         RequestOutcome {
             reply: Reply { to: request.from.clone(), number: request.number, decision },
             releases_changed,
@@ -384,17 +384,17 @@ impl Grantor {
         request: &Request,
         newest: Option<&Snapshot>,
         releases_changed: &mut bool,
-    ) -> Result<Decision, Refusal> {
+    ) -> Result<Decision, LeaseDenial> {
         let Some(state) = &mut self.leader_state else {
-            return Err(Refusal::NotLeader { leader: self.leader.clone() });
+            return Err(LeaseDenial::NotLeader { leader: self.leader.clone() });
         };
         let known = newest.filter(|snapshot| {
             state.first_snapshot.is_some_and(|first| first <= SnapshotId::from(*snapshot))
         });
-        let snapshot = known.ok_or(Refusal::NotReady)?;
+        let snapshot = known.ok_or(LeaseDenial::NotReady)?;
         let from = &request.from;
         if snapshot.member(from.node.as_str()).is_none_or(|member| member.id() != from) {
-            return Err(Refusal::NotMember);
+            return Err(LeaseDenial::NotMember);
         }
 
         *releases_changed = state.record_releases(request, snapshot);
@@ -404,7 +404,7 @@ impl Grantor {
             .quorum_ack
             .map(|ack| (ack + self.setting.length).since(now))
             .filter(|length| !length.is_zero())
-            .ok_or(Refusal::NoQuorum)?;
+            .ok_or(LeaseDenial::NoQuorum)?;
         let end = state.lease_ends.entry(from.clone()).or_default();
         // An earlier grant was longer, and so is its allowance for drift.
         *end = (*end).max(now + self.config.with_drift(length));
@@ -453,17 +453,17 @@ impl LeaderState {
 
     /// A boot whose lease was counted as expired gets no lease until it has applied the snapshot that was made because
     /// of the expiry, or a later one. Until then, it may not know that its partitions belong to another node.
-    fn check_expiry(&mut self, request: &Request) -> Result<(), Refusal> {
+    fn check_expiry(&mut self, request: &Request) -> Result<(), LeaseDenial> {
         if self.is_gone(&request.from) {
             mark!("grantor: a request arrives from a boot that counts as gone");
-            return Err(Refusal::Expired { after: None });
+            return Err(LeaseDenial::Expired { after: None });
         }
         self.expired
             .retain(|(boot, _), snapshot| *boot != request.from || request.applied_snapshot < *snapshot);
         match self.expired.iter().find(|((boot, _), _)| *boot == request.from) {
             Some((_, snapshot)) => {
                 mark!("grantor: a deposed node requests a lease before it has applied that snapshot");
-                Err(Refusal::Expired { after: Some(*snapshot) })
+                Err(LeaseDenial::Expired { after: Some(*snapshot) })
             }
             None => Ok(()),
         }

@@ -13,7 +13,7 @@ mod invariants;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Config, Decision, Origin, Refusal, Release, Reply, Request, Setting, SnapshotId};
+use super::{Config, Decision, Origin, LeaseDenial, Release, Reply, Request, Setting, SnapshotId};
 use crate::SortedMap;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
@@ -69,7 +69,7 @@ pub struct Holder {
     has_unsent_releases: bool,
     returned: bool,
     paused: bool,
-    refusal: Option<Refusal>,
+    refusal: Option<LeaseDenial>,
 }
 
 impl Holder {
@@ -128,7 +128,7 @@ impl Holder {
                 Decision::Granted { term, length, newest } => {
                     self.apply_grant(now, reply.number, term, length, newest);
                 }
-                Decision::Refused(why) => self.apply_refusal(now, reply.number, why),
+                Decision::Refused(why) => self.apply_denial(now, reply.number, why),
             }
         }
         self.publish_changes(now, former_end)
@@ -233,7 +233,7 @@ impl Holder {
     }
 
     /// Reason why the last request was denied, if it was. A node that is not ready shows this reason.
-    pub const fn refusal(&self) -> Option<&Refusal> {
+    pub const fn refusal(&self) -> Option<&LeaseDenial> {
         self.refusal.as_ref()
     }
 
@@ -266,15 +266,15 @@ impl Holder {
         self.next_request_at = if self.has_unsent_releases { self.next_request_at.min(next) } else { next };
     }
 
-    fn apply_refusal(&mut self, now: MonotonicTime, number: u64, why: Refusal) {
+    fn apply_denial(&mut self, now: MonotonicTime, number: u64, why: LeaseDenial) {
         if number != self.last_number {
             return;
         }
         match &why {
-            Refusal::NotLeader { leader } => self.leader.clone_from(leader),
+            LeaseDenial::NotLeader { leader } => self.leader.clone_from(leader),
             // The leader counts a lease as expired only after its holder does. If this node still holds it, its clock
             // stood still, as it does while a hypervisor pauses the machine, or its process was mistaken for dead.
-            Refusal::Expired { .. } => {
+            LeaseDenial::Expired { .. } => {
                 if self.holds(now) {
                     mark!("holder: the leader has ended a lease that the node still holds");
                 }
@@ -282,7 +282,7 @@ impl Holder {
                 self.pending_grants.clear();
                 self.sent_requests.clear();
             }
-            Refusal::NoQuorum | Refusal::NotReady | Refusal::NotMember | Refusal::Leaving => {}
+            LeaseDenial::NoQuorum | LeaseDenial::NotReady | LeaseDenial::NotMember | LeaseDenial::Leaving => {}
         }
         self.refusal = Some(why);
         self.next_request_at = self.next_request_at.min(now + self.config.retry_every());

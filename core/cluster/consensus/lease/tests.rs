@@ -99,7 +99,7 @@ fn grant_reply(request: &Request, term: u64, length: Duration, newest: u64) -> R
     Reply { to: request.from.clone(), number: request.number, decision }
 }
 
-fn refusal_reply(request: &Request, why: Refusal) -> Reply {
+fn rejection_reply(request: &Request, why: LeaseDenial) -> Reply {
     Reply { to: request.from.clone(), number: request.number, decision: Decision::Refused(why) }
 }
 
@@ -171,8 +171,8 @@ fn requests_and_replies_survive_their_bytes() {
     assert_eq!(bincode::deserialize::<Request>(&bytes).unwrap(), original);
     for reply in [
         grant_reply(&original, 2, ms(1499), 7),
-        refusal_reply(&original, Refusal::NotLeader { leader: Some(name("a")) }),
-        refusal_reply(&original, Refusal::Expired { after: Some(snapshot_id(8)) }),
+        rejection_reply(&original, LeaseDenial::NotLeader { leader: Some(name("a")) }),
+        rejection_reply(&original, LeaseDenial::Expired { after: Some(snapshot_id(8)) }),
     ] {
         let bytes = bincode::serialize(&reply).unwrap();
         assert_eq!(bincode::deserialize::<Reply>(&bytes).unwrap(), reply);

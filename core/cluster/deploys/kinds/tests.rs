@@ -1,6 +1,6 @@
 use super::*;
 use crate::cluster::consensus::lease;
-use crate::cluster::membership::greeting::PeerRefusal;
+use crate::cluster::membership::greeting::PeerRejection;
 use crate::cluster::membership::member::Status;
 use crate::cluster::membership::sides::SplitPolicy;
 use crate::ids::{StoreId, NAME_LEN_MAX};
@@ -169,9 +169,9 @@ fn an_older_node_with_other_replicated_workers_is_refused() {
         ours.check_peer(peer)
     };
     let mut grown = greeting(&snapshot, 1, &["bonus", "credits"]);
-    let refusal = verdict(&grown).unwrap_err();
-    assert!(matches!(refusal, PeerRefusal::SettingsDiffer(_)));
-    assert!(refusal.to_string().contains("[credits] here and [bonus, credits] there"), "{refusal}");
+    let rejection = verdict(&grown).unwrap_err();
+    assert!(matches!(rejection, PeerRejection::SettingsDiffer(_)));
+    assert!(rejection.to_string().contains("[credits] here and [bonus, credits] there"), "{rejection}");
     assert_eq!(verdict(&greeting(&snapshot, 1, &["credits", WORKER_KIND])), Ok(()));
     assert_eq!(verdict(&greeting(&snapshot, 2, &["bonus"])), Ok(()));
     grown.info.weight = 0;

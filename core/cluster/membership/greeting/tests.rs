@@ -81,8 +81,8 @@ fn every_setting_in_which_two_nodes_differ_is_named_with_both_values() {
         ("mode of cart", "sync", "the cluster's"),
         ("mode of stock", "the cluster's", "strong"),
     ];
-    let named = |judged: Result<(), PeerRefusal>| match judged {
-        Err(PeerRefusal::SettingsDiffer(all)) => {
+    let named = |judged: Result<(), PeerRejection>| match judged {
+        Err(PeerRejection::SettingsDiffer(all)) => {
             all.into_iter().map(|one| (one.setting, one.ours, one.theirs)).collect()
         }
         other => panic!("{other:?}"),
@@ -100,10 +100,10 @@ fn every_setting_in_which_two_nodes_differ_is_named_with_both_values() {
     let mut one = greeting("b", 1);
     one.groups[0].1.partitions = 32;
     one.lease.drift_ppm = 0;
-    let refusal = a.check_peer(&one).unwrap_err();
+    let rejection = a.check_peer(&one).unwrap_err();
     let text =
         "configured differently: lease drift is 100000 here and 0 there; partitions is 16 here and 32 there";
-    assert_eq!(refusal.to_string(), text);
+    assert_eq!(rejection.to_string(), text);
 }
 
 #[test]
@@ -118,8 +118,8 @@ fn another_mode_is_named_once_though_names_have_it_too() {
         (Mode::Sync, Mode::Strong, "configured differently: mode is sync here and strong there"),
         (Mode::Async, Mode::Strong, "configured differently: mode is async here and strong there"),
     ] {
-        let refusal = with("a", 1, ours).check_peer(&with("b", 1, theirs)).unwrap_err();
-        assert_eq!(refusal.to_string(), text);
+        let rejection = with("a", 1, ours).check_peer(&with("b", 1, theirs)).unwrap_err();
+        assert_eq!(rejection.to_string(), text);
     }
 }
 
@@ -132,8 +132,8 @@ fn in_a_cluster_only_fixed_settings_must_be_equal() {
     (spec.mode, spec.replication, spec.strategy) = (Mode::Strong, 5, "rotation".into());
     assert_eq!((member.check_peer(&other), other.check_peer(&member)), (Ok(()), Ok(())));
     other.groups[0].1.partitions = 32;
-    for refusal in [member.check_peer(&other).unwrap_err(), other.check_peer(&member).unwrap_err()] {
-        assert!(matches!(&refusal, PeerRefusal::SettingsDiffer(all) if all.len() == 1), "{refusal}");
+    for rejection in [member.check_peer(&other).unwrap_err(), other.check_peer(&member).unwrap_err()] {
+        assert!(matches!(&rejection, PeerRejection::SettingsDiffer(all) if all.len() == 1), "{rejection}");
     }
 }
 
@@ -141,17 +141,17 @@ fn in_a_cluster_only_fixed_settings_must_be_equal() {
 fn a_stranger_and_a_namesake_are_refused_each_for_its_reason() {
     let us = greeting("a", 1);
     let newer = Greeting { protocol: 2, ..greeting("b", 1) };
-    assert_eq!(us.check_peer(&newer), Err(PeerRefusal::Protocol { ours: 1, theirs: 2 }));
-    assert_eq!(newer.check_peer(&us), Err(PeerRefusal::Protocol { ours: 2, theirs: 1 }));
+    assert_eq!(us.check_peer(&newer), Err(PeerRejection::Protocol { ours: 1, theirs: 2 }));
+    assert_eq!(newer.check_peer(&us), Err(PeerRejection::Protocol { ours: 2, theirs: 1 }));
 
     let test = ClusterName::new("test").unwrap();
     let other = Greeting { cluster: test.clone(), ..greeting("b", 1) };
-    let refusal = PeerRefusal::Cluster { ours: us.cluster.clone(), theirs: test };
-    assert_eq!(us.check_peer(&other), Err(refusal));
+    let rejection = PeerRejection::Cluster { ours: us.cluster.clone(), theirs: test };
+    assert_eq!(us.check_peer(&other), Err(rejection));
 
-    assert_eq!(us.check_peer(&us), Err(PeerRefusal::Itself));
+    assert_eq!(us.check_peer(&us), Err(PeerRejection::Itself));
     for boot in [0, 2] {
-        let taken = PeerRefusal::NameTaken(NodeName::new("a").unwrap());
+        let taken = PeerRejection::NameTaken(NodeName::new("a").unwrap());
         assert_eq!(us.check_peer(&greeting("a", boot)), Err(taken));
     }
 }
@@ -161,13 +161,13 @@ fn of_several_reasons_the_one_that_explains_the_others_is_reported() {
     let us = greeting("a", 1);
     let mut other = greeting("a", 2);
     other.groups[0].1.partitions = 32;
-    assert!(matches!(us.check_peer(&other), Err(PeerRefusal::NameTaken(_))));
+    assert!(matches!(us.check_peer(&other), Err(PeerRejection::NameTaken(_))));
     other.info.id = us.info.id.clone();
-    assert_eq!(us.check_peer(&other), Err(PeerRefusal::Itself));
+    assert_eq!(us.check_peer(&other), Err(PeerRejection::Itself));
     other.cluster = ClusterName::new("test").unwrap();
-    assert!(matches!(us.check_peer(&other), Err(PeerRefusal::Cluster { .. })));
+    assert!(matches!(us.check_peer(&other), Err(PeerRejection::Cluster { .. })));
     other.protocol = 2;
-    assert!(matches!(us.check_peer(&other), Err(PeerRefusal::Protocol { .. })));
+    assert!(matches!(us.check_peer(&other), Err(PeerRejection::Protocol { .. })));
 }
 
 fn summary(id: u64, members: u32, acknowledged: bool) -> Option<ClusterSummary> {
@@ -206,7 +206,7 @@ fn two_clusters_that_neither_can_drop_refuse_each_other() {
         assert_eq!((a.meet(b), b.meet(a)), (meeting, opposite));
         let name = ClusterName::new("prod").unwrap();
         let refused = |ours, theirs| match meeting {
-            MeetingOutcome::Conflict => Err(PeerRefusal::TwoClusters { name: name.clone(), ours, theirs }),
+            MeetingOutcome::Conflict => Err(PeerRejection::TwoClusters { name: name.clone(), ours, theirs }),
             _ => Ok(()),
         };
         let ids = (a.id, b.id);

@@ -113,7 +113,7 @@ impl Shortages<'_> {
         for (partition, assignment) in self.snapshot.partitions().filter(|(it, _)| it.group == GroupId::Users)
         {
             let record = self.records.get(&partition);
-            for (&node, ShortNode { index, slack, refusal }) in &short {
+            for (&node, ShortNode { index, slack, refusal: rejection }) in &short {
                 // A replica that moves away receives writes for as long as it counts.
                 let is_counted = record.is_some_and(|record| record.life_on(node).is_some());
                 let is_active = is_counted || assignment.copies.first() == Some(index);
@@ -147,10 +147,10 @@ impl Shortages<'_> {
                 least_slack = least_slack.min(*slack);
                 let limit = remedies.limits.partitions.entry(partition).or_default();
                 // The reserve absorbs the writes during a handover, but not forever.
-                if let Some(refusal) = refusal
+                if let Some(rejection) = rejection
                     && (!is_left_out || *slack == 0 && self.is_handover_overdue)
                 {
-                    limit.get_or_insert_with(|| Arc::clone(refusal));
+                    limit.get_or_insert_with(|| Arc::clone(rejection));
                     refusing.insert(node);
                 }
             }
@@ -173,7 +173,7 @@ impl Shortages<'_> {
                 all.entry(node).or_insert(ShortNode { index: index as u32, slack: u64::MAX, refusal: None });
             short.slack = short.slack.min(report.slack);
             if report.level == Level::Full {
-                short.refusal = Some(refusal_text(node, report.resource).into());
+                short.refusal = Some(rejection_text(node, report.resource).into());
             }
         }
         all
@@ -235,7 +235,7 @@ fn reason_of(node: NodeName, report: &Report, is_left_out: bool) -> Option<Reaso
     }
 }
 
-fn refusal_text(node: &NodeName, resource: Resource) -> String {
+fn rejection_text(node: &NodeName, resource: Resource) -> String {
     format!(
         "{NODE_FULL}: {node} has a replica of this partition, and no {} left for further data; nothing changed; reads and \
          deletions continue; {}",

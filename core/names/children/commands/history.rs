@@ -20,7 +20,7 @@ pub(super) struct Failure {
     /// True if the instance never ran.
     pub(super) is_start: bool,
     /// True if tumen temporarily rejected a request that the child needed.
-    pub(super) is_refusal: bool,
+    pub(super) is_runtime_rejection: bool,
     pub(super) why: String,
 }
 

@@ -38,11 +38,11 @@ impl StartCommands {
                 from,
                 name,
                 number,
-                End::Exited { exit, handed, is_refusal: false },
+                End::Exited { exit, handed, is_runtime_rejection: false },
             ),
             NodeReport::Refused { name, number, why, handed } => {
                 let end =
-                    End::Exited { exit: Some(Exit::Failed(why)), handed: Some(handed), is_refusal: true };
+                    End::Exited { exit: Some(Exit::Failed(why)), handed: Some(handed), is_runtime_rejection: true };
                 self.handle_end(now, directory, from, name, number, end)
             }
             NodeReport::Restarted { name, number, handed } => {
@@ -136,13 +136,13 @@ impl StartCommands {
 
         let handed = end.state_for_successor(child);
         let is_start = matches!(end, End::NotStarted(_));
-        let is_refusal = matches!(
+        let is_runtime_rejection = matches!(
             end,
-            End::NotStarted(ChildStartError::Refused(_)) | End::Exited { is_refusal: true, .. }
+            End::NotStarted(ChildStartError::Refused(_)) | End::Exited { is_runtime_rejection: true, .. }
         );
         let failure = |mut why: String| {
             why.truncate(why.floor_char_boundary(FAILURE_LEN_MAX));
-            Failure { number, node: from.clone(), is_start, is_refusal, why }
+            Failure { number, node: from.clone(), is_start, is_runtime_rejection, why }
         };
         let released = |reason| Change::Released { name: name.clone(), number, reason };
         let unassigned =
@@ -228,7 +228,7 @@ impl StartCommands {
 /// How an instance exited.
 enum End {
     NotStarted(ChildStartError),
-    Exited { exit: Option<Exit>, handed: Option<Bytes>, is_refusal: bool },
+    Exited { exit: Option<Exit>, handed: Option<Bytes>, is_runtime_rejection: bool },
     Restarted { handed: Bytes },
 }
 

@@ -143,7 +143,7 @@ impl StartCommands {
         handed: Option<Bytes>,
     ) -> Change {
         let Failure { number, node, why, .. } = failure.clone();
-        let limit = if failure.is_refusal || (failure.is_start && self.could_have_stayed(name)) {
+        let limit = if failure.is_runtime_rejection || (failure.is_start && self.could_have_stayed(name)) {
             None
         } else {
             child.spec.restart_limit()

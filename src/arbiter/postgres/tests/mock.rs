@@ -86,11 +86,11 @@ impl Mock {
             }
         }
 
-        let refusal = [(b'E', &b"SFATAL\0C28000\0Mno rule\0\0"[..])];
+        let rejection = [(b'E', &b"SFATAL\0C28000\0Mno rule\0\0"[..])];
         match self.behaviour().await {
             Behaviour::Slow(delay) => tokio::time::sleep(delay).await,
-            Behaviour::OnlyTls if way == "plain" => return send(&mut stream, &refusal).await,
-            Behaviour::OnlyPlain if way != "plain" => return send(&mut stream, &refusal).await,
+            Behaviour::OnlyTls if way == "plain" => return send(&mut stream, &rejection).await,
+            Behaviour::OnlyPlain if way != "plain" => return send(&mut stream, &rejection).await,
             _ => {}
         }
         send(&mut stream, &[(b'R', &[0; 4]), (b'Z', b"I")]).await?;

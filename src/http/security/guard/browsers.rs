@@ -201,7 +201,7 @@ fn is_of_other_page(headers: &HeaderMap) -> bool {
 fn while_allowed(response: Response, access: Access) -> Response {
     let is_stream = access.target.is_stream;
     // In a task, because the stream of a client that doesn't read is not polled.
-    let refused = AbortOnDropHandle::new(task::spawn(wait_for_refusal(access)));
+    let refused = AbortOnDropHandle::new(task::spawn(wait_for_rejection(access)));
 
     response.map(|body| {
         let allowed = body.into_data_stream().take_until(refused);
@@ -212,15 +212,15 @@ fn while_allowed(response: Response, access: Access) -> Response {
             if let Some(event) = allowed.next().await {
                 return Some((event, allowed));
             }
-            let refusal = allowed.take_result()?.ok()?;
-            let failure = streams::only_failure(refusal);
+            let rejection = allowed.take_result()?.ok()?;
+            let failure = streams::only_failure(rejection);
             Some((failure.into_body().into_data_stream().next().await?, allowed))
         }))
     })
 }
 
 /// Returns the reason for the client.
-async fn wait_for_refusal(access: Access) -> ErrorResponse {
+async fn wait_for_rejection(access: Access) -> ErrorResponse {
     loop {
         tokio::time::sleep(DECIDE_AGAIN_EVERY).await;
         match access.clone().decide().await {

@@ -35,17 +35,17 @@ impl DeclaredSet {
         mapping: Mapping,
         child: Result<(Specification, Bytes)>,
     ) -> Result<Self> {
-        let refusal = |why: String| Error::Registration(format!("the set of shards {name:?} {why}"));
+        let rejection = |why: String| Error::Registration(format!("the set of shards {name:?} {why}"));
         let (mut spec, value) = child?;
-        Kind::new(name).map_err(|why| refusal(format!("has an invalid name: {why}")))?;
+        Kind::new(name).map_err(|why| rejection(format!("has an invalid name: {why}")))?;
         if count > COUNT_MAX {
-            return Err(refusal(format!("has the count {count}, and the limit is {COUNT_MAX}")));
+            return Err(rejection(format!("has the count {count}, and the limit is {COUNT_MAX}")));
         }
         if spec.restart != Restart::Permanent
             || *spec.strategy() != PlacementStrategy::Uniform
             || !value.is_empty()
         {
-            return Err(refusal(
+            return Err(rejection(
                 "restarts and places its shards itself; remove `restart`, `placing`, `placed_by` and `value` from its ChildSpec"
                     .to_owned(),
             ));
@@ -56,7 +56,7 @@ impl DeclaredSet {
         }
         let len = spec.args.len();
         if len > ARGS_LEN_MAX {
-            return Err(refusal(format!("has {len} bytes of arguments, and the limit is {ARGS_LEN_MAX}")));
+            return Err(rejection(format!("has {len} bytes of arguments, and the limit is {ARGS_LEN_MAX}")));
         }
         Ok(Self { name: Name::new(name)?, count, mapping, spec: Arc::new(spec) })
     }

@@ -23,7 +23,7 @@ use tumen_core::entities::indexes::address_of;
 use tumen_core::entities::indexes::requests::{FIND, Find, Findings, RowRange, Wanted};
 use tumen_core::entities::requests::{GET, Page, SCAN, Scan};
 use tumen_core::ids::NodeBoot;
-use tumen_core::partitions::refusal::refused;
+use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::{NodeName, PartitionId, SortedMap};
 

@@ -248,8 +248,8 @@ impl ChildActor {
     ) -> Result<(), Interrupted> {
         let supervised = &self.control.supervised;
         let turn = Turn::new(supervised, delivery.message);
-        if let Err(refusal) = self.admit(delivery, lease).and_then(|()| turn.admit(delivery)) {
-            delivery.reply_in_place(Err(refusal));
+        if let Err(rejection) = self.admit(delivery, lease).and_then(|()| turn.admit(delivery)) {
+            delivery.reply_in_place(Err(rejection));
             return Ok(());
         }
 
@@ -293,9 +293,9 @@ impl ChildActor {
             return Ok(());
         }
         if self.lease_guard.has_passed(delivery.deadline) {
-            let refusal = CallError::Timeout { maybe_applied: false };
-            Turn::new(&self.control.supervised, delivery.message).note_refusal(&refusal);
-            return Err(refusal);
+            let rejection = CallError::Timeout { maybe_applied: false };
+            Turn::new(&self.control.supervised, delivery.message).note_rejection(&rejection);
+            return Err(rejection);
         }
         if !self.may_run(lease) {
             return Err(self.refusal().unwrap_or(CallError::NotReady));

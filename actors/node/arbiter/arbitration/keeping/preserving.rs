@@ -100,7 +100,7 @@ async fn preserve(copy_client: &CopyClient, copy: ClusterCopy, time: UnixMillis)
     let Err(why) = copy_client.store.preserve(copy, time).await else { return Ok(()) };
     let is_lasting = match why {
         CopyFailure::NoPlaceForFormer | CopyFailure::TooLarge { .. } => true,
-        CopyFailure::Store(_) => copy_client.store.find_refusal().await.is_some(),
+        CopyFailure::Store(_) => copy_client.store.find_rejection().await.is_some(),
         _ => false,
     };
     if !is_lasting {

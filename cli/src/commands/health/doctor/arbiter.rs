@@ -52,13 +52,13 @@ pub(crate) fn reasons(client: &Client) -> Result<Vec<HealthReason>, CliError> {
 
 /// Finds an arbiter that rejects the parts of the copy. That endangers nothing, so health has no reason for it.
 pub(super) fn missing_rights(client: &Client) -> Result<Option<Finding>, CliError> {
-    let refusal = match client.get::<ClusterArbiter>("/cluster/arbiter") {
+    let rejection = match client.get::<ClusterArbiter>("/cluster/arbiter") {
         Ok(response) => response.value.parts_refused,
         // Earlier versions don't have the route.
         Err(CliError::Rejected(_) | CliError::Unexpected { .. }) => None,
         Err(why) => return Err(why),
     };
-    let Some(why) = refusal else { return Ok(None) };
+    let Some(why) = rejection else { return Ok(None) };
 
     let what = format!(
         "Each change rewrites the whole copy of the children, because the arbiter denies access to the records \

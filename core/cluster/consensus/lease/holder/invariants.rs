@@ -1,7 +1,7 @@
 //! The invariants between the fields of a [`Holder`], which must be true after each step.
 
 use super::{Holder, SENT_REQUESTS_MAX};
-use crate::cluster::consensus::lease::{Refusal, SnapshotId};
+use crate::cluster::consensus::lease::{LeaseDenial, SnapshotId};
 use crate::self_checks::{Validity, require};
 use crate::time::MonotonicTime;
 
@@ -22,7 +22,7 @@ impl Holder {
 
         let has_grant = self.lease_end > MonotonicTime::ZERO || !self.pending_grants.is_empty();
         if has_grant {
-            let is_expired = matches!(self.refusal, Some(Refusal::Expired { .. }));
+            let is_expired = matches!(self.refusal, Some(LeaseDenial::Expired { .. }));
             require!(!self.returned, "a boot that has returned its lease keeps no grant");
             require!(!is_expired, "a node keeps no grant once the leader counts its lease as ended");
         }

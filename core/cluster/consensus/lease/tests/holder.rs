@@ -47,8 +47,8 @@ fn a_holder_whose_clock_stood_still_believes_the_leader_that_its_lease_is_over()
     let early = sent_request(&holder.handle_wake(at(500)));
     let late = sent_request(&holder.handle_wake(at(1000)));
     // Minutes have passed, but this clock counted none of them.
-    let ended = Refusal::Expired { after: Some(snapshot_id(2)) };
-    let effects = holder.handle_reply(at(1001), refusal_reply(&late, ended));
+    let ended = LeaseDenial::Expired { after: Some(snapshot_id(2)) };
+    let effects = holder.handle_reply(at(1001), rejection_reply(&late, ended));
     assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Effect::Pause]);
     assert_eq!(
         holder.handle_reply(at(1002), grant_reply(&early, 1, ms(1500), 1)),
@@ -126,8 +126,8 @@ fn a_holder_renews_at_a_third_and_hurries_when_it_runs_short() {
     holder.handle_wake(at(1000));
     assert_eq!(holder.wake_at(), at(1050), "less than half is left");
     let refused_for = sent_request(&holder.handle_wake(at(1050)));
-    holder.handle_reply(at(1060), refusal_reply(&refused_for, Refusal::NoQuorum));
-    assert_eq!(holder.refusal(), Some(&Refusal::NoQuorum));
+    holder.handle_reply(at(1060), rejection_reply(&refused_for, LeaseDenial::NoQuorum));
+    assert_eq!(holder.refusal(), Some(&LeaseDenial::NoQuorum));
     assert_eq!(holder.wake_at(), at(1100));
 }
 
@@ -140,7 +140,7 @@ fn a_holder_turns_to_a_new_leader_at_once() {
     assert_eq!(holder.handle_leader(at(101), name("a")), [], "the same again");
     let again = holder.handle_leader(at(160), name("a"));
     let [Effect::SendRequest { request, .. }] = &again[..] else { panic!("it was met again: {again:?}") };
-    holder.handle_reply(at(161), refusal_reply(request, Refusal::NotLeader { leader: Some(name("b")) }));
+    holder.handle_reply(at(161), rejection_reply(request, LeaseDenial::NotLeader { leader: Some(name("b")) }));
     let effects = holder.handle_wake(holder.wake_at());
     assert!(
         matches!(&effects[..], [Effect::SendRequest { to: Some(to), .. }] if *to == name("b")),
@@ -152,7 +152,7 @@ fn a_holder_turns_to_a_new_leader_at_once() {
 fn a_holder_without_a_lease_sends_a_request_once_it_applied_a_snapshot() {
     let mut holder = leased_holder();
     let request = sent_request(&holder.handle_wake(at(2000)));
-    holder.handle_reply(at(2001), refusal_reply(&request, Refusal::Expired { after: Some(snapshot_id(2)) }));
+    holder.handle_reply(at(2001), rejection_reply(&request, LeaseDenial::Expired { after: Some(snapshot_id(2)) }));
     holder.handle_snapshot_applied(at(2002), &snapshot(2, [1, 1], "a", 2));
     assert_eq!(holder.wake_at(), at(2002));
     assert_eq!(sent_request(&holder.handle_wake(at(2002))).applied_snapshot, snapshot_id(2));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::SortedMap;
-use crate::cluster::membership::greeting::PeerRefusal;
+use crate::cluster::membership::greeting::PeerRejection;
 use crate::time::MonotonicTime;
 
 /// Time for which every seed must have rejected the node before it stops trying to join. A name that is taken may
@@ -12,22 +12,22 @@ pub const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 
 /// Results of the dials to a node's seeds, until one of them accepts the node.
 #[derive(Clone, Debug, Default)]
-pub struct SeedRefusals {
+pub struct SeedRejections {
     seeds: Vec<String>,
-    refusals: SortedMap<String, (MonotonicTime, PeerRefusal)>,
+    refusals: SortedMap<String, (MonotonicTime, PeerRejection)>,
 }
 
-impl SeedRefusals {
+impl SeedRejections {
     /// Starts with the configured seeds. A node without seeds never stops trying.
     pub fn new(seeds: Vec<String>) -> Self {
         Self { seeds, refusals: SortedMap::new() }
     }
 
     /// The node at this address rejected this node, or was rejected by it.
-    pub fn handle_refused(&mut self, now: MonotonicTime, address: &str, refusal: &PeerRefusal) {
-        if !is_temporary(refusal) && self.seeds.iter().any(|seed| seed == address) {
+    pub fn handle_refused(&mut self, now: MonotonicTime, address: &str, rejection: &PeerRejection) {
+        if !is_temporary(rejection) && self.seeds.iter().any(|seed| seed == address) {
             let since = self.refusals.get(address).map_or(now, |(since, _)| *since);
-            self.refusals.insert(address.to_owned(), (since, refusal.clone()));
+            self.refusals.insert(address.to_owned(), (since, rejection.clone()));
         } else {
             self.handle_not_refused(address);
         }
@@ -51,20 +51,20 @@ impl SeedRefusals {
         if self.seeds.is_empty() || !self.seeds.iter().all(long) {
             return None;
         }
-        let reasons = self.refusals.iter().map(|(address, (_, refusal))| format!("{address}: {refusal}"));
+        let reasons = self.refusals.iter().map(|(address, (_, rejection))| format!("{address}: {rejection}"));
         Some(format!("all seeds refuse this node: {}", reasons.collect::<Vec<_>>().join("; ")))
     }
 }
 
 /// Returns whether a rejection may go away without a change of settings.
-const fn is_temporary(refusal: &PeerRefusal) -> bool {
-    match refusal {
-        PeerRefusal::Protocol { .. }
-        | PeerRefusal::Cookie
-        | PeerRefusal::Cluster { .. }
-        | PeerRefusal::SettingsDiffer(_)
-        | PeerRefusal::NameTaken(_) => false,
-        PeerRefusal::Itself | PeerRefusal::TwoClusters { .. } | PeerRefusal::Stopping | PeerRefusal::Busy => {
+const fn is_temporary(rejection: &PeerRejection) -> bool {
+    match rejection {
+        PeerRejection::Protocol { .. }
+        | PeerRejection::Cookie
+        | PeerRejection::Cluster { .. }
+        | PeerRejection::SettingsDiffer(_)
+        | PeerRejection::NameTaken(_) => false,
+        PeerRejection::Itself | PeerRejection::TwoClusters { .. } | PeerRejection::Stopping | PeerRejection::Busy => {
             true
         }
     }
@@ -76,8 +76,8 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(1);
 
-    fn refusals() -> SeedRefusals {
-        SeedRefusals::new(vec!["a:1".into(), "b:1".into()])
+    fn refusals() -> SeedRejections {
+        SeedRejections::new(vec!["a:1".into(), "b:1".into()])
     }
 
     fn at(seconds: u64) -> MonotonicTime {
@@ -87,11 +87,11 @@ mod tests {
     #[test]
     fn joining_is_hopeless_only_after_all_seeds_refused_for_long() {
         let mut refusals = refusals();
-        refusals.handle_refused(at(1), "a:1", &PeerRefusal::Cookie);
-        refusals.handle_refused(at(11), "a:1", &PeerRefusal::Cookie);
-        refusals.handle_refused(at(5), "c:1", &PeerRefusal::Cookie);
+        refusals.handle_refused(at(1), "a:1", &PeerRejection::Cookie);
+        refusals.handle_refused(at(11), "a:1", &PeerRejection::Cookie);
+        refusals.handle_refused(at(5), "c:1", &PeerRejection::Cookie);
         assert_eq!(refusals.hopeless_reason(at(30)), None, "the other seed may be on its way");
-        refusals.handle_refused(at(30), "b:1", &PeerRefusal::Cookie);
+        refusals.handle_refused(at(30), "b:1", &PeerRejection::Cookie);
         assert_eq!(refusals.hopeless_reason(at(39)), None);
         let why = refusals.hopeless_reason(at(40)).unwrap();
         assert!(why.contains("a:1: wrong cookie") && why.contains("b:1: wrong cookie"), "{why}");
@@ -100,17 +100,17 @@ mod tests {
     #[test]
     fn temporary_refusals_are_retried() {
         for end in [
-            |r: &mut SeedRefusals| r.handle_not_refused("a:1"),
-            |r: &mut SeedRefusals| {
-                r.handle_refused(at(8), "a:1", &PeerRefusal::Stopping);
+            |r: &mut SeedRejections| r.handle_not_refused("a:1"),
+            |r: &mut SeedRejections| {
+                r.handle_refused(at(8), "a:1", &PeerRejection::Stopping);
             },
         ] {
             let mut refusals = refusals();
             for seed in ["a:1", "b:1"] {
-                refusals.handle_refused(at(1), seed, &PeerRefusal::Cookie);
+                refusals.handle_refused(at(1), seed, &PeerRejection::Cookie);
             }
             end(&mut refusals);
-            refusals.handle_refused(at(9), "a:1", &PeerRefusal::Cookie);
+            refusals.handle_refused(at(9), "a:1", &PeerRejection::Cookie);
             assert_eq!(refusals.hopeless_reason(at(18)), None, "it began anew");
             assert!(refusals.hopeless_reason(at(19)).is_some());
         }
@@ -120,11 +120,11 @@ mod tests {
     fn a_node_that_was_accepted_or_has_no_seeds_never_gives_up() {
         let mut refusals = refusals();
         for seed in ["a:1", "b:1"] {
-            refusals.handle_refused(at(1), seed, &PeerRefusal::Cookie);
+            refusals.handle_refused(at(1), seed, &PeerRejection::Cookie);
         }
         refusals.handle_accepted();
-        refusals.handle_refused(at(2), "a:1", &PeerRefusal::Cookie);
+        refusals.handle_refused(at(2), "a:1", &PeerRejection::Cookie);
         assert_eq!(refusals.hopeless_reason(at(100)), None);
-        assert_eq!(SeedRefusals::default().hopeless_reason(at(100)), None);
+        assert_eq!(SeedRejections::default().hopeless_reason(at(100)), None);
     }
 }

@@ -5,12 +5,12 @@ use super::failure::{Cause, Failure};
 use super::identity::Fingerprint;
 use super::request::{CallError, MessageId};
 
-/// Start of the text of [`Refusal::NotRunning`].
+/// Start of the text of [`RejectReason::NotRunning`].
 pub const NOT_RUNNING: &str = "a worker does not run";
-/// Text of [`Refusal::NeedsIdentity`].
+/// Text of [`RejectReason::NeedsIdentity`].
 pub const NEEDS_IDENTITY: &str =
     "this message was sent as a query, but changes its worker here; nothing changed";
-/// Text of [`Refusal::NoSuchEntity`].
+/// Text of [`RejectReason::NoSuchEntity`].
 pub const NO_SUCH_ENTITY: &str =
     "the entity does not exist, and this message is only for one that does; nothing changed";
 /// Start of the text of every rejection because of a backlog.
@@ -26,16 +26,16 @@ pub const CUT_LOST: &str = "a partition moved or was too slow while a consistent
     changed; repeat the command";
 /// Precedes the id of a message type that the receiver doesn't know.
 pub const BEFORE_ID: &str = "messages of type ";
-/// Start of the text of [`Refusal::NoWorker`].
+/// Start of the text of [`RejectReason::NoWorker`].
 pub const NO_WORKER: &str = "this node has no worker for";
-/// Start of the text of [`Refusal::KeyUndecided`].
+/// Start of the text of [`RejectReason::KeyUndecided`].
 pub(crate) const UNDECIDED: &str = "this idempotency key was used for another request, or for this one with other bytes; a release \
     before 0.1.2 took part in the first call and stored too little to tell; nothing changed now; check whether the first call \
     took effect before you choose another key; fingerprint ";
 
 /// Reason why the runtime rejected a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RejectReason {
     /// A node with a replica of the partition has no free space for further data.
     NodeFull,
     /// Too many sent messages wait.
@@ -72,17 +72,17 @@ pub enum Refusal {
     Other,
 }
 
-/// Creates a [`Refusal::Other`].
+/// Creates a [`RejectReason::Other`].
 pub fn refused(why: impl Into<String>) -> CallError {
-    Refusal::Other.error(why)
+    RejectReason::Other.error(why)
 }
 
-/// Creates a [`Refusal::Invalid`].
+/// Creates a [`RejectReason::Invalid`].
 pub fn invalid(why: impl Into<String>) -> CallError {
-    Refusal::Invalid.error(why)
+    RejectReason::Invalid.error(why)
 }
 
-impl Refusal {
+impl RejectReason {
     /// Returns the reason for the rejection that an error carries.
     pub fn of(error: &CallError) -> Option<Self> {
         error.failure()?.refusal()
