@@ -71,7 +71,7 @@ pub enum End {
 
 /// Why the runtime aborts a stream.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-enum Cut {
+enum StreamAborted {
     #[error("its actor has moved, restarted or stopped")]
     ActorEnded,
     #[error(
@@ -154,7 +154,7 @@ impl Streams {
     pub fn stop_reading(&self) {
         self.state.lock().is_stopping = true;
         for pipe in self.pipes().iter().filter(|pipe| pipe.is_read_here()) {
-            pipe.cut(Cut::Stopping);
+            pipe.cut(StreamAborted::Stopping);
         }
     }
 
@@ -226,7 +226,7 @@ impl Streams {
             if self.bytes.load(Ordering::Relaxed) <= BYTES_MAX / 4 * 3 {
                 return;
             }
-            pipe.discard(Cut::NoRoom);
+            pipe.discard(StreamAborted::NoRoom);
         }
     }
 

@@ -179,7 +179,7 @@ impl Tasks {
     fn begin_stop(&self) {
         let mut state = self.0.state.lock();
         state.stop = state.stop.max(Stop::Begun);
-        state.cut_streams();
+        state.abort_streams();
     }
 
     /// Aborts the tasks and drops their messages. Linked actors stay for the owner's stop hooks.
@@ -251,7 +251,7 @@ impl fmt::Debug for Tasks {
 impl State {
     fn close(&mut self) {
         self.is_closed = true;
-        self.cut_streams();
+        self.abort_streams();
         self.members.retain(|_, member| member.is_actor());
     }
 

@@ -71,7 +71,7 @@ pub enum Step {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Section {
     /// The parts of entities and messages from this index on, as a
-    /// [`CutPage`](crate::entities::messages::requests::CutPage).
+    /// [`MessageSnapshotPage`](crate::entities::messages::requests::MessageSnapshotPage).
     Entities(u64),
     /// The response of a replicated worker or a directory to a query.
     State(MessageId, Bytes),

@@ -22,7 +22,7 @@ use crate::restore_pause::RestorePause;
 use crate::supervision::ActorTracker;
 
 /// After this time without a lease, calls return `NoQuorum` instead of `NotReady`.
-const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
+const ISOLATED_AFTER: Duration = Duration::from_secs(1);
 
 /// This node has not replied to any client in its cluster.
 const NOT_RELIED_ON: u8 = 0;
@@ -161,7 +161,7 @@ impl LeaseGuard {
         }
         let replaced_at = MonotonicTime::from_nanos(self.replaced_at.load(Ordering::Relaxed));
         let since = self.lease_end().max(self.created_at).max(replaced_at);
-        if self.clock.now().since(since) > CUT_OFF_AFTER { CallError::NoQuorum } else { CallError::NotReady }
+        if self.clock.now().since(since) > ISOLATED_AFTER { CallError::NoQuorum } else { CallError::NotReady }
     }
 
     /// Records that a worker on this node is about to reply to a client. The client will rely on the reply, so the node

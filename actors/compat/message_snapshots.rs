@@ -1,4 +1,4 @@
-//! One partition's part in a [consistent snapshot](CutStep) of sent messages. The partition briefly stops accepting
+//! One partition's part in a [consistent snapshot](MessageSnapshotStep) of sent messages. The partition briefly stops accepting
 //! messages, and keeps a copy of its entities and messages until a backup has read it. The copy shares its memory with
 //! the table.
 //!
@@ -12,8 +12,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
-use tumen_core::entities::messages::requests::{CutPage, CutStep, Held};
-use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason};
+use tumen_core::entities::messages::requests::{MessageSnapshotPage, MessageSnapshotStep, Held};
+use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use crate::calls::delivery::{Answer, Delivery};
@@ -36,10 +36,10 @@ const HELD_FOR: Duration = Duration::from_secs(10);
 /// A partition's consistent snapshots, by id.
 #[derive(Default)]
 pub(crate) struct Cuts {
-    by_id: SortedMap<u64, Cut>,
+    by_id: SortedMap<u64, MessageSnapshot>,
 }
 
-struct Cut {
+struct MessageSnapshot {
     token: u64,
     stage: Stage,
     parts: Option<Arc<Mutex<Pages>>>,
@@ -77,11 +77,11 @@ impl Cuts {
         {
             self.by_id.remove(&first);
         }
-        let new = || Cut { token: random_u64(), stage: Stage::Held, parts: None, expires_at: now + HELD_FOR };
+        let new = || MessageSnapshot { token: random_u64(), stage: Stage::Held, parts: None, expires_at: now + HELD_FOR };
         self.by_id.entry(id).or_insert_with(new).token
     }
 
-    /// Handles a [`CutStep`].
+    /// Handles a [`MessageSnapshotStep`].
     pub(crate) fn handle(
         &mut self,
         partition: &Partition,
@@ -104,7 +104,7 @@ impl Cuts {
         messages: &mut MessageStore,
         body: &[u8],
     ) -> Result<Outcome, CallError> {
-        let (id, step): (u64, CutStep) = codec::decode_body(body).map_err(|_| malformed())?;
+        let (id, step): (u64, MessageSnapshotStep) = codec::decode_body(body).map_err(|_| malformed())?;
         let now = partition.now.instant;
 
         // Expire first. Messages may have got through after a pause expired, so the later steps of that snapshot must
@@ -114,12 +114,12 @@ impl Cuts {
         messages.activate();
 
         match (step, self.by_id.get_mut(&id)) {
-            (CutStep::Hold, _) => {
+            (MessageSnapshotStep::Hold, _) => {
                 let token = self.hold(now, id);
                 return encode_reply(&Held { token, accepted: messages.marks().accepted.clone() })
                     .map(Outcome::Reply);
             }
-            (CutStep::Copy { token, accepted }, Some(cut)) if cut.token == token => {
+            (MessageSnapshotStep::Copy { token, accepted }, Some(cut)) if cut.token == token => {
                 let index = partition.slot.fence().partition.index;
                 cut.parts.get_or_insert_with(|| {
                     Arc::new(Mutex::new(Pages::new(all_parts(
@@ -129,29 +129,29 @@ impl Cuts {
                     ))))
                 });
             }
-            (CutStep::Release { token }, Some(cut)) if cut.token == token && cut.parts.is_some() => {
+            (MessageSnapshotStep::Release { token }, Some(cut)) if cut.token == token && cut.parts.is_some() => {
                 cut.stage = Stage::Released;
                 cut.expires_at = now + KEPT_FOR;
             }
-            (CutStep::Keep, Some(cut)) if cut.stage == Stage::Released => cut.expires_at = now + KEPT_FOR,
+            (MessageSnapshotStep::Keep, Some(cut)) if cut.stage == Stage::Released => cut.expires_at = now + KEPT_FOR,
             // Only the release step confirms that the pause lasted long enough, so no page is sent before it (O9).
             (
-                CutStep::Read { from },
-                Some(Cut { stage: Stage::Released, parts: Some(parts), expires_at, .. }),
+                MessageSnapshotStep::Read { from },
+                Some(MessageSnapshot { stage: Stage::Released, parts: Some(parts), expires_at, .. }),
             ) => {
                 *expires_at = now + KEPT_FOR;
                 return Ok(Outcome::Page(Arc::clone(parts), from));
             }
-            (CutStep::End, _) => drop(self.by_id.remove(&id)),
-            _ => return Err(RejectReason::CutLost.error(CUT_LOST)),
+            (MessageSnapshotStep::End, _) => drop(self.by_id.remove(&id)),
+            _ => return Err(RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST)),
         }
         Ok(Outcome::Reply(Bytes::new()))
     }
 }
 
-/// Handles a [`CutStep::Read`]. May wait for the disk.
+/// Handles a [`MessageSnapshotStep::Read`]. May wait for the disk.
 fn page(pages: &Mutex<Pages>, from: u64) -> Reply {
     let page = pages.lock().read(from, PART_LEN)?;
-    let (parts, more) = page.ok_or_else(|| RejectReason::CutLost.error(CUT_LOST))?;
-    encode_reply(&CutPage { parts, more })
+    let (parts, more) = page.ok_or_else(|| RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST))?;
+    encode_reply(&MessageSnapshotPage { parts, more })
 }

@@ -17,16 +17,16 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use tumen_core::backup::{PAGE_LEN, Section, Step};
-use tumen_core::entities::messages::requests::CutPage;
+use tumen_core::entities::messages::requests::MessageSnapshotPage;
 use tumen_core::entities::messages::{MARKS, Marks};
-use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason};
+use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::CopiedKey;
 use tumen_core::{PartitionId, SortedMap};
 
 use crate::calls::delivery::Delivery;
 use crate::calls::export_parts::{Pages, all_parts};
-use crate::replication::{OpenCut, StateAtCut, WorkerLog};
+use crate::replication::{OpenConsistentSnapshot, FrozenState, WorkerLog};
 use crate::{codec, task, watch};
 
 /// Number of snapshots that a partition keeps. A further one replaces the snapshot that would expire first. Each keeps
@@ -41,11 +41,11 @@ const COMMITTED_WITHIN: Duration = Duration::from_secs(10);
 
 /// A partition's consistent snapshots, by id.
 #[derive(Default)]
-pub(super) struct Cuts(Mutex<SortedMap<u64, Arc<Cut>>>);
+pub(super) struct Cuts(Mutex<SortedMap<u64, Arc<ConsistentSnapshot>>>);
 
-struct Cut {
+struct ConsistentSnapshot {
     /// Set while the log is paused.
-    held: Mutex<Option<OpenCut>>,
+    held: Mutex<Option<OpenConsistentSnapshot>>,
     stage: watch::Sender<Stage>,
     expires_at: Mutex<Instant>,
     /// The snapshot's timer, and later also the task that copies.
@@ -61,7 +61,7 @@ enum Stage {
 }
 
 struct Copied {
-    state: StateAtCut,
+    state: FrozenState,
     key_time: u64,
     /// Set once the snapshot is complete.
     entities: Option<Pages>,
@@ -102,8 +102,8 @@ impl Cuts {
     }
 
     fn hold(self: &Arc<Self>, log: &WorkerLog, id: u64, within: Duration) -> Result<(), CallError> {
-        let cut = Arc::new(Cut {
-            held: Mutex::new(Some(log.begin_cut()?)),
+        let cut = Arc::new(ConsistentSnapshot {
+            held: Mutex::new(Some(log.begin_consistent_snapshot()?)),
             stage: watch::Sender::new(Stage::Held),
             expires_at: Mutex::new(Instant::now() + KEPT_FOR),
             tasks: Mutex::default(),
@@ -139,7 +139,7 @@ impl fmt::Debug for Cuts {
     }
 }
 
-impl Cut {
+impl ConsistentSnapshot {
     /// Resumes the log. If the pause has lasted until now, begins the copy.
     fn release(&self, turns: Option<Arc<Semaphore>>) -> Result<(), CallError> {
         let mut held = self.held.lock();
@@ -171,7 +171,7 @@ impl Cut {
     }
 }
 
-async fn expire(all: Weak<Cuts>, cut: Weak<Cut>, id: u64, held_until: Instant) {
+async fn expire(all: Weak<Cuts>, cut: Weak<ConsistentSnapshot>, id: u64, held_until: Instant) {
     sleep_until(held_until).await;
     cut.upgrade().iter().for_each(|cut| cut.give_up_hold());
 
@@ -183,7 +183,7 @@ async fn expire(all: Weak<Cuts>, cut: Weak<Cut>, id: u64, held_until: Instant) {
     all.upgrade().iter().for_each(|all| all.remove(id));
 }
 
-async fn copy(open: OpenCut, turns: Option<Arc<Semaphore>>) -> Option<Copied> {
+async fn copy(open: OpenConsistentSnapshot, turns: Option<Arc<Semaphore>>) -> Option<Copied> {
     if timeout(COMMITTED_WITHIN, open.wait_for_quorum()).await != Ok(true) {
         return None;
     }
@@ -229,7 +229,7 @@ impl Copied {
         match section {
             Section::Entities(from) => {
                 let (parts, more) = entities.read(from, PAGE_LEN)?.ok_or_else(lost)?;
-                Ok(codec::encode(&CutPage { parts, more }))
+                Ok(codec::encode(&MessageSnapshotPage { parts, more }))
             }
             Section::State(message, body) => self.state.query(message, body),
             Section::Keys(from) => {
@@ -249,5 +249,5 @@ impl Copied {
 }
 
 fn lost() -> CallError {
-    RejectReason::CutLost.error(CUT_LOST)
+    RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST)
 }

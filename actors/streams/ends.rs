@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::task::coop;
 
 use super::pipe::{Peer, Pipe};
-use super::{Cut, End, Streams, Ticket};
+use super::{StreamAborted, End, Streams, Ticket};
 use crate::tasks::{LinkedStream, STREAM_TASK, Tasks};
 use crate::{caller, upkeep};
 
@@ -31,7 +31,7 @@ pub struct Sender {
 }
 
 /// The reading end.
-pub struct Reader(Result<Arc<Pipe>, Cut>);
+pub struct Reader(Result<Arc<Pipe>, StreamAborted>);
 
 impl Opening {
     /// Opens a stream that is aborted when the instance that owns these tasks stops. Returns `None` if the node has no
@@ -122,7 +122,7 @@ impl Sender {
 
     fn require_lease(&self) {
         if !self.check_owner() {
-            self.pipe.cut(Cut::NoLease);
+            self.pipe.cut(StreamAborted::NoLease);
         }
     }
 
@@ -133,12 +133,12 @@ impl Sender {
         // An instance is marked as replaced before its node's next lease is valid, so one check for each lease is enough.
         if self.checked_lease.load(Ordering::Acquire) != lease_end.as_nanos() {
             if self.owner.is_replaced() {
-                self.pipe.cut(Cut::ActorEnded);
+                self.pipe.cut(StreamAborted::ActorEnded);
             }
             self.checked_lease.store(lease_end.as_nanos(), Ordering::Release);
         }
         if self.owner.signal().is_stopping() {
-            self.pipe.cut(Cut::ActorEnded);
+            self.pipe.cut(StreamAborted::ActorEnded);
         }
         lease_guard.now() < lease_end
     }
@@ -146,7 +146,7 @@ impl Sender {
 
 impl Drop for Sender {
     fn drop(&mut self) {
-        self.pipe.cut(if self.owner.signal().is_stopping() { Cut::ActorEnded } else { Cut::Dropped });
+        self.pipe.cut(if self.owner.signal().is_stopping() { StreamAborted::ActorEnded } else { StreamAborted::Dropped });
     }
 }
 
@@ -155,14 +155,14 @@ impl Reader {
     /// as a rejection.
     pub fn claim(streams: &Arc<Streams>, ticket: Ticket) -> Self {
         let pipe = if ticket.node == *streams.transport.local() {
-            streams.find(ticket.pipe).filter(|pipe| pipe.claim(Peer::LocalReader)).ok_or(Cut::Unknown)
+            streams.find(ticket.pipe).filter(|pipe| pipe.claim(Peer::LocalReader)).ok_or(StreamAborted::Unknown)
         } else {
-            streams.add(Peer::Sender(ticket)).ok_or(Cut::TooMany)
+            streams.add(Peer::Sender(ticket)).ok_or(StreamAborted::TooMany)
         };
 
         let is_stopping = streams.state.lock().is_stopping;
         match &pipe {
-            Ok(pipe) if is_stopping => pipe.cut(Cut::Stopping),
+            Ok(pipe) if is_stopping => pipe.cut(StreamAborted::Stopping),
             Ok(pipe) => pipe.send_heartbeat(),
             Err(_) => {}
         }

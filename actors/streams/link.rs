@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use tumen_core::NodeBoot;
 
 use super::pipe::Pipe;
-use super::{BUSY_TICKS_MAX, Cut, End, Streams, TICK};
+use super::{BUSY_TICKS_MAX, StreamAborted, End, Streams, TICK};
 use crate::transport::{DATA_LEN_MAX, IncomingRequest, Service};
 use crate::{codec, task, upkeep};
 
@@ -109,7 +109,7 @@ async fn run(streams: Arc<Streams>, to: NodeBoot) {
     while let Some(reading) = take_reading(&streams, &to) {
         let (pipes, request) = gather(&streams, &to, reading);
         let Some(known) = upkeep::timeout(DELIVER_WITHIN, deliver(&streams, &to, &request)).await else {
-            pipes.iter().for_each(|pipe| pipe.handle_lost(Cut::Silent));
+            pipes.iter().for_each(|pipe| pipe.handle_lost(StreamAborted::Silent));
             continue;
         };
 
@@ -117,7 +117,7 @@ async fn run(streams: Arc<Streams>, to: NodeBoot) {
             if is_known {
                 pipe.handle_accepted();
             } else {
-                pipe.handle_lost(Cut::Unknown);
+                pipe.handle_lost(StreamAborted::Unknown);
             }
         }
     }

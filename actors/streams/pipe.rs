@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tumen_core::NodeBoot;
 
 use super::link::{self, Chunk, Credit, Frame, Message};
-use super::{BUSY_TICKS_MAX, Cut, End, SILENT_TICKS_MAX, Streams, Ticket, WINDOW_MIN};
+use super::{BUSY_TICKS_MAX, StreamAborted, End, SILENT_TICKS_MAX, Streams, Ticket, WINDOW_MIN};
 use crate::caller::Caller;
 use crate::tasks::LinkedStream;
 use crate::transport::Session;
@@ -91,7 +91,7 @@ impl Pipe {
                 return Poll::Pending;
             }
             if is_full && state.older.len() + state.newer.len() >= BACKLOG_MAX {
-                self.record_cut(state, Cut::Behind);
+                self.record_abort(state, StreamAborted::Behind);
                 return Poll::Ready(false);
             }
 
@@ -129,17 +129,17 @@ impl Pipe {
     }
 
     /// Like [`Self::end`], for when the runtime aborts the stream.
-    pub(super) fn cut(self: &Arc<Self>, why: Cut) {
-        self.update(|state| self.record_cut(state, why));
+    pub(super) fn cut(self: &Arc<Self>, why: StreamAborted) {
+        self.update(|state| self.record_abort(state, why));
     }
 
     /// Aborts the stream, and discards its unread items.
-    pub(super) fn discard(self: &Arc<Self>, why: Cut) {
+    pub(super) fn discard(self: &Arc<Self>, why: StreamAborted) {
         self.update(|state| {
             if state.has_items() {
                 state.clear();
                 state.end = None;
-                self.record_cut(state, why);
+                self.record_abort(state, why);
             }
         });
     }
@@ -155,7 +155,7 @@ impl Pipe {
     }
 
     /// The other node is unreachable, or doesn't know the stream. A reader still gets the items that have arrived.
-    pub(super) fn handle_lost(self: &Arc<Self>, why: Cut) {
+    pub(super) fn handle_lost(self: &Arc<Self>, why: StreamAborted) {
         self.cut(why);
         if !self.is_read_here() {
             self.release();
@@ -216,13 +216,13 @@ impl Pipe {
             state.stalled_ticks += u32::from(state.has_items());
             state.silent_ticks += u32::from(self.expects_news(state));
             if is_lease_lost && !matches!(state.peer, Peer::Sender(_)) {
-                self.record_cut(state, Cut::NoLease);
+                self.record_abort(state, StreamAborted::NoLease);
             }
             state.is_silent(sessions)
         });
 
         if is_silent {
-            self.handle_lost(Cut::Silent);
+            self.handle_lost(StreamAborted::Silent);
         } else {
             self.send_heartbeat();
         }
@@ -315,7 +315,7 @@ impl Pipe {
         }
     }
 
-    fn record_cut(&self, state: &mut State, why: Cut) {
+    fn record_abort(&self, state: &mut State, why: StreamAborted) {
         if state.end.is_none() {
             tracing::debug!(pipe = self.id, peer = ?state.peer, %why, "stream aborted");
             self.streams.cut.fetch_add(1, Ordering::Relaxed);
@@ -334,11 +334,11 @@ impl LinkedStream for Pipe {
     }
 
     fn handle_owner_ended(self: Arc<Self>) {
-        self.cut(Cut::ActorEnded);
+        self.cut(StreamAborted::ActorEnded);
     }
 
     fn handle_task_failed(self: Arc<Self>) {
-        self.cut(Cut::TaskFailed);
+        self.cut(StreamAborted::TaskFailed);
     }
 }
 

@@ -61,13 +61,13 @@ pub(super) fn stream_of_task(name: &str) -> Option<u64> {
 
 impl State {
     /// Aborts a stream whose task has failed. The owner may hold the stream's sender, so no drop would close it.
-    pub(super) fn cut_stream(&mut self, id: u64) {
+    pub(super) fn abort_stream(&mut self, id: u64) {
         if let Some(at) = self.streams.iter().position(|stream| stream.id() == id) {
             self.streams.swap_remove(at).handle_task_failed();
         }
     }
 
-    pub(super) fn cut_streams(&mut self) {
+    pub(super) fn abort_streams(&mut self) {
         for stream in self.streams.drain(..) {
             stream.handle_owner_ended();
         }

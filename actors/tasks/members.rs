@@ -228,7 +228,7 @@ impl Alive {
             }
             let owner = state.owner.as_ref()?.name();
             if let Some(stream) = stream {
-                state.cut_stream(stream);
+                state.abort_stream(stream);
             } else if !state.is_closed && !self.tasks.signal().is_stopping() {
                 state.close();
                 state.exit = Some(exit.clone());

@@ -15,7 +15,7 @@ use crate::cluster::replication::capacity::{KEYS_FULL, NODE_FULL};
 use crate::partitions::failure::{Cause, Failure, Form, in_doubt, without_advice};
 use crate::partitions::identity::Fingerprint;
 use crate::partitions::reject_reason::{
-    BACKLOG_FULL, BEFORE_ID, CUT_LOST, NEEDS_CUT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_MESSAGE, NO_WORKER,
+    BACKLOG_FULL, BEFORE_ID, CONSISTENT_SNAPSHOT_LOST, NEEDS_CONSISTENT_SNAPSHOT, NEEDS_IDENTITY, NO_SUCH_ENTITY, NO_SUCH_MESSAGE, NO_WORKER,
     NOT_RUNNING, RejectReason, UNDECIDED,
 };
 use crate::partitions::request::{CallError, MessageId, PublicCallError};
@@ -219,17 +219,17 @@ impl From<PublicCallError> for CallError {
     }
 }
 
-/// Returns [`RejectReason::NeedsCut`] or [`RejectReason::CutLost`] if the message of an HTTP error reports one of them.
+/// Returns [`RejectReason::NeedsConsistentSnapshot`] or [`RejectReason::ConsistentSnapshotLost`] if the message of an HTTP error reports one of them.
 ///
 /// Over HTTP both have the general code `rejected`, and released codes never change, so only the message identifies them.
 /// If an earlier attempt got no response, the code is `worker_failed`, and the message quotes only the first clause of
-/// [`CUT_LOST`].
+/// [`CONSISTENT_SNAPSHOT_LOST`].
 pub fn backup_rejection(message: &str) -> Option<RejectReason> {
-    let first_clause = CUT_LOST.split_once(';').map_or(CUT_LOST, |(clause, _)| clause);
+    let first_clause = CONSISTENT_SNAPSHOT_LOST.split_once(';').map_or(CONSISTENT_SNAPSHOT_LOST, |(clause, _)| clause);
     if message.contains(first_clause) {
-        Some(RejectReason::CutLost)
-    } else if message.ends_with(NEEDS_CUT) {
-        Some(RejectReason::NeedsCut)
+        Some(RejectReason::ConsistentSnapshotLost)
+    } else if message.ends_with(NEEDS_CONSISTENT_SNAPSHOT) {
+        Some(RejectReason::NeedsConsistentSnapshot)
     } else {
         None
     }
@@ -277,8 +277,8 @@ fn unmarked_rejection(text: &str) -> Option<RejectReason> {
         KEY_REUSED => RejectReason::KeyReused,
         NO_SUCH_MESSAGE => RejectReason::NoSuchMessage,
         NO_SUCH_ENTITY => RejectReason::NoSuchEntity,
-        NEEDS_CUT => RejectReason::NeedsCut,
-        CUT_LOST => RejectReason::CutLost,
+        NEEDS_CONSISTENT_SNAPSHOT => RejectReason::NeedsConsistentSnapshot,
+        CONSISTENT_SNAPSHOT_LOST => RejectReason::ConsistentSnapshotLost,
         NEEDS_IDENTITY => RejectReason::NeedsIdentity,
         _ if text.starts_with(NODE_FULL) => RejectReason::NodeFull,
         _ if text.starts_with(BACKLOG_FULL) => RejectReason::BacklogFull,

@@ -88,7 +88,7 @@ pub enum ExportPart<'a> {
         /// The change that puts them. See [`collections::decode_items`].
         change: &'a [u8],
     },
-    /// A message from a [consistent snapshot](super::messages::requests::CutStep).
+    /// A message from a [consistent snapshot](super::messages::requests::MessageSnapshotStep).
     Letter {
         /// Id of the entity whose partition stores it.
         id: &'a str,

@@ -190,8 +190,8 @@ fn causes(subject: u64) -> impl Iterator<Item = Cause> {
         RejectReason::UnreadableMessage,
         RejectReason::UnknownMessage(MessageId(subject)),
         RejectReason::NoWorker(MessageId(subject)),
-        RejectReason::NeedsCut,
-        RejectReason::CutLost,
+        RejectReason::NeedsConsistentSnapshot,
+        RejectReason::ConsistentSnapshotLost,
         RejectReason::NeedsIdentity,
     ];
     [Cause::Plain, Cause::Typed, Cause::ReplyErased].into_iter().chain(rejections.map(Cause::Refused))

@@ -16,13 +16,13 @@ pub const NO_SUCH_ENTITY: &str =
 /// Start of the text of every rejection because of a backlog.
 pub const BACKLOG_FULL: &str = "a backlog of sent messages is full";
 /// Rejection of a backup without a consistent snapshot, by a partition that uses durable messages.
-pub const NEEDS_CUT: &str = "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` of \
+pub const NEEDS_CONSISTENT_SNAPSHOT: &str = "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` of \
     version 0.1.2 or later";
 /// Rejection of an operator's command for a durable message that doesn't exist.
 pub const NO_SUCH_MESSAGE: &str =
     "there is no such message, or this order doesn't apply to it; nothing changed";
 /// Rejection of a step of a consistent snapshot that the primary doesn't know.
-pub const CUT_LOST: &str = "a partition moved or was too slow while a consistent copy of the entities was read; nothing \
+pub const CONSISTENT_SNAPSHOT_LOST: &str = "a partition moved or was too slow while a consistent copy of the entities was read; nothing \
     changed; repeat the command";
 /// Precedes the id of a message type that the receiver doesn't know.
 pub const BEFORE_ID: &str = "messages of type ";
@@ -55,9 +55,9 @@ pub enum RejectReason {
     /// The receiver knows the message's type, but can't decode it.
     UnreadableMessage,
     /// A backup of entities that send messages was requested without a consistent snapshot.
-    NeedsCut,
+    NeedsConsistentSnapshot,
     /// The partition no longer has the requested consistent snapshot.
-    CutLost,
+    ConsistentSnapshotLost,
     /// The message is a query in the caller's version of the program, but may change state in the primary's version.
     NeedsIdentity,
     /// The actor has no handler for this type of message.

@@ -1,4 +1,4 @@
-//! Takes and reads a [consistent snapshot](CutStep) of the entities alone, for a backup of a cluster with older nodes.
+//! Takes and reads a [consistent snapshot](MessageSnapshotStep) of the entities alone, for a backup of a cluster with older nodes.
 //! It also drops the messages that a restore replaces.
 //!
 //! ```text
@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tumen_actors::clock::random_u64;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::WORKER_KIND;
-use tumen_core::entities::messages::requests::{BACKLOG, Backlog, CUT, CutPage, CutStep, DROP_ALL, Held};
+use tumen_core::entities::messages::requests::{BACKLOG, Backlog, CUT, MessageSnapshotPage, MessageSnapshotStep, DROP_ALL, Held};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{Kind, PartitionId};
 
@@ -23,19 +23,19 @@ use crate::node::messages::client::CONCURRENCY;
 use crate::node::workers::partition_client::PartitionClient;
 
 /// The part of a node that takes such cuts.
-pub(crate) struct MessageCuts {
+pub(crate) struct MessageSnapshots {
     partitions: PartitionClient,
     entities: EntityClient,
 }
 
-impl MessageCuts {
+impl MessageSnapshots {
     pub(crate) const fn new(partitions: PartitionClient, entities: EntityClient) -> Self {
         Self { partitions, entities }
     }
 
     /// Takes a consistent snapshot of these partitions, and returns its id. Returns `None` if no entity has sent a
     /// message, so that a backup needs none.
-    pub(crate) async fn take_cut(&self, partitions: &[PartitionId]) -> Result<Option<u64>> {
+    pub(crate) async fn take_consistent_snapshot(&self, partitions: &[PartitionId]) -> Result<Option<u64>> {
         // This also waits for partitions without a primary, while no message is held up yet.
         if !self.backlogs_when_served(partitions).await?.iter().any(|backlog| backlog.is_used) {
             return Ok(None);
@@ -44,7 +44,7 @@ impl MessageCuts {
         let cut = random_u64() >> 11;
         let taken = self.copy_while_held(cut, partitions).await;
         if taken.is_err() {
-            self.end_cut(cut).await;
+            self.end_consistent_snapshot(cut).await;
         }
         taken.map(|()| Some(cut))
     }
@@ -68,38 +68,38 @@ impl MessageCuts {
     }
 
     async fn copy_while_held(&self, cut: u64, partitions: &[PartitionId]) -> Result<()> {
-        let held = self.step_in(cut, partitions, |_| CutStep::Hold).await?;
+        let held = self.step_in(cut, partitions, |_| MessageSnapshotStep::Hold).await?;
         let held = held.iter().map(|reply| decode(reply, Encoding::Positional).map_err(Error::rejected));
         let held: Vec<Held> = held.collect::<Result<_>>()?;
         let copy = |at: usize| {
             let mark = |(target, held): (&PartitionId, &Held)| {
                 Some((target.index, *held.accepted.get(&partitions[at].index)?))
             };
-            CutStep::Copy {
+            MessageSnapshotStep::Copy {
                 token: held[at].token,
                 accepted: partitions.iter().zip(&held).filter_map(mark).collect_map(),
             }
         };
         self.step_in(cut, partitions, copy).await?;
-        self.step_in(cut, partitions, |at| CutStep::Release { token: held[at].token }).await.map(drop)
+        self.step_in(cut, partitions, |at| MessageSnapshotStep::Release { token: held[at].token }).await.map(drop)
     }
 
     /// Keeps the copies of a consistent snapshot for five more minutes.
-    pub(crate) async fn keep_cut(&self, cut: u64) {
-        self.tell_everywhere(cut, &CutStep::Keep).await;
+    pub(crate) async fn keep_consistent_snapshot(&self, cut: u64) {
+        self.tell_everywhere(cut, &MessageSnapshotStep::Keep).await;
     }
 
     /// Frees the copies of a consistent snapshot. The copies on primaries that don't respond expire.
-    pub(crate) async fn end_cut(&self, cut: u64) {
-        self.tell_everywhere(cut, &CutStep::End).await;
+    pub(crate) async fn end_consistent_snapshot(&self, cut: u64) {
+        self.tell_everywhere(cut, &MessageSnapshotStep::End).await;
     }
 
     /// As [`Backups::read_parts`](crate::node::backup::worker_state::Backups::read_parts), for the entities and
     /// messages of a consistent snapshot.
-    pub(crate) async fn read_cut(&self, cut: u64, partition: PartitionId, after: &[u8]) -> Result<Parts> {
+    pub(crate) async fn read_consistent_snapshot(&self, cut: u64, partition: PartitionId, after: &[u8]) -> Result<Parts> {
         let from = after.try_into().map_or(0, u64::from_le_bytes);
-        let reply = self.step(cut, partition, CutStep::Read { from }).await?;
-        let CutPage { parts, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
+        let reply = self.step(cut, partition, MessageSnapshotStep::Read { from }).await?;
+        let MessageSnapshotPage { parts, more } = decode(&reply, Encoding::Positional).map_err(Error::rejected)?;
         let next = more.then(|| Bytes::copy_from_slice(&(from + parts.len() as u64).to_le_bytes()));
         entity_parts(parts, next)
     }
@@ -119,7 +119,7 @@ impl MessageCuts {
         &self,
         cut: u64,
         partitions: &[PartitionId],
-        step: impl Fn(usize) -> CutStep,
+        step: impl Fn(usize) -> MessageSnapshotStep,
     ) -> Result<Vec<Bytes>> {
         let steps: Vec<_> = partitions.iter().enumerate().map(|(at, it)| (*it, step(at))).collect();
         stream::iter(steps)
@@ -129,12 +129,12 @@ impl MessageCuts {
             .await
     }
 
-    async fn step(&self, cut: u64, partition: PartitionId, step: CutStep) -> Result<Bytes> {
+    async fn step(&self, cut: u64, partition: PartitionId, step: MessageSnapshotStep) -> Result<Bytes> {
         let body = encode(&(cut, step), Encoding::Positional).map_err(Error::rejected)?;
         Ok(self.partitions.call_until_served(WORKER_KIND, partition, CUT, body).await?.0)
     }
 
-    async fn tell_everywhere(&self, cut: u64, step: &CutStep) {
+    async fn tell_everywhere(&self, cut: u64, step: &MessageSnapshotStep) {
         let (Ok(partitions), Ok(body)) =
             (self.entities.partitions_with_entities(), encode(&(cut, step), Encoding::Positional))
         else {

@@ -21,7 +21,7 @@
 //! A node reads the next page of records after the client has received the page before. Neither side holds more than a few
 //! MiB.
 
-mod cuts;
+mod consistent_snapshots;
 mod keys;
 // Only for the package `tumen-cli`; it may change in every version.
 #[doc(hidden)]
@@ -163,7 +163,7 @@ pub(super) async fn stored_example(
     let found = app.node.backups().any_part(&kind, &partitions).await?;
     let mut example = found.map(|part| text_of(&part.key));
     if example.is_none() && kind.as_str() == WORKER_KIND {
-        let backlogs = app.node.message_cuts().backlogs_when_served(&partitions).await?;
+        let backlogs = app.node.message_snapshots().backlogs_when_served(&partitions).await?;
         example = backlogs
             .iter()
             .any(|it| it.waiting + it.delayed + it.dead > 0)
@@ -172,7 +172,7 @@ pub(super) async fn stored_example(
     Ok(Json(KeptByKind { kind: kind.to_string(), example }))
 }
 
-pub(super) async fn take_cut(
+pub(super) async fn take_consistent_snapshot(
     State(app): State<AppState>,
     uri: Uri,
 ) -> Result<Json<BackupCut>, ErrorResponse> {
@@ -186,27 +186,27 @@ pub(super) async fn take_cut(
     let cut = if is_one_moment {
         Some(app.node.cuts().take(&places).await?)
     } else {
-        app.node.message_cuts().take_cut(&places).await?
+        app.node.message_snapshots().take_consistent_snapshot(&places).await?
     };
     Ok(Json(BackupCut { cut, is_one_moment }))
 }
 
-pub(super) async fn keep_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+pub(super) async fn keep_consistent_snapshot(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     let cut = cut_id(&segment(&uri, 2)?)?;
     if app.node.cuts().are_possible() {
         app.node.cuts().keep(cut).await;
     } else {
-        app.node.message_cuts().keep_cut(cut).await;
+        app.node.message_snapshots().keep_consistent_snapshot(cut).await;
     }
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) async fn end_cut(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
+pub(super) async fn end_consistent_snapshot(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     let cut = cut_id(&segment(&uri, 2)?)?;
     if app.node.cuts().are_possible() {
         app.node.cuts().end(cut).await;
     } else {
-        app.node.message_cuts().end_cut(cut).await;
+        app.node.message_snapshots().end_consistent_snapshot(cut).await;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -239,7 +239,7 @@ pub(super) async fn note_backup(
 
 pub(super) async fn drop_keys(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     let id = restore::require_writing(&app, &uri)?;
-    restore::require_cuts(&app)?;
+    restore::require_consistent_snapshots(&app)?;
     let selection = Selection::of(&app.node, &uri)?;
     let mut partitions = app.node.cuts().places();
     partitions.retain(|place| place.group == GroupId::Users && selection.has(*place));
@@ -260,7 +260,7 @@ pub(super) async fn restore_keys(
 ) -> Result<Json<Restored>, ErrorResponse> {
     let (lines, _permit) = json_body::read(&app, body, RECORDS_LEN_MAX, "this part of the backup").await?;
     restore::check_piece(&app, &uri, Stage::Data)?;
-    restore::require_cuts(&app)?;
+    restore::require_consistent_snapshots(&app)?;
     let written = keys::write(&app.node, &lines, &Selection::of(&app.node, &uri)?).await?;
     Ok(Json(Restored { written, ..Restored::default() }))
 }
@@ -281,7 +281,7 @@ pub(super) async fn drop_messages(
     restore::require_writing(&app, &uri)?;
     let partitions = Selection::of(&app.node, &uri)?.of_users(&app.node);
     app.node
-        .message_cuts()
+        .message_snapshots()
         .drop_messages(partitions)
         .await
         .map_err(|why| ErrorResponse::from(why).after_partial_change())?;
@@ -359,7 +359,7 @@ fn target<'a>(app: &'a AppState, kind: Kind, uri: &Uri) -> Result<Target<'a>, Er
     restore::check_piece(app, uri, Stage::Data)?;
     let forgets_keys = query::flag(uri, "forget_keys")?;
     if forgets_keys {
-        restore::require_cuts(app)?;
+        restore::require_consistent_snapshots(app)?;
     }
     Ok(Target {
         forgets_keys,
@@ -476,7 +476,7 @@ impl Source {
     async fn read_page(&self, after: Bytes) -> Result<Page> {
         let Self { app, subject, cut, without, accepts_gaps } = self;
         let mut page = match cut {
-            Some(cut) => cuts::read_page(&app.node, *cut, without, subject, after).await?,
+            Some(cut) => consistent_snapshots::read_page(&app.node, *cut, without, subject, after).await?,
             None => Page::read(&app.node, subject, after).await?,
         };
         let missing = std::mem::take(&mut page.missing);

@@ -174,8 +174,8 @@ pub(super) fn built_in(app: AppState, access_guard: Guard) -> Router {
         .route("/backup/states/{kind}", post(backup::restore_state))
         .route("/backup/rows", get(set_aside::streams::snapshot))
         .route("/backup/rows/{partition}", get(set_aside::streams::rows))
-        .route("/backup/cuts", post(backup::take_cut))
-        .route("/backup/cuts/{id}", put(backup::keep_cut).merge(delete(backup::end_cut)))
+        .route("/backup/cuts", post(backup::take_consistent_snapshot))
+        .route("/backup/cuts/{id}", put(backup::keep_consistent_snapshot).merge(delete(backup::end_consistent_snapshot)))
         .route("/backup/entity", post(backup::one_entity::restore_entity))
         .route("/backup/messages", delete(backup::drop_messages))
         .route(

@@ -63,7 +63,7 @@ use super::topics::topic::ExchangeGate;
 use super::workers::calls::WorkerClient;
 use super::workers::message_names::{MessageNames, MessageSender};
 use super::workers::partition_client::PartitionClient;
-use crate::compat::message_snapshots::MessageCuts;
+use crate::compat::message_snapshots::MessageSnapshots;
 use crate::config::Config;
 use crate::json::{JsonInterface, ReadArgs};
 use crate::timers::log::ScheduleLog;
@@ -174,7 +174,7 @@ impl Node {
             letters: MessageClient::new(partitions.clone(), entities.clone(), Arc::clone(&message_sender)),
             reply_streams: Streams::start(runtime.transport().clone(), runtime.lease_guard().clone()),
             cuts: Cuts::new(partitions.clone(), has_kinds),
-            message_cuts: MessageCuts::new(partitions.clone(), entities.clone()),
+            message_snapshots: MessageSnapshots::new(partitions.clone(), entities.clone()),
             restores: Restores::new(partitions.clone()),
             config,
             runtime,

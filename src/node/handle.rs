@@ -45,7 +45,7 @@ use super::topics::topic::ExchangeGate;
 use super::workers::calls::WorkerClient;
 use super::workers::message_names::MessageSender;
 use super::workers::partition_client::PartitionClient;
-use crate::compat::message_snapshots::MessageCuts;
+use crate::compat::message_snapshots::MessageSnapshots;
 use crate::config::Config;
 use crate::error::{Error, Result};
 use crate::json::JsonInterface;
@@ -102,7 +102,7 @@ pub(super) struct Inner {
     pub(super) reply_streams: Arc<Streams>,
     pub(super) backups: Arc<Backups>,
     pub(super) cuts: Cuts,
-    pub(super) message_cuts: MessageCuts,
+    pub(super) message_snapshots: MessageSnapshots,
     pub(super) restores: Restores,
     pub(super) message_sender: Arc<MessageSender>,
     pub(super) json: JsonInterface,
@@ -231,8 +231,8 @@ impl Node {
         &self.inner.cuts
     }
 
-    pub(crate) fn message_cuts(&self) -> &MessageCuts {
-        &self.inner.message_cuts
+    pub(crate) fn message_snapshots(&self) -> &MessageSnapshots {
+        &self.inner.message_snapshots
     }
 
     #[inline]

@@ -106,7 +106,7 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
             && number <= manifest.last
             && let Some(bytes) = &bytes
         {
-            found.is_torn |= start.is_some() || !is_cut_at(bytes, STAMP_LEN);
+            found.is_torn |= start.is_some() || !is_truncated_at(bytes, STAMP_LEN);
             break;
         }
 
@@ -163,7 +163,7 @@ pub fn is_intact(dir: &DataDir, salt: u64, segment: u64, len: u64) -> io::Result
     let check = || {
         let mut number = read_stamp(&bytes, START, salt, segment)?;
         let mut rest = bytes.get(STAMP_LEN..len as usize)?;
-        while !is_cut_at(rest, 1) {
+        while !is_truncated_at(rest, 1) {
             if read_stamp(rest, SYNCED, salt, segment).is_some() {
                 rest.advance(STAMP_LEN);
                 continue;
@@ -230,7 +230,7 @@ impl Replayed {
                     bytes.advance(len);
                     continue;
                 }
-                self.is_torn = !is_cut_at(&bytes, STAMP_LEN);
+                self.is_torn = !is_truncated_at(&bytes, STAMP_LEN);
                 break;
             };
 
@@ -250,7 +250,7 @@ impl Replayed {
                     }
                 }
                 _ => {
-                    self.is_torn = !is_cut_at(&bytes, record_end);
+                    self.is_torn = !is_truncated_at(&bytes, record_end);
                     break;
                 }
             }
@@ -363,6 +363,6 @@ fn last_synced(salt: u64, segment: &Segment) -> Option<u64> {
 }
 
 /// Returns whether `bytes` are what an interrupted write of `len` bytes leaves behind.
-fn is_cut_at(bytes: &[u8], len: usize) -> bool {
+fn is_truncated_at(bytes: &[u8], len: usize) -> bool {
     bytes.get(len - 1..).unwrap_or_default().iter().all(|byte| *byte == 0)
 }

@@ -15,7 +15,7 @@ use tumen_core::entities::projections::LAGS;
 use tumen_core::entities::requests::{CALL, EXPORT, Envelope, QUERY, RESTORE, WAITERS};
 use tumen_core::entities::watches::events::{QUERY_FOR_WATCH, WATCH};
 use tumen_core::entities::watches::waits::{COLLECT, WAIT};
-use tumen_core::partitions::reject_reason::{NEEDS_CUT, RejectReason};
+use tumen_core::partitions::reject_reason::{NEEDS_CONSISTENT_SNAPSHOT, RejectReason};
 use tumen_core::partitions::request::{CallError, Reply};
 
 use super::orders;
@@ -157,7 +157,7 @@ impl EntityHost {
             COUNT_RECEIVED => Some(inbox::count_received(&self.messages)),
             LAGS => Some(encode_reply(&self.projections.lags(&self.messages))),
             COUNT_SENT => Some(self.outbox_sender.count_sent(&self.messages, body)),
-            EXPORT if self.needs_cut(body) => Some(Err(RejectReason::NeedsCut.error(NEEDS_CUT))),
+            EXPORT if self.needs_consistent_snapshot(body) => Some(Err(RejectReason::NeedsConsistentSnapshot.error(NEEDS_CONSISTENT_SNAPSHOT))),
             QUERY => self.partition.records.query_all(std::slice::from_ref(delivery)).pop()?,
             _ if !self.partition.records.read().has_files() => {
                 Some(self.partition.records.handle_read(self.partition.now.instant, message, body.clone()))
@@ -168,7 +168,7 @@ impl EntityHost {
 
     /// Returns true if this request reads a page of a backup that, without a consistent snapshot, would lose or
     /// duplicate sent messages.
-    fn needs_cut(&self, export: &[u8]) -> bool {
+    fn needs_consistent_snapshot(&self, export: &[u8]) -> bool {
         let is_backup =
             codec::decode_body(export).is_ok_and(|it: Export| it.only.is_none() && it.len_max > 0);
         is_backup

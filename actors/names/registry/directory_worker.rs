@@ -29,7 +29,7 @@ use tumen_core::names::registry::request::{DirectoryReply, EntryState, Request, 
 use tumen_core::names::registry::{era, fences};
 use tumen_core::names::{Directory, FencingToken, Name, Reason, Specification};
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason, refused};
+use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason, refused};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::supervision::Supervision;
 
@@ -238,7 +238,7 @@ impl StateMachine for DirectoryWorker {
         {
             // A backup would treat the children that are still only in the arbiter's copy as missing.
             if self.id.is_some_and(|id| self.context.table.state_awaits_copy(id, &self.directory)) {
-                return Err(RejectReason::CutLost.error(CUT_LOST));
+                return Err(RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST));
             }
             return Ok(codec::encode(&query.answer(&self.directory)));
         }

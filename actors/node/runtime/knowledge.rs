@@ -30,7 +30,7 @@ impl Runtime {
     pub fn check_directories(&self, directories: &[PartitionId]) -> Result<(), Uninformed> {
         let parts = &self.parts;
         let snapshot = self.joined_snapshot()?;
-        if self.is_cut_off() {
+        if self.is_isolated() {
             return Err(Uninformed::NoLease);
         }
 
@@ -59,7 +59,7 @@ impl Runtime {
     /// The reason why a value may be missing.
     pub fn check_configuration(&self) -> Result<(), Uninformed> {
         let snapshot = self.snapshots().newest().ok_or(Uninformed::NotJoined)?;
-        if self.is_cut_off() && !outage::is_paused(&self.parts) {
+        if self.is_isolated() && !outage::is_paused(&self.parts) {
             return Err(Uninformed::NoLease);
         }
         if self.parts.configuration.is_up_to_date(snapshot.cluster) {
@@ -84,7 +84,7 @@ impl Runtime {
     }
 
     /// Also checks the lease guard, which notices a new lease sooner than the periodic check does.
-    fn is_cut_off(&self) -> bool {
+    fn is_isolated(&self) -> bool {
         !self.lease_guard().is_open() && self.parts.view.connectivity.borrow().cut_off
     }
 }

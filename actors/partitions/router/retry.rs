@@ -53,7 +53,7 @@ impl RetryPolicy {
         if !should_retry && !is_recognised {
             return Err(failure);
         }
-        if is_cut_off(lease_guard, version) {
+        if is_isolated(lease_guard, version) {
             return Err(final_error(CallError::NoQuorum, self.maybe_applied));
         }
         if should_retry { Ok(failure) } else { Err(final_error(failure, self.maybe_applied)) }
@@ -97,7 +97,7 @@ impl RetryPolicy {
 
 /// Returns whether this node has been without a lease for so long that callers receive `NoQuorum`. The lease guard
 /// tolerates a short interruption, such as an election.
-fn is_cut_off(lease_guard: &LeaseGuard, version: Version) -> bool {
+fn is_isolated(lease_guard: &LeaseGuard, version: Version) -> bool {
     !lease_guard.is_open() && lease_guard.refusal() == CallError::NoQuorum && version > Version::ZERO
 }
 

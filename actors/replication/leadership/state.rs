@@ -27,7 +27,7 @@ use tumen_core::partitions::request::{MessageId, Reply};
 use tumen_core::partitions::session::Sessions;
 use tumen_core::table::Part;
 
-pub(crate) use self::backup::StateAtCut;
+pub(crate) use self::backup::FrozenState;
 use self::format::KindData;
 pub(crate) use self::snapshots::WithRows;
 pub(crate) use self::table_kinds::TableKinds;

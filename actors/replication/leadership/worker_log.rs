@@ -27,7 +27,7 @@ use crate::codec;
 use crate::opaque::Opaque;
 use crate::replication::capacity_guard::CapacityGuard;
 use crate::replication::driver::Driver;
-use crate::replication::leadership::state::StateAtCut;
+use crate::replication::leadership::state::FrozenState;
 use crate::replication::local_node::LocalNode;
 use crate::replication::perform::Perform;
 use crate::replication::replica::{
@@ -295,10 +295,10 @@ impl WorkerLog {
     }
 
     /// Begins a consistent snapshot at the end of the log. No later entry commits until the log is resumed.
-    pub(crate) fn begin_cut(&self) -> Result<OpenCut, CallError> {
+    pub(crate) fn begin_consistent_snapshot(&self) -> Result<OpenConsistentSnapshot, CallError> {
         let now = self.services.local.now();
-        let (end, key_time) = self.drive(|out| self.replica.begin_cut(now, &self.fence, out))?;
-        Ok(OpenCut { log: self.clone(), end, key_time })
+        let (end, key_time) = self.drive(|out| self.replica.begin_consistent_snapshot(now, &self.fence, out))?;
+        Ok(OpenConsistentSnapshot { log: self.clone(), end, key_time })
     }
 
     fn drive<T>(&self, act: impl FnOnce(&mut ReplicaActions) -> T) -> T {
@@ -385,18 +385,18 @@ impl WorkerLog {
 }
 
 /// A consistent snapshot whose copy is not taken yet. The replica continues when this is dropped.
-pub(crate) struct OpenCut {
+pub(crate) struct OpenConsistentSnapshot {
     log: WorkerLog,
     end: LogPosition,
     /// The time on the idempotency keys' clock at the snapshot.
     pub(crate) key_time: u64,
 }
 
-impl OpenCut {
+impl OpenConsistentSnapshot {
     /// Lets the log commit again. Returns whether it was paused until now.
     pub(crate) fn end_hold(&self) -> bool {
         let WorkerLog { services, replica, fence, .. } = &self.log;
-        self.log.drive(|out| replica.end_hold_of_cut(services.local.now(), fence, out))
+        self.log.drive(|out| replica.resume_commits(services.local.now(), fence, out))
     }
 
     /// Waits until a write quorum has the snapshot's position, so that no failover can undo what a backup contains.
@@ -407,15 +407,15 @@ impl OpenCut {
     }
 
     /// Copies the state after that wait. It may take long, and must run on a blocking thread.
-    pub(crate) fn copy(&self) -> Option<StateAtCut> {
+    pub(crate) fn copy(&self) -> Option<FrozenState> {
         self.log.replica.copy_at(self.end)
     }
 }
 
-impl Drop for OpenCut {
+impl Drop for OpenConsistentSnapshot {
     fn drop(&mut self) {
         self.end_hold();
-        self.log.drive(|out| self.log.replica.end_cut(out));
+        self.log.drive(|out| self.log.replica.end_consistent_snapshot(out));
     }
 }
 

@@ -13,7 +13,7 @@ use tumen_core::partitions::request::CallError;
 use tumen_core::time::MonotonicTime;
 
 use super::{LocalReplica, PrimaryState, ReplicaActions};
-use crate::replication::leadership::state::StateAtCut;
+use crate::replication::leadership::state::FrozenState;
 
 impl LocalReplica {
     /// Pauses commits, and freezes the state at the end of the log. Returns that position, and the time on the
@@ -21,7 +21,7 @@ impl LocalReplica {
     ///
     /// # Errors
     /// This is not the primary, or another consistent snapshot is being taken.
-    pub(crate) fn begin_cut(
+    pub(crate) fn begin_consistent_snapshot(
         &self,
         now: MonotonicTime,
         fence: &Fence,
@@ -40,7 +40,7 @@ impl LocalReplica {
     }
 
     /// Lets the primary commit again. Returns whether it was paused the whole time.
-    pub(crate) fn end_hold_of_cut(&self, now: MonotonicTime, fence: &Fence, out: &mut ReplicaActions) -> bool {
+    pub(crate) fn resume_commits(&self, now: MonotonicTime, fence: &Fence, out: &mut ReplicaActions) -> bool {
         let mut has_lasted = false;
         self.tell_primary_of(fence, out, |logic| {
             has_lasted = logic.is_held();
@@ -51,7 +51,7 @@ impl LocalReplica {
 
     /// Copies the state, once the snapshot's position is committed. Must run on a blocking thread. Returns `None` if
     /// the state is at another position.
-    pub(crate) fn copy_at(&self, end: LogPosition) -> Option<StateAtCut> {
+    pub(crate) fn copy_at(&self, end: LogPosition) -> Option<FrozenState> {
         loop {
             let mut inner = self.lock();
             // A running comparison notices that the state has moved on, and starts again.
@@ -70,14 +70,14 @@ impl LocalReplica {
             drop(inner);
             let state = shared.lock();
             if state.applied().sequence >= end.sequence {
-                return (state.applied() == end).then(|| state.copy_for_cut());
+                return (state.applied() == end).then(|| state.copy_for_consistent_snapshot());
             }
             // Another task was reading the state, and has released it by now.
         }
     }
 
     /// Lets the state follow the log again.
-    pub(crate) fn end_cut(&self, out: &mut ReplicaActions) {
+    pub(crate) fn end_consistent_snapshot(&self, out: &mut ReplicaActions) {
         self.with(out, |inner, _, _| inner.applied.set_cut_end(None));
     }
 }

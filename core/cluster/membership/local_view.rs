@@ -20,8 +20,8 @@ use crate::time::MonotonicTime;
 use crate::wire::StableHasher;
 
 /// Time after losing its lease at which a node counts as isolated. An election takes less time.
-const CUT_OFF_AFTER: Duration = Duration::from_millis(500);
-/// Replaces `CUT_OFF_AFTER` for a node that has not had a lease in its cluster yet, because the first lease takes
+const ISOLATED_AFTER: Duration = Duration::from_millis(500);
+/// Replaces `ISOLATED_AFTER` for a node that has not had a lease in its cluster yet, because the first lease takes
 /// longer.
 const NEVER_LEASED_AFTER: Duration = Duration::from_secs(2);
 
@@ -51,7 +51,7 @@ impl LeaseWatch {
         }
 
         let since = *self.unleased_since.get_or_insert(now);
-        let limit = if self.had_lease { CUT_OFF_AFTER } else { NEVER_LEASED_AFTER };
+        let limit = if self.had_lease { ISOLATED_AFTER } else { NEVER_LEASED_AFTER };
         cluster.is_some() && now.since(since) >= limit
     }
 }

@@ -24,7 +24,7 @@ pub const BACKLOG: MessageId = MessageId(0x656e_7469_7479_0012);
 pub const LIST: MessageId = MessageId(0x656e_7469_7479_0013);
 /// A [`Number`] and an [`MessageCommand`]. The reply is empty.
 pub const ORDER: MessageId = MessageId(0x656e_7469_7479_0014);
-/// The id of a consistent snapshot (`u64`) and a [`CutStep`].
+/// The id of a consistent snapshot (`u64`) and a [`MessageSnapshotStep`].
 pub const CUT: MessageId = MessageId(0x656e_7469_7479_0015);
 /// Empty. Drops all messages during a restore. The reply is empty.
 pub const DROP_ALL: MessageId = MessageId(0x656e_7469_7479_0016);
@@ -180,7 +180,7 @@ pub enum MessageCommand {
 /// No partition accepts a message from before the first copy is made until after the last. So each message is in
 /// exactly one copy, not counting those that an outbox still has although their receiver's mark covers them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum CutStep {
+pub enum MessageSnapshotStep {
     /// Stops accepting messages. The reply is [`Held`].
     Hold,
     /// Copies entities and messages. The reply is empty.
@@ -195,7 +195,7 @@ pub enum CutStep {
         /// [`Held::token`].
         token: u64,
     },
-    /// Reads the copy from this part on. The reply is a [`CutPage`].
+    /// Reads the copy from this part on. The reply is a [`MessageSnapshotPage`].
     Read {
         /// Number of parts that were read.
         from: u64,
@@ -206,7 +206,7 @@ pub enum CutStep {
     End,
 }
 
-/// The reply to [`CutStep::Hold`].
+/// The reply to [`MessageSnapshotStep::Hold`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Held {
     /// Identifies this pause. A late duplicate of the request may begin another pause at the next primary.
@@ -215,9 +215,9 @@ pub struct Held {
     pub accepted: BTreeMap<u32, Number>,
 }
 
-/// The reply to [`CutStep::Read`].
+/// The reply to [`MessageSnapshotStep::Read`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct CutPage {
+pub struct MessageSnapshotPage {
     /// Encoded [`ExportPart`](crate::entities::backup::ExportPart)s.
     pub parts: Vec<Bytes>,
     /// True if further parts follow.

@@ -333,7 +333,7 @@ impl<E: Payload> ReplicaLog<E> {
     }
 
     /// Truncates the uncommitted entries after `sequence`.
-    pub(super) fn cut_uncommitted_after(&mut self, sequence: u64) {
+    pub(super) fn truncate_uncommitted_after(&mut self, sequence: u64) {
         self.truncate_after(sequence.max(self.commit_index));
     }
 

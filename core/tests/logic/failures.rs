@@ -33,12 +33,12 @@ const RELEASED: &[(&str, RejectReason)] = &[
     (
         "entities send messages, so their backup needs a cut; nothing changed; use `tumen backup` \
                  of version 0.1.2 or later",
-        RejectReason::NeedsCut,
+        RejectReason::NeedsConsistentSnapshot,
     ),
     (
         "a partition moved or was too slow while a consistent copy of the entities was read; \
                  nothing changed; repeat the command",
-        RejectReason::CutLost,
+        RejectReason::ConsistentSnapshotLost,
     ),
     (
         "cart does not accept messages of type 00000000000000ff; nothing changed",
@@ -78,7 +78,7 @@ fn sent(error: &CallError, reads_fields: bool) -> CallError {
 fn released_texts_keep_their_meaning() {
     for &(text, rejection) in RELEASED {
         assert_eq!(failure::read(text).refusal(), Some(rejection), "{text}");
-        let is_about_backup = matches!(rejection, RejectReason::NeedsCut | RejectReason::CutLost);
+        let is_about_backup = matches!(rejection, RejectReason::NeedsConsistentSnapshot | RejectReason::ConsistentSnapshotLost);
         let recognised = failure::backup_rejection(&format!("rejected: {text}"));
         assert_eq!(recognised, is_about_backup.then_some(rejection), "{text}");
     }

@@ -206,7 +206,7 @@ impl Page {
             }
             RecordScope::Keys => return Err(Error::refused("idempotency keys are read from a cut; pass cut=ID")),
             RecordScope::Messages(cut, partition) => {
-                page.push_parts(*partition, node.message_cuts().read_cut(*cut, *partition, &after).await?)?;
+                page.push_parts(*partition, node.message_snapshots().read_consistent_snapshot(*cut, *partition, &after).await?)?;
             }
             // The whole configuration has at most 4 MiB.
             RecordScope::Config => {

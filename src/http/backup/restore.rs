@@ -61,14 +61,14 @@ pub(crate) async fn accept_missing(State(app): State<AppState>) -> Result<Status
 
 pub(crate) async fn restart(State(app): State<AppState>, uri: Uri) -> Result<StatusCode, ErrorResponse> {
     require_writing(&app, &uri)?;
-    require_cuts(&app)?;
+    require_consistent_snapshots(&app)?;
     let restarted = app.node.restores().restart_all(app.node.config().stop_deadline).await;
     restarted.map_err(|why| ErrorResponse::from(why).after_partial_change())?;
     Ok(StatusCode::NO_CONTENT)
 }
 
 /// Checks that all members know the requests that came with cuts.
-pub(crate) fn require_cuts(app: &AppState) -> Result<(), ErrorResponse> {
+pub(crate) fn require_consistent_snapshots(app: &AppState) -> Result<(), ErrorResponse> {
     if app.node.cuts().are_possible() {
         return Ok(());
     }

@@ -15,8 +15,8 @@ use tumen_core::cluster::backup::restore::Note;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::entities::messages::Number;
-use tumen_core::entities::messages::requests::CutPage;
-use tumen_core::partitions::reject_reason::{CUT_LOST, RejectReason};
+use tumen_core::entities::messages::requests::MessageSnapshotPage;
+use tumen_core::partitions::reject_reason::{CONSISTENT_SNAPSHOT_LOST, RejectReason};
 use tumen_core::partitions::session::key_rows::CopiedKey;
 use tumen_core::{GroupId, Kind, PartitionId};
 
@@ -95,7 +95,7 @@ impl Cuts {
 
     async fn try_take(&self, cut: u64, places: &[PartitionId], within: Duration) -> Result<()> {
         let held = timeout(within, self.hold(cut, places, within)).await;
-        let configuration = held.map_err(|_| RejectReason::CutLost.error(CUT_LOST))??;
+        let configuration = held.map_err(|_| RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST))??;
         self.ask_all(places, |place| self.step(cut, place, Step::Release)).await?;
 
         let marks = self
@@ -165,7 +165,7 @@ impl Cuts {
         }
 
         let from = after[..].try_into().map_or(0, u64::from_le_bytes);
-        let CutPage { parts, more } = self.read(cut, partition, Step::Read(Section::Entities(from))).await?;
+        let MessageSnapshotPage { parts, more } = self.read(cut, partition, Step::Read(Section::Entities(from))).await?;
         let next = more.then(|| Bytes::copy_from_slice(&(from + parts.len() as u64).to_le_bytes()));
         entity_parts(parts, next)
     }
@@ -241,5 +241,5 @@ impl Cuts {
 fn is_worth_repeating(error: &Error) -> bool {
     let Error::Call(failure) = error else { return false };
     let failure = failure.clone().into();
-    is_transient(&failure) || RejectReason::of(&failure) == Some(RejectReason::CutLost)
+    is_transient(&failure) || RejectReason::of(&failure) == Some(RejectReason::ConsistentSnapshotLost)
 }

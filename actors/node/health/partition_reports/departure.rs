@@ -26,7 +26,7 @@ impl OwnDeparture {
         &self,
         snapshot: &Snapshot,
         configuration: &Configuration,
-        is_cut_off: bool,
+        is_isolated: bool,
     ) -> bool {
         let is_ordered =
             Departures::of(configuration).get(&self.id) == Some(Departure::Drain { leave: true });
@@ -39,6 +39,6 @@ impl OwnDeparture {
         // replica left.
         let has_replicas =
             || snapshot.partitions().any(|(_, assignment)| assignment.is_in_sync(&self.id.node));
-        is_ordered && is_cut_off && !has_replicas()
+        is_ordered && is_isolated && !has_replicas()
     }
 }

@@ -13,7 +13,7 @@ use crate::calls::state_machine::StateMachine;
 use crate::table::Table;
 
 /// A state that no longer changes.
-pub(crate) struct StateAtCut {
+pub(crate) struct FrozenState {
     /// It shares its rows and files with the replica's table.
     pub(crate) table: Table,
     /// The rows of the idempotency keys.
@@ -30,7 +30,7 @@ struct CopiedMachine {
 
 impl State {
     /// Copies the table, and the workers that can be backed up.
-    pub(crate) fn copy_for_cut(&self) -> StateAtCut {
+    pub(crate) fn copy_for_consistent_snapshot(&self) -> FrozenState {
         let table = self.table.copy();
         // Read through a separate table, so that the primary's keys aren't locked during the copy.
         let keys =
@@ -47,11 +47,11 @@ impl State {
             let machine = if is_in_table { Ok(empty) } else { self.state_machines[index].fork() };
             machines.push(CopiedMachine { query, machine });
         }
-        StateAtCut { table, keys, machines }
+        FrozenState { table, keys, machines }
     }
 }
 
-impl StateAtCut {
+impl FrozenState {
     /// Runs the query by which a backup reads a worker.
     pub(crate) fn query(&self, message: MessageId, body: Bytes) -> Reply {
         match self.machines.iter().find(|copied| copied.query == message).map(|copied| &copied.machine) {

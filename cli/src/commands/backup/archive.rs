@@ -29,7 +29,7 @@ use crate::commands::client::CliError;
 /// The newest format. This version reads it and all older ones.
 const FORMAT: u32 = 3;
 /// Format of a backup that is not a consistent snapshot. It has no idempotency keys, and its messages have no ids.
-const FORMAT_WITHOUT_CUT: u32 = 2;
+const FORMAT_WITHOUT_CONSISTENT_SNAPSHOT: u32 = 2;
 /// Format of such a backup without gaps and salvaged states, which all versions can restore.
 const PLAIN_FORMAT: u32 = 1;
 /// File name of the manifest of an incomplete backup. No script or older version mistakes it for a complete one.
@@ -117,7 +117,7 @@ impl Manifest {
         let format = match (self.is_one_moment, is_plain) {
             (true, _) => FORMAT,
             (false, true) => PLAIN_FORMAT,
-            (false, false) => FORMAT_WITHOUT_CUT,
+            (false, false) => FORMAT_WITHOUT_CONSISTENT_SNAPSHOT,
         };
         Self { format, tumen: env!("CARGO_PKG_VERSION").to_owned(), ..self }
     }

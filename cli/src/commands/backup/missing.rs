@@ -97,14 +97,14 @@ impl<'a> Missing<'a> {
 
 /// Returns whether a request failed because of one partition.
 pub(crate) fn is_unavailable(error: &CliError) -> bool {
-    matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code)) && !needs_new_cut(error)
+    matches!(error, CliError::Rejected(why) if UNAVAILABLE.contains(&&*why.code)) && !needs_new_consistent_snapshot(error)
 }
 
 /// Returns whether the backup has to start again with a new consistent snapshot. That is the case if a primary no longer has
 /// the snapshot, for example after a failover, or if the primary needs a snapshot and the request specified none.
-pub(crate) fn needs_new_cut(error: &CliError) -> bool {
+pub(crate) fn needs_new_consistent_snapshot(error: &CliError) -> bool {
     let CliError::Rejected(response) = error else { return false };
-    matches!(backup_rejection(&response.message), Some(RejectReason::NeedsCut | RejectReason::CutLost))
+    matches!(backup_rejection(&response.message), Some(RejectReason::NeedsConsistentSnapshot | RejectReason::ConsistentSnapshotLost))
 }
 
 /// Formats gaps as indented lines, each after a line end.
@@ -116,16 +116,16 @@ pub(crate) fn missing_text(missing: &[MissingData]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use tumen_core::partitions::reject_reason::CUT_LOST;
+    use tumen_core::partitions::reject_reason::CONSISTENT_SNAPSHOT_LOST;
     use tumen_core::partitions::request::after_doubt;
 
     use super::*;
 
     #[test]
     fn a_cut_that_a_failover_has_lost_is_no_gap() {
-        let message = after_doubt(RejectReason::CutLost.error(CUT_LOST)).to_string();
+        let message = after_doubt(RejectReason::ConsistentSnapshotLost.error(CONSISTENT_SNAPSHOT_LOST)).to_string();
         let body = serde_json::json!({ "code": "worker_failed", "message": message });
         let error = CliError::Rejected(serde_json::from_value(body).unwrap());
-        assert!(needs_new_cut(&error) && !is_unavailable(&error), "{error}");
+        assert!(needs_new_consistent_snapshot(&error) && !is_unavailable(&error), "{error}");
     }
 }

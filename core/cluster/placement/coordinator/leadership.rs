@@ -62,7 +62,7 @@ impl Leadership {
     /// A majority of the voters confirmed this leader at some time after `stamp`.
     pub(super) fn handle_quorum_ack(&mut self, now: MonotonicTime, term: Term, stamp: MonotonicTime, lease: Duration) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.term == term) else { return };
-        if now.since(leading.last_quorum_ack.unwrap_or(leading.since)) > cut_off_after(lease) {
+        if now.since(leading.last_quorum_ack.unwrap_or(leading.since)) > isolated_after(lease) {
             leading.reconnected_at = Some(now);
         }
         leading.last_quorum_ack = leading.last_quorum_ack.max(Some(stamp));
@@ -106,13 +106,13 @@ impl Leadership {
         // An isolated leader receives no requests either. So a majority must have confirmed this leader during the
         // member's silence.
         let confirmed =
-            leading.last_quorum_ack.is_some_and(|ack| ack.since(silent_since) > cut_off_after(lease));
+            leading.last_quorum_ack.is_some_and(|ack| ack.since(silent_since) > isolated_after(lease));
         let silence = Silence { since: silent_since, leader_returned_at: leading.reconnected_at };
         (confirmed && now.since(silent_since) > lease).then_some(silence)
     }
 }
 
 /// A leader that no majority confirms for this long may be isolated. Members renew their leases more often than this.
-fn cut_off_after(lease: Duration) -> Duration {
+fn isolated_after(lease: Duration) -> Duration {
     lease / 2
 }

@@ -47,7 +47,7 @@ impl<E: Payload> Primary<E> {
             // If an accepted loss has abandoned all data, this node's replica must not keep any either.
             match self.own.commit_position() == LogPosition::ZERO {
                 true => {
-                    self.own.cut_uncommitted_after(0);
+                    self.own.truncate_uncommitted_after(0);
                     self.phase = Phase::Adopting;
                 }
                 false => self.discard(effects),
@@ -85,7 +85,7 @@ impl<E: Payload> Primary<E> {
         if has_newer || self.own.contains(last) {
             // If this replica is not a member, its later entries counted for no quorum, or were abandoned.
             if !self.renewing && !self.own_continues_member() {
-                self.own.cut_uncommitted_after(last.sequence);
+                self.own.truncate_uncommitted_after(last.sequence);
             }
             return;
         }

@@ -17,13 +17,13 @@ use crate::commands::backup::missing::Missing;
 use crate::commands::client::{CliError, Client, encoded};
 
 /// Time for which a node may try to take a consistent snapshot. It first waits for failovers.
-const CUT_WITHIN: Duration = Duration::from_secs(120);
+const SNAPSHOT_WITHIN: Duration = Duration::from_secs(120);
 /// Number of partitions whose records wait in files of their own.
 const SPOOLS_MAX: usize = 16;
 /// Mean distance of the lines that can end a chunk, in bytes.
 const CHUNK_LEN_MEAN: u64 = 128 << 10;
 /// Interval at which a backup tells the primaries to keep its consistent snapshot.
-const KEEP_CUT_EVERY: Duration = Duration::from_secs(60);
+const KEEP_SNAPSHOT_EVERY: Duration = Duration::from_secs(60);
 
 /// Reads the data of one backup.
 pub(super) struct Reader<'a> {
@@ -47,7 +47,7 @@ impl Reader<'_> {
         let client = self.client;
         let without = self.missing.unserved();
         let path = format!("/backup/cuts?without={without}");
-        let taken = match client.waiting_at_least(CUT_WITHIN).post_bytes::<BackupCut>(&path, b"") {
+        let taken = match client.waiting_at_least(SNAPSHOT_WITHIN).post_bytes::<BackupCut>(&path, b"") {
             Ok(taken) => taken.value,
             // A node of an older version takes the path for a subject, and its cluster has no messages.
             Err(CliError::Rejected(why)) if ["not_found", "wrong_role"].contains(&&*why.code) => {
@@ -72,7 +72,7 @@ impl Reader<'_> {
         let (is_reading, ended) = mpsc::channel::<()>();
         let written = std::thread::scope(|scope| {
             scope.spawn(move || {
-                while ended.recv_timeout(KEEP_CUT_EVERY) == Err(RecvTimeoutError::Timeout) {
+                while ended.recv_timeout(KEEP_SNAPSHOT_EVERY) == Err(RecvTimeoutError::Timeout) {
                     // If the copies expire, the next read reports that.
                     drop(client.order("PUT", path));
                 }

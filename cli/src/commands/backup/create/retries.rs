@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use tumen::http::shapes::BackupContents;
 
 use super::contents;
-use crate::commands::backup::missing::{is_unavailable, needs_new_cut};
+use crate::commands::backup::missing::{is_unavailable, needs_new_consistent_snapshot};
 use crate::commands::client::{CliError, Client};
 
 /// Number of attempts that may fail while the cluster doesn't change.
@@ -42,7 +42,7 @@ impl Retries {
         before: &BackupContents,
         why: CliError,
     ) -> Result<BackupContents, CliError> {
-        if !is_unavailable(&why) && !needs_new_cut(&why) && !is_node_away(&why) {
+        if !is_unavailable(&why) && !needs_new_consistent_snapshot(&why) && !is_node_away(&why) {
             return Err(why);
         }
         eprintln!("warning: the backup starts over when the cluster is calm: {why}");
