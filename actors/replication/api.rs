@@ -11,7 +11,7 @@ use tokio::sync::broadcast;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Kind, NodeName, PartitionId};
-use tumen_core::partitions::damage::{RowsNotGivenUp, RowsPage};
+use tumen_core::partitions::damage::{RowsNotAbandoned, RowsPage};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_check::Report;
 use tumen_core::partitions::transfers::messages::Shown;
@@ -70,12 +70,12 @@ impl Replication {
     }
 
     /// Returns readable descriptions of the ranges in a partition that no replica can read.
-    pub async fn lost_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+    pub async fn lost_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotAbandoned> {
         self.parts.repairs.lost_rows(partition).await
     }
 
     /// Discards the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
-    pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotGivenUp> {
+    pub async fn give_up_rows(&self, partition: PartitionId) -> Result<Vec<String>, RowsNotAbandoned> {
         self.parts.repairs.give_up_rows(partition).await
     }
 

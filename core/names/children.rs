@@ -9,7 +9,7 @@
 //! 3. On that node, [`running_children`] carries out each start once, and reports each exit.
 //! 4. The child writes [`records`] into its directory: [`saved`] state, [`schedules`], and a [`handover`] for its next instance.
 //! 5. The [`planner`] decides which children move, and [`pace`] decides when.
-//! 6. A child that exceeds its restart limit is recorded in [`given_up`]. [`ending`] decides when its records are deleted.
+//! 6. A child that exceeds its restart limit is recorded in [`permanently_failed`]. [`ending`] decides when its records are deleted.
 //!
 //! [`shards`] are numbered children that share one record, and a [`tree`] consists of children that are parents of other children.
 //! [`jobs`] are functions that run as children. The [`instance_log`] adds each exit to their history, which consists of [`job_run`]s.
@@ -17,7 +17,7 @@
 pub mod commands;
 pub mod declaration;
 pub mod ending;
-pub mod given_up;
+pub mod permanently_failed;
 pub mod handover;
 pub mod instance_log;
 pub mod job_run;

@@ -41,12 +41,12 @@ pub struct LostRows {
     /// The last entry that it has applied.
     pub position: LogPosition,
     /// The ranges that no replica can read, for people.
-    pub ranges: Result<Vec<String>, RowsNotGivenUp>,
+    pub ranges: Result<Vec<String>, RowsNotAbandoned>,
 }
 
 /// Reason why damaged rows were not abandoned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum RowsNotGivenUp {
+pub enum RowsNotAbandoned {
     /// They may still be readable somewhere. Nothing changed.
     #[error("its damaged rows were not given up: {0}")]
     Refused(String),

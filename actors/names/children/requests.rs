@@ -12,7 +12,7 @@ use tumen_core::cluster::membership::member::child_kinds_of;
 use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::names::Arguments;
 use tumen_core::names::children::commands::{fitting_hosts, missing_labels};
-use tumen_core::names::children::given_up;
+use tumen_core::names::children::permanently_failed;
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::children::tree::Record;
 use tumen_core::names::registry::request::Request;
@@ -208,7 +208,7 @@ impl Children {
     /// caller. Also dismisses a child that has permanently failed.
     pub(crate) async fn terminate(&self, name: &Name, within: Duration) -> Result<(), NameFailure> {
         let deadline = Instant::now() + within;
-        let record = given_up::key_of(name);
+        let record = permanently_failed::key_of(name);
         if self.table.meta(&record).is_some() {
             self.directories.remove_meta(&record, within).await?;
             if self.table.claim(name).is_none() {

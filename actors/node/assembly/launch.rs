@@ -99,7 +99,7 @@ fn spawn_background_tasks(parts: &Arc<Opaque<NodeParts>>, reports: &Arc<Partitio
     lifecycle.spawn_on_until_stopping(&parts.transport.control_runtime(), watching);
 
     lifecycle.spawn_until_stopping(uncounted_replicas::delete_replaced(Arc::clone(parts)));
-    lifecycle.spawn_until_stopping(uncounted_replicas::set_given_up_aside(runtime.replication.clone()));
+    lifecycle.spawn_until_stopping(uncounted_replicas::quarantine_abandoned(runtime.replication.clone()));
     lifecycle.spawn_until_stopping(reports::placement(parts).follow());
     lifecycle.spawn_until_stopping(runtime.entities.per_node.in_place.keep_alive());
     lifecycle.spawn_until_stopping(restores::follow(

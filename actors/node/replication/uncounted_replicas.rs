@@ -45,10 +45,10 @@ async fn delete_if_replaced(parts: &NodeParts, partition: PartitionId) {
 }
 
 /// Quarantines each replica that has writes whose loss an operator has accepted.
-pub(crate) async fn set_given_up_aside(replication: Replication) {
+pub(crate) async fn quarantine_abandoned(replication: Replication) {
     loop {
         upkeep::pause(CHECK_EVERY).await;
-        if let Err(error) = replication.uncounted().set_given_up_aside().await {
+        if let Err(error) = replication.uncounted().quarantine_abandoned().await {
             tracing::error!(
                 %error,
                 "replica with writes from an accepted loss cannot be quarantined, so it is kept and not used; check this node's disk"

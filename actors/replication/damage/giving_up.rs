@@ -16,7 +16,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::indexes::STAMP;
 use tumen_core::entities::messages::MARKS;
 use tumen_core::ids::{NodeName, PartitionId};
-use tumen_core::partitions::damage::{LostRows, RowsNotGivenUp};
+use tumen_core::partitions::damage::{LostRows, RowsNotAbandoned};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::transfers::messages::{ReplicaRequest, ReplicaRequestReply};
 use tumen_core::table::{KeyRange, Row, Write};
@@ -52,23 +52,23 @@ impl Repairs {
     pub(crate) async fn lost_rows(
         self: &Arc<Self>,
         partition: PartitionId,
-    ) -> Result<Vec<String>, RowsNotGivenUp> {
+    ) -> Result<Vec<String>, RowsNotAbandoned> {
         Ok(self.find_decider(partition).await?.map(|decider| decider.ranges).unwrap_or_default())
     }
 
     /// Discards the unreadable rows in the ranges of [`Self::lost_rows`], and returns these ranges.
     ///
     /// # Errors
-    /// See [`RowsNotGivenUp`].
+    /// See [`RowsNotAbandoned`].
     pub(crate) async fn give_up_rows(
         self: &Arc<Self>,
         partition: PartitionId,
-    ) -> Result<Vec<String>, RowsNotGivenUp> {
+    ) -> Result<Vec<String>, RowsNotAbandoned> {
         let Some(Decider { node, .. }) = self.find_decider(partition).await? else { return Ok(Vec::new()) };
         let answer = self
             .ask_for_lost_rows(&node, partition, true)
             .await
-            .map_err(|why| RowsNotGivenUp::Unfinished(why.to_string()))?;
+            .map_err(|why| RowsNotAbandoned::Unfinished(why.to_string()))?;
         answer.map_or(Ok(Vec::new()), |lost| lost.ranges)
     }
 
@@ -81,7 +81,7 @@ impl Repairs {
     async fn find_decider(
         self: &Arc<Self>,
         partition: PartitionId,
-    ) -> Result<Option<Decider>, RowsNotGivenUp> {
+    ) -> Result<Option<Decider>, RowsNotAbandoned> {
         let Some(snapshot) = self.local.newest_snapshot() else { return Ok(None) };
         let mut members = self.peers.possible_holders(&snapshot, partition);
         members.retain(|it| {
@@ -93,7 +93,7 @@ impl Repairs {
         let answers = task::join_all(asking).await;
         let mut damaged = Vec::new();
         for (member, answer) in members.into_iter().zip(answers) {
-            let answer = answer.map_err(|why| RowsNotGivenUp::Refused(why.to_string()))?;
+            let answer = answer.map_err(|why| RowsNotAbandoned::Refused(why.to_string()))?;
             damaged.extend(answer.map(|lost| (member.name(), lost)));
         }
         let Some((node, lost)) = damaged.into_iter().max_by_key(|(_, lost)| lost.position) else {
@@ -141,13 +141,13 @@ impl Repairs {
         disk: &Arc<Disk>,
         replica: &Arc<LocalReplica>,
         gives_up: bool,
-    ) -> Result<Vec<String>, RowsNotGivenUp> {
+    ) -> Result<Vec<String>, RowsNotAbandoned> {
         let me = &self.local.me;
-        let refused = |error: TableError| RowsNotGivenUp::Refused(format!("on {me}, {error}; retry later"));
+        let refused = |error: TableError| RowsNotAbandoned::Refused(format!("on {me}, {error}; retry later"));
 
         let turn = tokio::time::timeout(TURN_WITHIN, self.attempts.lock()).await;
         let mut all =
-            turn.map_err(|_| RowsNotGivenUp::Refused(format!("{me} is busy with a repair; retry later")))?;
+            turn.map_err(|_| RowsNotAbandoned::Refused(format!("{me} is busy with a repair; retry later")))?;
         let attempts = all.entry(replica.partition).or_insert_with(|| Attempts::new(self.local.now()));
 
         let table = replica.table();
@@ -160,7 +160,7 @@ impl Repairs {
         }
 
         let snapshot = self.local.newest_snapshot();
-        let snapshot = snapshot.ok_or_else(|| RowsNotGivenUp::Refused(format!("{me} has no snapshot")))?;
+        let snapshot = snapshot.ok_or_else(|| RowsNotAbandoned::Refused(format!("{me} has no snapshot")))?;
         attempts.may_follow_loss = !snapshot.all_have(Feature::Supervision);
         obstacles.extend(gaps.has_read_errors.then(|| format!("{me} gets errors from its disk")));
         if !obstacles.is_empty() {
@@ -168,7 +168,7 @@ impl Repairs {
                 "they may be intact, but {}; `tumen doctor` says what to do",
                 obstacles.join(", and ")
             );
-            return Err(RowsNotGivenUp::Refused(why));
+            return Err(RowsNotAbandoned::Refused(why));
         }
 
         let ranges: Vec<_> = gaps.missing.iter().map(ToString::to_string).collect();
@@ -178,10 +178,10 @@ impl Repairs {
             // decipher.
             let kept = disk.set_aside_with_gaps(self.local.clock, replica, gaps.missing.clone()).await;
             let set_aside = kept
-                .map_err(|error| RowsNotGivenUp::Refused(format!("{me} cannot set them aside: {error}")))?;
+                .map_err(|error| RowsNotAbandoned::Refused(format!("{me} cannot set them aside: {error}")))?;
             tracing::warn!(partition = %replica.partition, ?ranges, ?set_aside, "loss of damaged rows accepted");
             let given_up = self.give_up(disk, replica, &table, gaps.missing).await;
-            given_up.map_err(|error| RowsNotGivenUp::Unfinished(format!("on {me}, {error}")))?;
+            given_up.map_err(|error| RowsNotAbandoned::Unfinished(format!("on {me}, {error}")))?;
         }
         Ok(ranges)
     }
@@ -193,7 +193,7 @@ impl Repairs {
         snapshot: &Snapshot,
         partition: PartitionId,
         laggards: &Laggards,
-    ) -> Result<(), RowsNotGivenUp> {
+    ) -> Result<(), RowsNotAbandoned> {
         let mut others = self.peers.possible_holders(snapshot, partition);
         others.retain(|member| *member.name() != self.local.me);
         // A node without this feature quarantines only a damaged replica, and does that automatically.
@@ -204,7 +204,7 @@ impl Repairs {
                 "{} has older rows, which its version would overwrite; upgrade it first",
                 older.name()
             );
-            return Err(RowsNotGivenUp::Refused(why));
+            return Err(RowsNotAbandoned::Refused(why));
         }
 
         others.retain(|member| member.info.has(Feature::Supervision));
@@ -217,7 +217,7 @@ impl Repairs {
                 }
                 Ok(_) | Err(_) => format!("{node} does not answer; retry later"),
             };
-            return Err(RowsNotGivenUp::Refused(why));
+            return Err(RowsNotAbandoned::Refused(why));
         }
         Ok(())
     }

@@ -98,24 +98,24 @@ impl UncountedReplicas {
     ///
     /// # Errors
     /// One of them could not be copied. It stays as it is, and responds to no primary.
-    pub(crate) async fn set_given_up_aside(&self) -> Result<(), StoreError> {
+    pub(crate) async fn quarantine_abandoned(&self) -> Result<(), StoreError> {
         let Some(snapshot) = self.local.newest_snapshot() else { return Ok(()) };
         let losses = AcceptedLosses::recorded_in(&snapshot);
         let partitions: BTreeSet<PartitionId> = losses.partitions().collect();
         let mut result = Ok(());
         for partition in partitions {
             if let Some(replica) =
-                self.replicas.get(partition).filter(|it| has_given_up_entries(&snapshot, &losses, it))
+                self.replicas.get(partition).filter(|it| has_abandoned_entries(&snapshot, &losses, it))
             {
                 // A failure doesn't stop the loop, because each of these replicas responds to no primary until it is
                 // quarantined (R15).
-                result = result.and(self.replace_given_up(&replica).await);
+                result = result.and(self.replace_abandoned(&replica).await);
             }
         }
         result
     }
 
-    async fn replace_given_up(&self, replica: &Arc<LocalReplica>) -> Result<(), StoreError> {
+    async fn replace_abandoned(&self, replica: &Arc<LocalReplica>) -> Result<(), StoreError> {
         let partition = replica.partition;
         let path = self
             .storage
@@ -145,10 +145,10 @@ impl UncountedReplicas {
 pub(in crate::replication) fn is_given_up(snapshot: &Snapshot, replica: &LocalReplica) -> bool {
     // Check `is_counted` first, because the record of losses can be long, and a failover calls this for each partition.
     !is_counted(snapshot, &replica.contents())
-        && has_given_up_entries(snapshot, &AcceptedLosses::recorded_in(snapshot), replica)
+        && has_abandoned_entries(snapshot, &AcceptedLosses::recorded_in(snapshot), replica)
 }
 
-fn has_given_up_entries(snapshot: &Snapshot, losses: &AcceptedLosses, replica: &LocalReplica) -> bool {
+fn has_abandoned_entries(snapshot: &Snapshot, losses: &AcceptedLosses, replica: &LocalReplica) -> bool {
     let held = replica.contents();
     !is_counted(snapshot, &held) && losses.gave_up(held.partition, held.last)
 }

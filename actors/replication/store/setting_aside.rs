@@ -24,27 +24,27 @@ use crate::{codec, private_files, task};
 const TABLES_DIR: &str = "tables";
 /// An empty file in the copy of a start that has not succeeded yet.
 const STARTING_FILE: &str = "starting";
-/// The file with [`GivenUpRows`].
-const GIVEN_UP_FILE: &str = "given-up";
+/// The file with [`AbandonedRows`].
+const ABANDONED_ROWS_FILE: &str = "given-up";
 
 /// The ranges that a replica discarded after it was quarantined.
 #[derive(Serialize, Deserialize)]
-pub(super) struct GivenUpRows {
+pub(super) struct AbandonedRows {
     pub(super) partition: PartitionId,
     pub(super) ranges: Vec<KeyRange>,
 }
 
-impl GivenUpRows {
+impl AbandonedRows {
     /// Returns `None` if the directory was quarantined for another reason, or a crash came before the loss.
     pub(super) fn read(dir: &Path) -> io::Result<Option<Self>> {
-        match fs::read(dir.join(GIVEN_UP_FILE)) {
+        match fs::read(dir.join(ABANDONED_ROWS_FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             bytes => Ok(codec::read_state(&bytes?).ok()),
         }
     }
 
     fn write(&self, dir: &Path) -> io::Result<()> {
-        let mut file = private_files::create(&dir.join(GIVEN_UP_FILE))?;
+        let mut file = private_files::create(&dir.join(ABANDONED_ROWS_FILE))?;
         file.write_all(&codec::encode_state(self).map_err(io::Error::other)?)?;
         file.sync_all()
     }
@@ -125,7 +125,7 @@ impl Disk {
             clock,
             vec![Arc::clone(replica)],
             why,
-            Some(GivenUpRows { partition, ranges }),
+            Some(AbandonedRows { partition, ranges }),
         )
         .await
     }
@@ -135,7 +135,7 @@ impl Disk {
         clock: Clock,
         replicas: Vec<Arc<LocalReplica>>,
         why: String,
-        given_up: Option<GivenUpRows>,
+        given_up: Option<AbandonedRows>,
     ) -> Result<Option<PathBuf>, StoreError> {
         if !self.is_real() {
             return Ok(None);
@@ -153,7 +153,7 @@ impl Disk {
         clock: Clock,
         replicas: &[Arc<LocalReplica>],
         why: &str,
-        given_up: Option<&GivenUpRows>,
+        given_up: Option<&AbandonedRows>,
     ) -> Result<Option<PathBuf>, StoreError> {
         if !self.is_real() || replicas.is_empty() {
             return Ok(None);

@@ -19,7 +19,7 @@
 //! and a node gets no further retries until it has confirmed the last ones: see `audits`.
 
 mod audits;
-mod given_up_children;
+mod permanently_failed_children;
 mod history;
 mod node_selection;
 mod reports;
@@ -34,7 +34,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::audits::Audit;
-use self::given_up_children::GivenUpChildren;
+use self::permanently_failed_children::PermanentlyFailedChildren;
 use self::history::History;
 pub use self::node_selection::{allowed_hosts, fitting_hosts, missing_labels};
 pub(crate) use self::reports::FAILURE_LEN_MAX;
@@ -171,7 +171,7 @@ pub struct StartCommands {
     targets: SortedMap<Name, NodeBoot>,
     /// Pauses of the kinds, as their nodes have reported them.
     policies: SortedMap<Kind, Supervision>,
-    given_up: GivenUpChildren,
+    given_up: PermanentlyFailedChildren,
     sets: SortedMap<Name, SetState>,
     changed_troubles: BTreeSet<Name>,
     audits: SortedMap<NodeBoot, Audit>,
@@ -194,7 +194,7 @@ impl StartCommands {
         placements: PlacementRegistry,
         directory: &Directory,
     ) -> Self {
-        let given_up = GivenUpChildren::of(directory);
+        let given_up = PermanentlyFailedChildren::of(directory);
         let mut commands = Self {
             directory: id,
             epoch,

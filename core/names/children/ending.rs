@@ -18,7 +18,7 @@ use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
 use crate::names::children::tree::{self, Phase, Stage};
-use crate::names::children::{declaration, given_up, records, saved, schedules, shards};
+use crate::names::children::{declaration, permanently_failed, records, saved, schedules, shards};
 use crate::names::registry::directory::{Change, restarts_without_node};
 use crate::names::registry::request::Request;
 use crate::names::{Child, Claim, Directory, FencingToken, Meta, Name, Reason};
@@ -93,7 +93,7 @@ pub fn validate_request(directory: &Directory, request: &Request) -> Option<Vec<
             exists.then(|| stop(directory, name, Cause::Terminated))
         }
         Request::RemoveMeta { key } => {
-            let name = given_up::GivenUp::decode(key, &directory.meta(key)?.value)?.name;
+            let name = permanently_failed::PermanentlyFailed::decode(key, &directory.meta(key)?.value)?.name;
             // A dismissed shard starts again.
             let continues = directory.get(&name).is_some()
                 || shards::parse(&name).is_some()

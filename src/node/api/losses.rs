@@ -9,7 +9,7 @@ use tumen_core::cluster::consensus::requests::{AcceptLossOutcome, ClusterReply, 
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::partitions::damage::RowsNotGivenUp;
+use tumen_core::partitions::damage::RowsNotAbandoned;
 use tumen_core::partitions::replication::{LogPosition, Report, SealProgress, State};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{GroupId, PartitionId};
@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const REPORTS_MAX: usize = 64;
 
 /// What an accepted loss gave up.
-pub(crate) struct GivenUp {
+pub(crate) struct AbandonedData {
     pub(crate) replicas: AcceptLossOutcome,
     /// Ranges of rows, for people.
     pub(crate) rows: Vec<String>,
@@ -81,13 +81,13 @@ impl Admin<'_> {
     }
 
     /// As [`Admin::accept_loss`], and also returns the rows.
-    pub(crate) async fn give_up(self, partition: PartitionId) -> Result<GivenUp> {
+    pub(crate) async fn give_up(self, partition: PartitionId) -> Result<AbandonedData> {
         let snapshot = self.node.snapshot().ok_or(AskError::NoPlan)?;
         check_versions(&snapshot)?;
         // The leader is consulted first, so that no row is abandoned in a cluster without a majority.
         let why = match self.give_up_replicas(partition).await {
             Err(Error::Refused(AskError::NotLost { why, .. })) => why,
-            result => return result.map(|replicas| GivenUp { replicas, rows: Vec::new() }),
+            result => return result.map(|replicas| AbandonedData { replicas, rows: Vec::new() }),
         };
         let rows = self.node.runtime().replication().give_up_rows(partition).await;
         let rows = rows_or_rejection(partition, rows, why)?;
@@ -102,7 +102,7 @@ impl Admin<'_> {
             survivors,
             given_up: Vec::new(),
         };
-        Ok(GivenUp { replicas, rows })
+        Ok(AbandonedData { replicas, rows })
     }
 
     async fn give_up_replicas(self, partition: PartitionId) -> Result<AcceptLossOutcome> {
@@ -191,13 +191,13 @@ fn check_versions(snapshot: &Snapshot) -> Result<()> {
 /// Returns the unreadable rows of a partition if there are any. `not_lost` is the reason why no replica is abandoned.
 fn rows_or_rejection(
     partition: PartitionId,
-    rows: std::result::Result<Vec<String>, RowsNotGivenUp>,
+    rows: std::result::Result<Vec<String>, RowsNotAbandoned>,
     not_lost: String,
 ) -> Result<Vec<String>> {
     let why = match rows {
         Ok(rows) if !rows.is_empty() => return Ok(rows),
         Ok(_) => not_lost,
-        Err(RowsNotGivenUp::Refused(why)) => format!("{not_lost}; {why}"),
+        Err(RowsNotAbandoned::Refused(why)) => format!("{not_lost}; {why}"),
         Err(error) => {
             tracing::warn!(%partition, %error, "unknown whether the unreadable rows were abandoned");
             return Err(Error::NoAnswer);

@@ -128,7 +128,7 @@ impl Layers {
     }
 
     /// The replica of this source has abandoned the rows that it could not read in these ranges.
-    pub fn add_given_up(&mut self, source: usize, ranges: Vec<KeyRange>) {
+    pub fn add_abandoned(&mut self, source: usize, ranges: Vec<KeyRange>) {
         self.given_up.insert(source, set_of(ranges));
     }
 

@@ -95,7 +95,7 @@ impl Layers {
             Sources { layers: self, has: &|source| self.used.get(&source) == Some(&OlderRows::Include) };
         match used.judge(present, versions) {
             // A later loss has taken the row again.
-            _ if unused.was_given_up(&present.key, versions) => false,
+            _ if unused.was_abandoned(&present.key, versions) => false,
             Verdict::Restore(_) => true,
             Verdict::MaybeOutdated(_) => {
                 matches!(wholly_used.judge(present, versions), Verdict::MaybeOutdated(_))
@@ -112,7 +112,7 @@ impl Sources<'_> {
 
         // Lost rows are undone first, because the value at the fork may be among them.
         let is_row_lost =
-            !kept.is_empty() && present.value.is_none() && self.was_given_up(&present.key, versions);
+            !kept.is_empty() && present.value.is_none() && self.was_abandoned(&present.key, versions);
         let mut best = if is_row_lost { kept.first() } else { None };
 
         if let Some(last_lost) = lost.first() {
@@ -141,7 +141,7 @@ impl Sources<'_> {
     }
 
     /// Returns whether a key is absent because a source's replica has abandoned its range.
-    fn was_given_up(&self, key: &[u8], versions: &[Version]) -> bool {
+    fn was_abandoned(&self, key: &[u8], versions: &[Version]) -> bool {
         let ranges = self.layers.given_up.iter();
         let mut sources = ranges.filter(|(source, ranges)| (self.has)(**source) && ranges.contains(key));
         sources.any(|(source, _)| {

@@ -18,7 +18,7 @@ use tumen_core::partitions::request::Reply;
 use tumen_core::partitions::routing::RoutingTable;
 
 use super::super::records;
-use super::super::setting_aside::GivenUpRows;
+use super::super::setting_aside::AbandonedRows;
 use super::logs::{Log, Logs};
 use super::rebuilding::Sources;
 use super::{BUDGET, LoadValues, RestoreMark};
@@ -38,7 +38,7 @@ pub struct LostRows {
 struct Directory<'a> {
     sources: Sources<'a>,
     logs: Logs,
-    given_up: Option<GivenUpRows>,
+    given_up: Option<AbandonedRows>,
     marks: Vec<RestoreMark>,
 }
 
@@ -83,7 +83,7 @@ impl LostRows {
             directories.push(Directory {
                 sources,
                 logs,
-                given_up: GivenUpRows::read(path)?,
+                given_up: AbandonedRows::read(path)?,
                 marks: RestoreMark::read_all(path)?,
             });
         }
@@ -146,7 +146,7 @@ impl Collector<'_> {
             self.layers.add_use(source, written);
         }
         if let Some(rows) = given_up.take_if(|rows| rows.partition == partition) {
-            self.layers.add_given_up(source, rows.ranges);
+            self.layers.add_abandoned(source, rows.ranges);
         }
 
         let Some(log) = logs.replicas.remove(&partition).or_else(|| logs.has_gap.then(Log::default)) else {

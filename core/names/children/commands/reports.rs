@@ -220,7 +220,7 @@ impl StartCommands {
         };
 
         // The record comes first, so that no failover leaves a permanently failed child without a record.
-        let record = self.record_given_up(directory, &change).map(Effect::Commit);
+        let record = self.record_permanent_failure(directory, &change).map(Effect::Commit);
         record.into_iter().chain(self.commit_change(name, number, change)).collect()
     }
 }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::history::Failure;
 use super::{Effect, StartCommands, missing_labels};
-use crate::names::children::given_up::GivenUp;
+use crate::names::children::permanently_failed::PermanentlyFailed;
 use crate::names::children::shards;
 use crate::names::children::specification::{RestartLimit, Specification};
 use crate::names::name::Name;
@@ -69,7 +69,7 @@ impl StartCommands {
     /// Returns why a child does not run, unless it is only starting or moving.
     pub fn trouble_of(&self, directory: &Directory, name: &Name) -> Option<ChildTrouble> {
         let Some(claim) = directory.get(name) else {
-            let GivenUp { spec, why, is_complete, .. } = self.given_up.get(name)?;
+            let PermanentlyFailed { spec, why, is_complete, .. } = self.given_up.get(name)?;
             let detail = format!("{why}; start it again{}", way_to_dismiss(name));
             let spec = Arc::clone(spec);
             return Some(ChildTrouble { spec, trouble: Trouble::GivenUp, detail, can_restart: *is_complete });
@@ -172,10 +172,10 @@ impl StartCommands {
     }
 
     /// Returns the change that records a child which `release` abandons.
-    pub(super) fn record_given_up(&mut self, directory: &Directory, release: &Change) -> Option<Change> {
+    pub(super) fn record_permanent_failure(&mut self, directory: &Directory, release: &Change) -> Option<Change> {
         let Change::Released { name, reason: Reason::GivenUp(why), .. } = release else { return None };
         let claim = directory.get(name)?;
-        self.given_up.record(&GivenUp {
+        self.given_up.record(&PermanentlyFailed {
             name: name.clone(),
             spec: Arc::clone(&claim.child()?.spec),
             value: claim.value.clone(),

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::compat::shard_sets::{guard_removal, is_guard, parked};
 use crate::names::children::ending::{self, Cause};
-use crate::names::children::given_up;
+use crate::names::children::permanently_failed;
 use crate::names::children::specification::is_same_child;
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::registry::request::Request;
@@ -96,7 +96,7 @@ pub fn validate_order(
             if is_new {
                 // The shards that have failed permanently may be able to start with this declaration.
                 let keys =
-                    (0..record.count.max(record.wanted)).map(|index| given_up::key_of(&name_of(set, index)));
+                    (0..record.count.max(record.wanted)).map(|index| permanently_failed::key_of(&name_of(set, index)));
                 let mut changes = put(directory, &record)?;
                 changes.extend(keys.filter_map(|key| directory.validate_remove_meta(&key).ok()));
                 return Ok(changes);
@@ -193,7 +193,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
     let present: BTreeSet<u32> = shards.iter().map(|(index, ..)| *index).collect();
     for index in (0..next.count).filter(|index| !present.contains(index)) {
         let name = name_of(&next.name, index);
-        if directory.meta(&given_up::key_of(&name)).is_none() && has_room(0) {
+        if directory.meta(&permanently_failed::key_of(&name)).is_none() && has_room(0) {
             steps.push(Step::Add(name));
         }
     }

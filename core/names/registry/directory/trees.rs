@@ -5,7 +5,7 @@ use std::ops::Bound;
 use super::validation::already_registered;
 use super::{Change, Directory, Refused};
 use crate::names::children::ending::{self, Cause, Note, Register};
-use crate::names::children::given_up::{self, GivenUp};
+use crate::names::children::permanently_failed::{self, PermanentlyFailed};
 use crate::names::children::tree::{self, Action, TreeCommand, Phase, Record, Stage};
 use crate::names::{Claim, FencingToken, Name, Reason};
 
@@ -116,7 +116,7 @@ impl Directory {
 
     /// Returns the changes that take an exited child out of its tree, and out of the permanently failed children.
     pub(crate) fn leftovers(&self, name: &Name) -> Vec<Change> {
-        let keys = [tree::key_of(name), given_up::key_of(name)];
+        let keys = [tree::key_of(name), permanently_failed::key_of(name)];
         keys.iter().filter_map(|key| self.validate_remove_meta(key).ok()).collect()
     }
 
@@ -148,7 +148,7 @@ impl Directory {
                     let mut why = format!("its child {name} failed: {reason}");
                     why.truncate(why.floor_char_boundary(crate::names::children::commands::FAILURE_LEN_MAX));
                     Phase::Escalated(why)
-                } else if record.link.is_some() && self.meta(&given_up::key_of(name)).is_some() {
+                } else if record.link.is_some() && self.meta(&permanently_failed::key_of(name)).is_some() {
                     Phase::GivenUp
                 } else {
                     return self.removal(&record);
@@ -170,7 +170,7 @@ impl Directory {
             Change::Transferred { transferred, .. } => self.removal(&self.tree_record(&transferred.name)?),
             Change::MetaRemoved { key, number } => {
                 let meta = self.meta(key).filter(|meta| meta.number == *number)?;
-                let dismissed = GivenUp::decode(key, &meta.value)?;
+                let dismissed = PermanentlyFailed::decode(key, &meta.value)?;
                 self.removal(&self.tree_record(&dismissed.name).filter(|it| it.phase == Phase::GivenUp)?)
             }
             _ => None,

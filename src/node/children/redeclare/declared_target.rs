@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use tumen_actors::names::children::child::actor_name;
 use tumen_actors::upkeep;
 use tumen_core::SortedMap;
-use tumen_core::names::children::given_up::{self, GivenUp};
+use tumen_core::names::children::permanently_failed::{self, PermanentlyFailed};
 use tumen_core::names::children::shards::{self, SetCommand};
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::{Name, Specification};
@@ -181,9 +181,9 @@ impl DeclaredTarget {
     }
 }
 
-fn given_up(node: &Node, child: &Name) -> Option<GivenUp> {
-    let key = given_up::key_of(child);
-    GivenUp::decode(&key, &node.names().table().meta(&key)?.value)
+fn given_up(node: &Node, child: &Name) -> Option<PermanentlyFailed> {
+    let key = permanently_failed::key_of(child);
+    PermanentlyFailed::decode(&key, &node.names().table().meta(&key)?.value)
 }
 
 impl Sets {

@@ -8,7 +8,7 @@ use tumen_actors::names::NameTable;
 use tumen_actors::node::Runtime;
 use tumen_core::SortedMap;
 use tumen_core::cluster::deploys::requirements::Requirement;
-use tumen_core::names::children::given_up;
+use tumen_core::names::children::permanently_failed;
 use tumen_core::names::children::shards::{self, Mapping, SetCommand, Record};
 use tumen_core::names::registry::request::Request;
 use tumen_core::names::{ChildStatus, Claim, Meta, Name, directory_of};
@@ -146,7 +146,7 @@ impl Sets {
                 Some(child) if matches!(child.status, ChildStatus::Stopping { .. }) => {
                     return Progress::Ending;
                 }
-                None if self.table().meta(&given_up::key_of(name)).is_some() => {}
+                None if self.table().meta(&permanently_failed::key_of(name)).is_some() => {}
                 _ => progress = Progress::Due,
             }
         }

@@ -23,7 +23,7 @@ pub const RECORDS_MAX: usize = 256;
 
 /// A child that has failed permanently.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct GivenUp {
+pub struct PermanentlyFailed {
     /// Name of the child.
     pub name: Name,
     /// Its specification.
@@ -36,7 +36,7 @@ pub struct GivenUp {
     pub is_complete: bool,
 }
 
-impl GivenUp {
+impl PermanentlyFailed {
     /// Encodes the record as a value of metadata.
     pub fn encode(&self) -> Option<Bytes> {
         let whole = encoding::encode(self).ok()?;

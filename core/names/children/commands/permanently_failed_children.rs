@@ -1,24 +1,24 @@
-//! The [records of permanently failed children](crate::names::children::given_up) in one directory, as its primary
+//! The [records of permanently failed children](crate::names::children::permanently_failed) in one directory, as its primary
 //! keeps them.
 
 use std::collections::BTreeSet;
 
 use crate::SortedMap;
-use crate::names::children::given_up::{GivenUp, RECORDS_MAX, is_key, key_of};
+use crate::names::children::permanently_failed::{PermanentlyFailed, RECORDS_MAX, is_key, key_of};
 use crate::names::name::Name;
 use crate::names::registry::directory::{Change, Directory};
 
 #[derive(Debug, Default)]
-pub(super) struct GivenUpChildren {
+pub(super) struct PermanentlyFailedChildren {
     /// The committed records, by the name of the child.
-    records: SortedMap<Name, GivenUp>,
+    records: SortedMap<Name, PermanentlyFailed>,
     /// Names of the children by key, also for records that are still being logged.
     names: SortedMap<Name, Name>,
     /// Keys of the records whose names have a holder again.
     obsolete: BTreeSet<Name>,
 }
 
-impl GivenUpChildren {
+impl PermanentlyFailedChildren {
     pub(super) fn of(directory: &Directory) -> Self {
         let mut all = Self::default();
         for (key, meta) in directory.all_meta() {
@@ -32,7 +32,7 @@ impl GivenUpChildren {
     }
 
     /// Returns the change that records a child, if the directory has capacity for it.
-    pub(super) fn record(&mut self, child: &GivenUp) -> Option<Change> {
+    pub(super) fn record(&mut self, child: &PermanentlyFailed) -> Option<Change> {
         let key = key_of(&child.name);
         if self.names.len() >= RECORDS_MAX && !self.names.contains_key(&key) {
             return None;
@@ -70,7 +70,7 @@ impl GivenUpChildren {
         keys.iter().filter_map(|key| directory.validate_remove_meta(key).ok()).collect()
     }
 
-    pub(super) fn get(&self, name: &Name) -> Option<&GivenUp> {
+    pub(super) fn get(&self, name: &Name) -> Option<&PermanentlyFailed> {
         self.records.get(name)
     }
 
@@ -79,7 +79,7 @@ impl GivenUpChildren {
     }
 
     fn insert(&mut self, key: &Name, value: &[u8]) -> Option<Name> {
-        let record = GivenUp::decode(key, value)?;
+        let record = PermanentlyFailed::decode(key, value)?;
         let name = record.name.clone();
         self.names.insert(key.clone(), name.clone());
         self.records.insert(name.clone(), record);
