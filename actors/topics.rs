@@ -35,7 +35,7 @@ use tumen_core::cluster::topics::{Overflow, Presence, PublishError, PushOutcome,
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::Name;
 use tumen_core::topics::{
-    Batch, BatchId, Config, Counts, Effect, Exchange as ExchangeLogic, Message, PublishReport, TopicInfo,
+    Batch, BatchId, Config, Counts, Action, Exchange as ExchangeLogic, Message, PublishReport, TopicInfo,
 };
 
 use self::first_lists::FirstLists;
@@ -250,9 +250,9 @@ impl Exchange {
     ) -> Result<PublishReport, PublishError> {
         self.wait_for_room(topic).await;
         self.with_inner(|inner, deferred| {
-            let (published, effects) = inner.logic.handle_publish(topic, retain, body, None)?;
+            let (published, actions) = inner.logic.handle_publish(topic, retain, body, None)?;
             changes::add();
-            self.perform(inner, effects, deferred);
+            self.perform(inner, actions, deferred);
             Ok(published)
         })
     }
@@ -275,10 +275,10 @@ impl Exchange {
             inner.last_count_request += 1;
             let count_request = inner.last_count_request;
             let listeners = inner.logic.subscribed_nodes(topic);
-            let (published, effects) = inner.logic.handle_publish(topic, false, body, Some(count_request))?;
+            let (published, actions) = inner.logic.handle_publish(topic, false, body, Some(count_request))?;
             changes::add();
             inner.count_requests.insert(count_request, to);
-            self.perform(inner, effects, deferred);
+            self.perform(inner, actions, deferred);
             Ok((count_request, published.local, listeners))
         })?;
         let _guard = CountRequestGuard { exchange: self, count_request };
@@ -307,9 +307,9 @@ impl Exchange {
     /// See [`PublishError`]. Nothing was published.
     pub fn publish_local(&self, topic: &Topic, body: Bytes) -> Result<usize, PublishError> {
         self.with_inner(|inner, deferred| {
-            let (count, effects) = inner.logic.handle_publish_local(topic, body)?;
+            let (count, actions) = inner.logic.handle_publish_local(topic, body)?;
             changes::add();
-            self.perform(inner, effects, deferred);
+            self.perform(inner, actions, deferred);
             Ok(count)
         })
     }
@@ -331,8 +331,8 @@ impl Exchange {
                 queue.close();
             } else {
                 inner.queues.insert(id, Arc::clone(&queue));
-                let effects = inner.logic.handle_subscribe(id, topic);
-                self.perform(inner, effects, deferred);
+                let actions = inner.logic.handle_subscribe(id, topic);
+                self.perform(inner, actions, deferred);
             }
             id
         });
@@ -401,8 +401,8 @@ impl Exchange {
         let IncomingRequest { body, reply, .. } = incoming;
         let answer = self.with_inner(|inner, deferred| {
             let result = inner.logic.handle_batch(&from, body);
-            result.map(|(answer, effects)| {
-                self.perform(inner, effects, deferred);
+            result.map(|(answer, actions)| {
+                self.perform(inner, actions, deferred);
                 answer
             })
         });
@@ -415,10 +415,10 @@ impl Exchange {
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut ExchangeLogic) -> Vec<Effect>) {
+    fn update(&self, change: impl FnOnce(&mut ExchangeLogic) -> Vec<Action>) {
         self.with_inner(|inner, deferred| {
-            let effects = change(&mut inner.logic);
-            self.perform(inner, effects, deferred);
+            let actions = change(&mut inner.logic);
+            self.perform(inner, actions, deferred);
 
             let passed = inner.logic.passed_barrier();
             self.shared.passed_barrier.send_if_modified(|known| std::mem::replace(known, passed) != passed);
@@ -464,11 +464,11 @@ impl Exchange {
         }
     }
 
-    fn perform(&self, inner: &mut Inner, effects: Vec<Effect>, deferred: &mut DeferredSends) {
+    fn perform(&self, inner: &mut Inner, actions: Vec<Action>, deferred: &mut DeferredSends) {
         let mut removed: Vec<SubscriberId> = Vec::new();
-        for effect in effects {
-            match effect {
-                Effect::Deliver { to, event } => match inner.queues.get(&to).map(|queue| queue.push(event)) {
+        for action in actions {
+            match action {
+                Action::Deliver { to, event } => match inner.queues.get(&to).map(|queue| queue.push(event)) {
                     Some(PushOutcome::Stored) | None => {}
                     Some(PushOutcome::DroppedOldest) => {
                         self.shared.overflowed.fetch_add(1, Ordering::Relaxed);
@@ -479,13 +479,13 @@ impl Exchange {
                         removed.push(to);
                     }
                 },
-                Effect::BatchReady(to) => {
+                Action::BatchReady(to) => {
                     let batch = inner.logic.take_batch(self.shared.clock.now(), &to);
                     deferred.batches.extend(batch.map(|batch| (to, batch)));
                 }
-                Effect::SendExpress(to, batch) => deferred.batches.push((to, batch)),
-                Effect::RetryAfter(to, after) => deferred.retries.push((to, after)),
-                Effect::RecipientCount { count_request, node, count } => {
+                Action::SendExpress(to, batch) => deferred.batches.push((to, batch)),
+                Action::RetryAfter(to, after) => deferred.retries.push((to, after)),
+                Action::RecipientCount { count_request, node, count } => {
                     if let Some(publisher) = inner.count_requests.get(&count_request) {
                         // The publisher may have stopped waiting.
                         drop(publisher.send((node, count)));
@@ -495,8 +495,8 @@ impl Exchange {
         }
 
         for subscriber in removed {
-            let effects = inner.logic.handle_unsubscribe(subscriber);
-            self.perform(inner, effects, deferred);
+            let actions = inner.logic.handle_unsubscribe(subscriber);
+            self.perform(inner, actions, deferred);
         }
     }
 
@@ -542,8 +542,8 @@ impl Unsubscribe for Exchange {
     fn unsubscribe(&self, id: SubscriberId) {
         self.with_inner(|inner, deferred| {
             inner.queues.remove(&id);
-            let effects = inner.logic.handle_unsubscribe(id);
-            self.perform(inner, effects, deferred);
+            let actions = inner.logic.handle_unsubscribe(id);
+            self.perform(inner, actions, deferred);
         });
     }
 }

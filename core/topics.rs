@@ -29,7 +29,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::members::{ChangeKind, GroupKey, MemberChange, Members};
-pub use self::message::{Config, Counts, Effect, Event, Message, PublishReport, TopicInfo};
+pub use self::message::{Config, Counts, Action, Event, Message, PublishReport, TopicInfo};
 use self::packet::MessageFlags;
 pub use self::packet::PacketError;
 use self::queue::{AnnouncementKey, MessageQueue};
@@ -194,7 +194,7 @@ impl Exchange {
 
     /// Publishes a message to all subscribers. `retain`: the message becomes this node's current value. With
     /// `count_request`, each receiving node reports its number of subscribers, and the result is an
-    /// [`Effect::RecipientCount`] with this number.
+    /// [`Action::RecipientCount`] with this number.
     ///
     /// # Errors
     /// The message is too long, or exceeds the limits for retained values. It was not published.
@@ -204,7 +204,7 @@ impl Exchange {
         retain: bool,
         body: Bytes,
         count_request: Option<u64>,
-    ) -> Result<(PublishReport, Vec<Effect>), PublishError> {
+    ) -> Result<(PublishReport, Vec<Action>), PublishError> {
         self.check(topic, retain, &body)?;
         self.make_room_for(topic);
         self.counts.published += 1;
@@ -223,7 +223,7 @@ impl Exchange {
         state.last_published.number += 1;
 
         let mut report = PublishReport { local: state.subscribers.len(), ..PublishReport::default() };
-        let mut effects = Vec::with_capacity(state.subscribers.len() + state.remote_subscribers.len());
+        let mut actions = Vec::with_capacity(state.subscribers.len() + state.remote_subscribers.len());
         if !state.remote_subscribers.is_empty() {
             let flags =
                 MessageFlags { retained: retain, wants_count: count_request.is_some(), repeated: false };
@@ -242,28 +242,28 @@ impl Exchange {
                     // The node later receives the current value or the position of the latest message, as soon as its
                     // queue has capacity.
                     peer.queue.unsent_topics.insert(topic.clone());
-                    let unconfirmed = count_request.map(|count_request| Effect::RecipientCount {
+                    let unconfirmed = count_request.map(|count_request| Action::RecipientCount {
                         count_request,
                         node: peer.id.clone(),
                         count: None,
                     });
-                    effects.extend(unconfirmed);
+                    actions.extend(unconfirmed);
                 }
 
                 if !was_due && peer.queue.is_due() {
-                    effects.push(Effect::BatchReady(node.clone()));
+                    actions.push(Action::BatchReady(node.clone()));
                 }
             }
         }
 
         if state.subscribers.is_empty() && !retain {
-            return Ok((report, effects));
+            return Ok((report, actions));
         }
 
         let publisher = self.this.clone();
         let message = Arc::new(Message { topic: topic.clone(), publisher, retained: retain, body });
         for to in &state.subscribers {
-            effects.push(Effect::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) });
+            actions.push(Action::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) });
         }
         self.counts.delivered += state.subscribers.len() as u64;
 
@@ -275,7 +275,7 @@ impl Exchange {
             self.retained.bytes += message.body.len();
             self.retained.bytes -= former.map_or(0, |former| former.value.body.len());
         }
-        Ok((report, effects))
+        Ok((report, actions))
     }
 
     /// Publishes a message to the subscribers of this node only.
@@ -286,14 +286,14 @@ impl Exchange {
         &mut self,
         topic: &Topic,
         body: Bytes,
-    ) -> Result<(usize, Vec<Effect>), PublishError> {
+    ) -> Result<(usize, Vec<Action>), PublishError> {
         self.check(topic, false, &body)?;
         self.counts.published += 1;
         let Some(state) = self.topics.get(topic) else { return Ok((0, Vec::new())) };
         let publisher = self.this.clone();
         let message = Arc::new(Message { topic: topic.clone(), publisher, retained: false, body });
         let deliver =
-            |to: &SubscriberId| Effect::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) };
+            |to: &SubscriberId| Action::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) };
         self.counts.delivered += state.subscribers.len() as u64;
         Ok((state.subscribers.len(), state.subscribers.iter().map(deliver).collect()))
     }
@@ -326,7 +326,7 @@ impl Exchange {
 
     /// Removes this node's current value on `topic`. Later subscribers do not receive it. Present subscribers get no
     /// message.
-    pub fn handle_release(&mut self, topic: &Topic) -> Vec<Effect> {
+    pub fn handle_release(&mut self, topic: &Topic) -> Vec<Action> {
         let Some(state) = self.topics.get_mut(topic) else { return Vec::new() };
         let Some(OwnValue { value: former, .. }) = state.own_value.take() else { return Vec::new() };
         self.retained.topics -= 1;
@@ -336,18 +336,18 @@ impl Exchange {
     }
 
     /// Schedules the current value and position of a topic for these nodes.
-    fn schedule_topic(&mut self, topic: &Topic, nodes: &[NodeName]) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    fn schedule_topic(&mut self, topic: &Topic, nodes: &[NodeName]) -> Vec<Action> {
+        let mut actions = Vec::new();
         for node in nodes {
             let Some(peer) = self.peers.get_mut(node) else { continue };
             let was_due = peer.queue.is_due();
             peer.queue.unsent_topics.insert(topic.clone());
             self.queue_unsent_topics(node);
             if !was_due && self.peers.get(node).is_some_and(|peer| peer.queue.is_due()) {
-                effects.push(Effect::BatchReady(node.clone()));
+                actions.push(Action::BatchReady(node.clone()));
             }
         }
-        effects
+        actions
     }
 
     /// Moves pending values and positions into the node's queue, as far as it has capacity.
@@ -390,7 +390,7 @@ impl Exchange {
 
     /// Adds a subscriber. It first receives the current values of the other nodes, in the order of their names, and
     /// then this node's.
-    pub fn handle_subscribe(&mut self, subscriber: SubscriberId, topic: &Topic) -> Vec<Effect> {
+    pub fn handle_subscribe(&mut self, subscriber: SubscriberId, topic: &Topic) -> Vec<Action> {
         self.make_room_for(topic);
         let state = self.topics.entry(topic.clone()).or_default();
         let is_first = state.subscribers.is_empty();
@@ -402,26 +402,26 @@ impl Exchange {
         self.subscribers.insert(subscriber, topic.clone());
         let current = state.remote_values.values().map(|it| &it.value);
         let current = current.chain(state.own_value.as_ref().map(|own| &own.value));
-        let mut effects: Vec<Effect> = current
-            .map(|value| Effect::Deliver { to: subscriber, event: Event::Message(Arc::clone(value)) })
+        let mut actions: Vec<Action> = current
+            .map(|value| Action::Deliver { to: subscriber, event: Event::Message(Arc::clone(value)) })
             .collect();
-        self.counts.delivered += effects.len() as u64;
+        self.counts.delivered += actions.len() as u64;
 
         let key = AnnouncementKey::Topic(topic.clone());
         if is_first {
             self.count_from_start_if_late(topic);
-            self.announce_at_once(&key, &mut effects);
+            self.announce_at_once(&key, &mut actions);
         } else {
-            self.announce(&key, &mut effects);
+            self.announce(&key, &mut actions);
         }
-        effects
+        actions
     }
 
     /// Removes a subscriber.
-    pub fn handle_unsubscribe(&mut self, subscriber: SubscriberId) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        let Some(topic) = self.subscribers.remove(&subscriber) else { return effects };
-        let Some(state) = self.topics.get_mut(&topic) else { return effects };
+    pub fn handle_unsubscribe(&mut self, subscriber: SubscriberId) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let Some(topic) = self.subscribers.remove(&subscriber) else { return actions };
+        let Some(state) = self.topics.get_mut(&topic) else { return actions };
         state.subscribers.retain(|one| *one != subscriber);
         if state.subscribers.is_empty() {
             state.remote_values.clear();
@@ -430,8 +430,8 @@ impl Exchange {
         if state.is_idle() && state.last_published.number == 0 {
             self.topics.remove(&topic);
         }
-        self.announce(&AnnouncementKey::Topic(topic), &mut effects);
-        effects
+        self.announce(&AnnouncementKey::Topic(topic), &mut actions);
+        actions
     }
 
     /// Topics with known subscribers or retained values, sorted.

@@ -28,7 +28,7 @@ use tumen_core::cluster::deploys::requirements::Requirement;
 use tumen_core::cluster::health::PausedFailback;
 use tumen_core::cluster::membership::member::{Member, NodeInfo};
 use tumen_core::cluster::placement::coordinator::{
-    AskError, Coordinator, Effect, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, Urgency,
+    AskError, Coordinator, Action, LaggingReplicas, LossOutcome, Now, UnreadableReplicas, Urgency,
     certify_change,
 };
 use tumen_core::cluster::placement::failed_starts;
@@ -324,27 +324,27 @@ impl AssignmentCoordinator {
         Now { moment: self.clock.now(), unix: self.clock.unix() }
     }
 
-    fn run_effects(
+    fn run_actions(
         &self,
         myself: &ActorRef<AssignmentCoordinatorMsg>,
         state: &mut AssignmentCoordinatorState,
-        effects: Vec<Effect>,
+        actions: Vec<Action>,
     ) {
-        for effect in effects {
-            match effect {
-                Effect::SendLeaseReply(reply) => self.reply(reply),
-                Effect::RequestRelease { to, partitions, urgency } => {
+        for action in actions {
+            match action {
+                Action::SendLeaseReply(reply) => self.reply(reply),
+                Action::RequestRelease { to, partitions, urgency } => {
                     self.request_release(&to, partitions, urgency);
                 }
-                Effect::RequestLostRelease { to, partition, epoch } => {
+                Action::RequestLostRelease { to, partition, epoch } => {
                     self.request_lost_release(myself, &to, partition, epoch);
                 }
-                Effect::Probe { node, address } => self.probe(myself, node, address),
-                Effect::Propose(command) => {
+                Action::Probe { node, address } => self.probe(myself, node, address),
+                Action::Propose(command) => {
                     log_proposal(&command, state.coordinator.control().snapshot.as_deref());
                     self.commit(myself, command);
                 }
-                Effect::WakeAt(at) => self.schedule_wake(myself, state, at),
+                Action::WakeAt(at) => self.schedule_wake(myself, state, at),
             }
         }
     }
@@ -466,13 +466,13 @@ impl AssignmentCoordinator {
         state: &mut AssignmentCoordinatorState,
         request: ClusterRequest,
         reply_to: ReplySender,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let now = self.now();
         let before = state.coordinator.control().snapshot.clone();
 
         let (result, condition) = match request {
             ClusterRequest::CreatePartitions => match state.coordinator.handle_create_request(now) {
-                Ok((effects, first)) => (Ok(effects), WaitCondition::Created { first }),
+                Ok((actions, first)) => (Ok(actions), WaitCondition::Created { first }),
                 Err(error) => (Err(error), WaitCondition::Created { first: false }),
             },
             ClusterRequest::Rebalance => {
@@ -527,7 +527,7 @@ impl AssignmentCoordinator {
         };
 
         match result {
-            Ok(effects) => {
+            Ok(actions) => {
                 state.request_count += 1;
                 let number = state.request_count;
                 state.waiting.push(WaitingRequest { number, condition, reply_to, before });
@@ -537,7 +537,7 @@ impl AssignmentCoordinator {
                     tokio::time::sleep(SETTLE_WITHIN).await;
                     drop(myself.cast(AssignmentCoordinatorMsg::RequestExpired(number)));
                 });
-                effects
+                actions
             }
             Err(error) => {
                 drop(reply_to.send(Err(error)));
@@ -724,7 +724,7 @@ impl Actor for AssignmentCoordinator {
         let coordinator = &mut state.coordinator;
         coordinator.set_known_kinds(self.environment.known_kinds());
 
-        let effects = match message {
+        let actions = match message {
             AssignmentCoordinatorMsg::PeerUp(info) => {
                 state.peers.insert(info.id.clone(), info.clone());
                 coordinator.handle_peer_up(now, &info)
@@ -792,30 +792,30 @@ impl Actor for AssignmentCoordinator {
                     }
                     ProposalOutcome::Unknown => coordinator.handle_snapshot_outcome(now, None),
                     ProposalOutcome::TooLong { len, max } => {
-                        let (effects, error) = coordinator.handle_proposal_too_large(now, len, max);
+                        let (actions, error) = coordinator.handle_proposal_too_large(now, len, max);
                         tracing::error!(%version, %error, "snapshot is too large to be committed");
                         reject_waiting(state, &error);
-                        effects
+                        actions
                     }
                 }
             }
             AssignmentCoordinatorMsg::InSyncUpdated => {
                 // Read the control state directly, because the message with the new state may still be in this actor's
                 // mailbox.
-                let mut effects = coordinator.handle_control(now, &self.environment.control_state());
-                effects.extend(coordinator.handle_in_sync_outcome(now));
-                effects
+                let mut actions = coordinator.handle_control(now, &self.environment.control_state());
+                actions.extend(coordinator.handle_in_sync_outcome(now));
+                actions
             }
             AssignmentCoordinatorMsg::Configured { key, outcome } => {
                 // Read the control state directly, because the message with the new state may still be in this actor's
                 // mailbox.
-                let mut effects = coordinator.handle_control(now, &self.environment.control_state());
+                let mut actions = coordinator.handle_control(now, &self.environment.control_state());
                 let committed = match &outcome {
                     ProposalOutcome::Committed(outcome) => Some(outcome),
                     ProposalOutcome::Unknown | ProposalOutcome::TooLong { .. } => None,
                 };
-                effects.extend(coordinator.handle_configure_outcome(now, &key, committed));
-                effects
+                actions.extend(coordinator.handle_configure_outcome(now, &key, committed));
+                actions
             }
             AssignmentCoordinatorMsg::LostReleased { partition, epoch, answer } => {
                 coordinator.handle_lost_release(now, partition, epoch, answer)
@@ -846,16 +846,16 @@ impl Actor for AssignmentCoordinator {
                     coordinator.create_with_one_node();
                 }
                 state.is_leader = false;
-                let mut effects = Vec::new();
+                let mut actions = Vec::new();
                 for info in state.peers.values() {
-                    effects.extend(coordinator.handle_peer_up(now, info));
+                    actions.extend(coordinator.handle_peer_up(now, info));
                 }
-                effects
+                actions
             }
         };
         tumen_core::check!(state.coordinator);
 
-        self.run_effects(&myself, state, effects);
+        self.run_actions(&myself, state, actions);
         self.environment.report_failbacks(state.coordinator.paused_failbacks(now.moment));
         log_failure(state);
 

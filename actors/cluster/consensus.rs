@@ -62,7 +62,7 @@ use std::time::Duration;
 
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tumen_core::cluster::consensus::control::Founding;
-use tumen_core::cluster::consensus::election::{Effect, Election};
+use tumen_core::cluster::consensus::election::{Action, Election};
 use tumen_core::ids::StoreId;
 use tumen_core::time::MonotonicTime;
 
@@ -269,7 +269,7 @@ impl ConsensusState {
         running.update_last_message(shared.last_leader_message());
         running.election.set_round_trip(shared.majority_round_trip().unwrap_or_default());
 
-        let mut effect = None;
+        let mut action = None;
         match message {
             ConsensusMsg::RaftStateChanged { electorate, leading, vote, membership } => {
                 running.membership = membership;
@@ -293,7 +293,7 @@ impl ConsensusState {
             ConsensusMsg::RivalStands => running.yields_round = true,
             ConsensusMsg::PreVoteGranted { .. } if running.yields_round => {}
             ConsensusMsg::PreVoteGranted { round, voter } => {
-                effect = running.election.handle_pre_vote(now, round, voter);
+                action = running.election.handle_pre_vote(now, round, voter);
             }
             ConsensusMsg::TakeLeadership => running.election.handle_leadership_transfer(now),
             ConsensusMsg::LeaderCrashed { node } => {
@@ -308,19 +308,19 @@ impl ConsensusState {
             ConsensusMsg::Start { .. } | ConsensusMsg::Retire { .. } | ConsensusMsg::Failed { .. } => {}
         }
 
-        let effects = effect.into_iter().chain(running.election.handle_tick(now)).collect::<Vec<_>>();
-        running.yields_round &= effects.is_empty();
-        for effect in effects {
-            self.run_effect(effect);
+        let actions = action.into_iter().chain(running.election.handle_tick(now)).collect::<Vec<_>>();
+        running.yields_round &= actions.is_empty();
+        for action in actions {
+            self.run_action(action);
         }
         self.schedule_wake();
     }
 
-    fn run_effect(&self, effect: Effect) {
+    fn run_action(&self, action: Action) {
         let Some(running) = &self.running else { return };
-        match effect {
-            Effect::RequestPreVotes { round } => self.request_pre_votes(running, round),
-            Effect::StandForElection => {
+        match action {
+            Action::RequestPreVotes { round } => self.request_pre_votes(running, round),
+            Action::StandForElection => {
                 self.handle.shared.published.metrics.send_modify(|shown| shown.candidacies += 1);
                 let raft = Arc::clone(&running.raft);
                 task::spawn(async move { raft.trigger().elect().await });

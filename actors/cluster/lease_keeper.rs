@@ -14,7 +14,7 @@ use tumen_core::MonotonicTime;
 use tumen_core::cluster::arbiter::{Permit, has_outsiders};
 use tumen_core::cluster::consensus::frames::LeaseFrame;
 use tumen_core::cluster::consensus::lease::{
-    Config, Decision, Effect, Holder, Need, LeaseDenial, Release, Reply, Request, Tuner,
+    Config, Decision, Action, Holder, Need, LeaseDenial, Release, Reply, Request, Tuner,
 };
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -179,19 +179,19 @@ impl LeaseKeeper {
         Self { me, lease, lease_guard, clock, transport, to_self, on_newer_snapshot, is_stopping, asking }
     }
 
-    fn run_effects(
+    fn run_actions(
         &self,
         myself: &ActorRef<LeaseKeeperMsg>,
         state: &mut LeaseKeeperState,
-        effects: Vec<Effect>,
+        actions: Vec<Action>,
     ) {
-        for effect in effects {
-            match effect {
-                Effect::SendRequest { to, request } => self.send_request(state, to, request),
-                Effect::PublishLeaseEnd { lease_end: until } => {
+        for action in actions {
+            match action {
+                Action::SendRequest { to, request } => self.send_request(state, to, request),
+                Action::PublishLeaseEnd { lease_end: until } => {
                     self.lease_guard.set_lease_end(self.lease.permitted_end(until));
                 }
-                Effect::Pause => {
+                Action::Pause => {
                     let now = self.clock.now();
                     let was_stalled = now.since(state.requested_at) > self.lease.config().length / 2;
                     state.need.handle_pause(
@@ -204,7 +204,7 @@ impl LeaseKeeper {
                     tracing::info!(node = %self.me, reason, "lease expired, worker replies are held back");
                     state.paused_at = Some(now);
                 }
-                Effect::Resume => {
+                Action::Resume => {
                     state.need.handle_resume(self.clock.now(), self.lease.config().length);
                     match state.paused_at.take().map(|at| self.clock.now().since(at)) {
                         Some(pause) if pause >= LONG_PAUSE => {
@@ -339,14 +339,14 @@ impl Actor for LeaseKeeper {
                 (self.on_newer_snapshot)(newest);
             }
         }
-        let effects = self.lease.with(|holder| match message {
+        let actions = self.lease.with(|holder| match message {
             LeaseKeeperMsg::Wake => holder.handle_wake(now),
             LeaseKeeperMsg::LeftCluster => holder.handle_cluster_left(now),
             LeaseKeeperMsg::Leader(leader) => holder.handle_leader(now, leader),
             LeaseKeeperMsg::Reply(reply) => holder.handle_reply(now, reply),
             LeaseKeeperMsg::SnapshotApplied(snapshot) => holder.handle_snapshot_applied(now, &snapshot),
         });
-        self.run_effects(&myself, state, effects);
+        self.run_actions(&myself, state, actions);
         Ok(())
     }
 
@@ -361,11 +361,11 @@ impl Actor for LeaseKeeper {
         if (self.is_stopping)() {
             // This is the last of the node's actors to stop. The node serves nothing any longer, and returns its lease.
             let now = self.clock.now();
-            for effect in self.lease.with(|holder| holder.handle_stopping(now)) {
-                match effect {
-                    Effect::SendRequest { to, request } => self.send_request(state, to, request),
-                    Effect::PublishLeaseEnd { lease_end: until } => self.lease_guard.set_lease_end(until),
-                    Effect::Pause | Effect::Resume => {}
+            for action in self.lease.with(|holder| holder.handle_stopping(now)) {
+                match action {
+                    Action::SendRequest { to, request } => self.send_request(state, to, request),
+                    Action::PublishLeaseEnd { lease_end: until } => self.lease_guard.set_lease_end(until),
+                    Action::Pause | Action::Resume => {}
                 }
             }
         }

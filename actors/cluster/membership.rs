@@ -26,7 +26,7 @@ use tokio::task::AbortHandle;
 use tumen_core::MonotonicTime;
 use tumen_core::cluster::membership::bootstrap::Search;
 use tumen_core::cluster::membership::gossip::{
-    Config, ConfigError, Effect, Membership as MembershipLogic, View,
+    Config, ConfigError, Action, Membership as MembershipLogic, View,
 };
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::membership::member::NodeInfo;
@@ -300,7 +300,7 @@ impl Actor for Membership {
         let info = self.members.info.as_ref().clone();
         let seed = stable_hash(info.name().as_str().as_bytes()) ^ info.boot().0;
         let former = self.members.view();
-        let (logic, effects) =
+        let (logic, actions) =
             MembershipLogic::new(self.config.clone(), info, Some(&former), seed, self.clock.now())?;
 
         let queued_packets = Arc::default();
@@ -316,7 +316,7 @@ impl Actor for Membership {
         };
 
         self.members.view.send_replace(state.logic.view().clone());
-        self.run_effects(&myself, &mut state, effects);
+        self.run_actions(&myself, &mut state, actions);
         self.members.port.attach(myself.clone());
         self.listen(&state.queued_packets);
         self.search(&myself, &mut state);
@@ -330,7 +330,7 @@ impl Actor for Membership {
         state: &mut MembershipState,
     ) -> Result<(), ActorProcessingErr> {
         let now = self.clock.now();
-        let effects = match message {
+        let actions = match message {
             MembershipMsg::Packet { from, packet } => {
                 state.queued_packets.fetch_sub(1, Ordering::Relaxed);
                 state.logic.handle_packet(now, &from, &packet).unwrap_or_else(|error| {
@@ -361,15 +361,15 @@ impl Actor for Membership {
             MembershipMsg::NodeUp { node, address } => state.logic.handle_marked_up(now, &node, address),
             MembershipMsg::NodeDown { node } => state.logic.handle_marked_down(now, &node),
             MembershipMsg::Leave { done } => {
-                let effects = state.logic.handle_leave(now);
-                self.run_effects(&myself, state, effects);
+                let actions = state.logic.handle_leave(now);
+                self.run_actions(&myself, state, actions);
                 // The caller may have stopped waiting.
                 let _ = done.send(());
                 Vec::new()
             }
         };
 
-        self.run_effects(&myself, state, effects);
+        self.run_actions(&myself, state, actions);
         Ok(())
     }
 
@@ -385,7 +385,7 @@ impl Actor for Membership {
 }
 
 impl Membership {
-    fn handle_session(&self, now: MonotonicTime, event: Event, state: &mut MembershipState) -> Vec<Effect> {
+    fn handle_session(&self, now: MonotonicTime, event: Event, state: &mut MembershipState) -> Vec<Action> {
         match event {
             Event::SessionUp { peer, .. } => state.logic.handle_session_up(now, &peer.info),
             Event::SessionDown { peer, .. } => {
@@ -398,15 +398,15 @@ impl Membership {
         }
     }
 
-    fn run_effects(
+    fn run_actions(
         &self,
         myself: &ActorRef<MembershipMsg>,
         state: &mut MembershipState,
-        effects: Vec<Effect>,
+        actions: Vec<Action>,
     ) {
-        for effect in effects {
-            match effect {
-                Effect::Send { to, packet } => match self.transport.cast(&to, Channel::Gossip, &packet) {
+        for action in actions {
+            match action {
+                Action::Send { to, packet } => match self.transport.cast(&to, Channel::Gossip, &packet) {
                     // A lost packet is harmless: the next probe replaces a lost probe, and comparing the member lists
                     // repairs a lost list.
                     Ok(()) | Err(SendError::NoSession | SendError::Overloaded) => {}
@@ -414,8 +414,8 @@ impl Membership {
                         tracing::error!(%to, %error, "membership packet is too long, not sent");
                     }
                 },
-                Effect::WakeAt(moment) => self.wake_at(myself, state, moment),
-                Effect::ViewChanged(view) => {
+                Action::WakeAt(moment) => self.wake_at(myself, state, moment),
+                Action::ViewChanged(view) => {
                     if let Some(newer) = &view.superseded_by {
                         tracing::error!(
                             %newer,
@@ -429,8 +429,8 @@ impl Membership {
                     );
                     self.members.view.send_replace(view);
                 }
-                Effect::Dial { node, address } => self.transport.remember(&node, &address),
-                Effect::Forget { node } => self.transport.forget(&node),
+                Action::Dial { node, address } => self.transport.remember(&node, &address),
+                Action::Forget { node } => self.transport.forget(&node),
             }
         }
     }

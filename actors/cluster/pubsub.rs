@@ -20,7 +20,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::task::AbortHandle;
 use tumen_core::SortedMap;
 use tumen_core::cluster::topics::{
-    self, Effect, Message, Overflow, Presence, PublishError, SubscriberId, Topic, Topics,
+    self, Action, Message, Overflow, Presence, PublishError, SubscriberId, Topic, Topics,
 };
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::time::MonotonicTime;
@@ -83,8 +83,8 @@ impl Hub {
     /// Removes this node's retained value from `topic`.
     pub fn release(&self, topic: &Topic) {
         let mut inner = self.inner.lock();
-        let effects = inner.topics.handle_release(topic);
-        self.run_effects(&mut inner, effects);
+        let actions = inner.topics.handle_release(topic);
+        self.run_actions(&mut inner, actions);
     }
 
     /// Subscribes to a topic. The subscriber first receives the current values, and then all messages in order. The queue
@@ -98,8 +98,8 @@ impl Hub {
             queue.close();
         } else {
             inner.queues.insert(id, Arc::clone(&queue));
-            let effects = inner.topics.handle_subscribe(id, topic);
-            self.run_effects(&mut inner, effects);
+            let actions = inner.topics.handle_subscribe(id, topic);
+            self.run_actions(&mut inner, actions);
         }
         Subscription::new(self.clone(), id, topic.clone(), queue)
     }
@@ -133,8 +133,8 @@ impl Hub {
 
     fn publish_with(&self, topic: &Topic, retain: bool, body: Bytes) -> Result<(), PublishError> {
         let mut inner = self.inner.lock();
-        let effects = inner.topics.handle_publish(topic, retain, body)?;
-        self.run_effects(&mut inner, effects);
+        let actions = inner.topics.handle_publish(topic, retain, body)?;
+        self.run_actions(&mut inner, actions);
         Ok(())
     }
 
@@ -148,27 +148,27 @@ impl Hub {
         self.inner.lock().topics.handle_view(presence);
     }
 
-    fn update_topics(&self, change: impl FnOnce(&mut Topics) -> Vec<Effect>) {
+    fn update_topics(&self, change: impl FnOnce(&mut Topics) -> Vec<Action>) {
         let mut inner = self.inner.lock();
-        let effects = change(&mut inner.topics);
-        self.run_effects(&mut inner, effects);
+        let actions = change(&mut inner.topics);
+        self.run_actions(&mut inner, actions);
     }
 
-    fn run_effects(&self, inner: &mut Inner, effects: Vec<Effect>) {
-        for effect in effects {
-            match effect {
-                Effect::Deliver { to, message } => {
+    fn run_actions(&self, inner: &mut Inner, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Deliver { to, message } => {
                     if let Some(queue) = inner.queues.get(&to) {
                         queue.push(topics::Event::Message(message));
                     }
                 }
-                Effect::Send { to, topic, packet } => self.send(inner, &to, topic.as_ref(), &packet),
-                Effect::Broadcast { topic, packet } => {
+                Action::Send { to, topic, packet } => self.send(inner, &to, topic.as_ref(), &packet),
+                Action::Broadcast { topic, packet } => {
                     let peers: Vec<_> = inner.topics.peers().cloned().collect();
                     peers.iter().for_each(|to| self.send(inner, to, Some(&topic), &packet));
                 }
                 // Without an actor there is no retry to schedule. The next instance handles all sessions again.
-                Effect::WakeAt(moment) => {
+                Action::WakeAt(moment) => {
                     self.port.cast(PubSubMsg::WakeAt(moment));
                 }
             }
@@ -179,9 +179,9 @@ impl Hub {
         let Err(error) = self.transport.cast(to, Channel::Topic, packet) else { return };
         tracing::debug!(%to, %error, "topic message not sent");
         if let Some(topic) = topic {
-            let effects = inner.topics.handle_unsent(self.clock.now(), to, topic);
+            let actions = inner.topics.handle_unsent(self.clock.now(), to, topic);
             // This recursion is safe, because a message that could not be sent only schedules a retry.
-            self.run_effects(inner, effects);
+            self.run_actions(inner, actions);
         }
     }
 }

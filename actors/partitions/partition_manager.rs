@@ -25,7 +25,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeBoot, PartitionId, Version};
 use tumen_core::partitions::entry::KindIndex;
 use tumen_core::partitions::fence::Fence;
-use tumen_core::partitions::reconcile::{Effect, Reconciler};
+use tumen_core::partitions::reconcile::{Action, Reconciler};
 use tumen_core::supervision::{ActorName, Role, Supervision};
 
 pub use self::progress::Progress;
@@ -185,21 +185,21 @@ impl PartitionManagerState {
 }
 
 impl PartitionManager {
-    fn apply_effects(
+    fn apply_actions(
         &self,
         myself: &ActorRef<PartitionManagerMsg>,
         state: &mut PartitionManagerState,
-        effects: Vec<Effect>,
+        actions: Vec<Action>,
         reason: StopReason,
     ) {
         let mut releases = Vec::new();
-        for effect in effects {
-            match effect {
-                Effect::Stop { partition, epoch } => {
+        for action in actions {
+            match action {
+                Action::Stop { partition, epoch } => {
                     self.stop_partition(myself, state, partition, epoch, reason);
                 }
-                Effect::Start { partition, epoch } => self.start_partition(myself, state, partition, epoch),
-                Effect::Release { partition, epoch } => releases.push(Release { partition, epoch }),
+                Action::Start { partition, epoch } => self.start_partition(myself, state, partition, epoch),
+                Action::Release { partition, epoch } => releases.push(Release { partition, epoch }),
             }
         }
         if !releases.is_empty() {
@@ -633,7 +633,7 @@ impl Actor for PartitionManager {
                     self.replication.handle_snapshot(&snapshot);
                 }
 
-                let effects = state.reconciler.handle_snapshot(&snapshot);
+                let actions = state.reconciler.handle_snapshot(&snapshot);
                 if state.snapshot.as_ref().is_none_or(|known| known.version < snapshot.version) {
                     Promotions::log_promotions(&self.me, state.snapshot.as_deref(), &snapshot);
                     state.snapshot = Some(Arc::clone(&snapshot));
@@ -641,32 +641,32 @@ impl Actor for PartitionManager {
                     self.handle_kinds(&myself, state, &snapshot);
                 }
 
-                self.apply_effects(&myself, state, effects, StopReason::Reassigned);
+                self.apply_actions(&myself, state, actions, StopReason::Reassigned);
                 self.close_overtaken(state);
                 self.listener.snapshot_applied(&snapshot);
             }
             PartitionManagerMsg::LeaveCluster(done) => {
                 self.replication.handle_left();
-                let effects = state.reconciler.handle_cluster_left();
+                let actions = state.reconciler.handle_cluster_left();
                 state.snapshot = None;
                 // The versions of the next cluster are unrelated.
                 self.progress.send_modify(|progress| progress.started = Version::ZERO);
                 state.idle_waiter = Some(done);
                 self.close_overtaken(state);
-                self.apply_effects(&myself, state, effects, StopReason::Reassigned);
+                self.apply_actions(&myself, state, actions, StopReason::Reassigned);
                 state.notify_if_idle();
             }
             PartitionManagerMsg::RequestRelease(releases) => {
-                let effects = releases.into_iter().flat_map(|Release { partition, epoch }| {
+                let actions = releases.into_iter().flat_map(|Release { partition, epoch }| {
                     state.reconciler.handle_release_requested(partition, epoch)
                 });
-                let effects = effects.collect();
-                self.apply_effects(&myself, state, effects, StopReason::ReleaseRequested);
+                let actions = actions.collect();
+                self.apply_actions(&myself, state, actions, StopReason::ReleaseRequested);
             }
             PartitionManagerMsg::WorkersStopped { partition, epoch } => {
                 state.handing_over.remove(&partition);
-                let effects = state.reconciler.handle_stopped(partition, epoch);
-                self.apply_effects(&myself, state, effects, StopReason::Reassigned);
+                let actions = state.reconciler.handle_stopped(partition, epoch);
+                self.apply_actions(&myself, state, actions, StopReason::Reassigned);
                 state.notify_if_idle();
             }
             PartitionManagerMsg::WorkerStarted { actor, kind } => {

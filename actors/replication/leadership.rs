@@ -186,8 +186,8 @@ impl Leadership {
     ) -> Result<SealProgress, LossNotAccepted> {
         let replica = self.replicas.get(partition).ok_or(LossNotAccepted::NotSealing)?;
         let survivors = self.driver.drive(&replica, |out| {
-            replica.with_primary(out, |primary, effects, _| {
-                primary.ok_or(LossNotAccepted::NotSealing)?.accept_loss(epoch, alive_nodes(snapshot), effects)
+            replica.with_primary(out, |primary, actions, _| {
+                primary.ok_or(LossNotAccepted::NotSealing)?.accept_loss(epoch, alive_nodes(snapshot), actions)
             })
         })?;
         tracing::warn!(

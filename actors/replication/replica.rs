@@ -54,7 +54,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replica_set::Record;
 use tumen_core::partitions::replication::wire::{Reply as CopyReply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Awaited, Body, Config, DeferredReply, Effect, Phase, Primary, ReplicaId, ReplicaLog,
+    AckPolicy, Awaited, Body, Config, DeferredReply, Action, Phase, Primary, ReplicaId, ReplicaLog,
 };
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::time::MonotonicTime;
@@ -271,13 +271,13 @@ impl LocalReplica {
     fn with<T>(
         &self,
         out: &mut ReplicaActions,
-        act: impl FnOnce(&mut Inner, &mut Vec<Effect<Bytes>>, &mut ReplicaActions) -> T,
+        act: impl FnOnce(&mut Inner, &mut Vec<Action<Bytes>>, &mut ReplicaActions) -> T,
     ) -> T {
         let mut inner = self.lock();
-        let mut effects = Vec::new();
-        let result = act(&mut inner, &mut effects, out);
+        let mut actions = Vec::new();
+        let result = act(&mut inner, &mut actions, out);
         // Apply the actions first, because they can open the partition or change the role.
-        inner.apply_effects(self.partition, effects, out);
+        inner.apply_actions(self.partition, actions, out);
         inner.finish_event(self.partition, out);
         // This also covers the appends, batches and disk writes since the last event, which take the lock themselves.
         inner.role.check_invariants();
@@ -290,20 +290,20 @@ impl LocalReplica {
     pub(crate) fn with_primary<T>(
         &self,
         out: &mut ReplicaActions,
-        act: impl FnOnce(Option<&mut PrimaryState>, &mut Vec<Effect<Bytes>>, &mut ReplicaActions) -> T,
+        act: impl FnOnce(Option<&mut PrimaryState>, &mut Vec<Action<Bytes>>, &mut ReplicaActions) -> T,
     ) -> T {
-        self.with(out, |inner, effects, out| act(inner.role.primary(), effects, out))
+        self.with(out, |inner, actions, out| act(inner.role.primary(), actions, out))
     }
 
     /// Passes an event to the primary's logic, if this replica is primary.
     pub(crate) fn tell_primary(
         &self,
         out: &mut ReplicaActions,
-        event: impl FnOnce(&mut Primary<Bytes>) -> Vec<Effect<Bytes>>,
+        event: impl FnOnce(&mut Primary<Bytes>) -> Vec<Action<Bytes>>,
     ) {
-        self.with_primary(out, |primary, effects, _| {
+        self.with_primary(out, |primary, actions, _| {
             if let Some(primary) = primary {
-                effects.extend(event(&mut primary.logic));
+                actions.extend(event(&mut primary.logic));
             }
         });
     }
@@ -313,7 +313,7 @@ impl LocalReplica {
         &self,
         fence: &Fence,
         out: &mut ReplicaActions,
-        event: impl FnOnce(&mut Primary<Bytes>) -> Vec<Effect<Bytes>>,
+        event: impl FnOnce(&mut Primary<Bytes>) -> Vec<Action<Bytes>>,
     ) {
         self.tell_primary(out, |logic| if logic.fence() == fence { event(logic) } else { Vec::new() });
     }
@@ -366,9 +366,9 @@ impl LocalReplica {
         if !matches!(self.read().role, Role::Primary(_)) {
             return;
         }
-        self.with(out, |inner, effects, _| {
+        self.with(out, |inner, actions, _| {
             if let Role::Primary(primary) = &mut inner.role {
-                primary.expire_sessions(now, inner.config.key_retention, effects);
+                primary.expire_sessions(now, inner.config.key_retention, actions);
             }
         });
     }
@@ -381,7 +381,7 @@ impl LocalReplica {
         mut request: Request<Bytes>,
         out: &mut ReplicaActions,
     ) -> DeferredReply<Bytes> {
-        self.with(out, |inner, effects, out| {
+        self.with(out, |inner, actions, out| {
             // Copy the entries, which stay in memory for long. As slices, they would keep the whole frame in memory.
             if let Request::Append { entries, .. } = &mut request {
                 for entry in entries {
@@ -392,7 +392,7 @@ impl LocalReplica {
             }
 
             let announced = inner.standing.handle_request(from, &request, out);
-            let mut answer = inner.role.handle_request(now, &inner.config, request, effects);
+            let mut answer = inner.role.handle_request(now, &inner.config, request, actions);
             inner.standing.handle_answered(now, announced, &answer.reply);
 
             if let CopyReply::StateSnapshot { header, .. } = &mut answer.reply {
@@ -413,12 +413,12 @@ impl LocalReplica {
 
     /// Handles a replica's reply to this primary.
     pub(crate) fn handle_reply(&self, now: MonotonicTime, reply: CopyReply<Bytes>, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, _| {
+        self.with(out, |inner, actions, _| {
             if let Role::Primary(primary) = &mut inner.role {
                 primary.note_time(now);
-                effects.extend(primary.logic.handle_reply(now, reply));
+                actions.extend(primary.logic.handle_reply(now, reply));
                 if inner.config.sends_commit_index_at_once {
-                    effects.extend(primary.take_commit_updates(now));
+                    actions.extend(primary.take_commit_updates(now));
                 }
             }
         });
@@ -452,7 +452,7 @@ impl LocalReplica {
             return Err(StateError::Snapshot(why.into()));
         }
 
-        self.with(out, |inner, effects, out| {
+        self.with(out, |inner, actions, out| {
             let (installed, answer) = match &mut inner.role {
                 Role::Secondary(replica_log) => {
                     let (installed, answer) = replica_log.handle_state_snapshot(header);
@@ -460,7 +460,7 @@ impl LocalReplica {
                 }
                 Role::Primary(primary) => {
                     let (installed, more) = primary.logic.handle_state_snapshot(now, header);
-                    effects.extend(more);
+                    actions.extend(more);
                     (installed, None)
                 }
                 Role::Changing => (false, None),
@@ -526,21 +526,21 @@ impl LocalReplica {
         can_arrive: impl Fn(&NodeName, Awaited) -> bool,
         out: &mut ReplicaActions,
     ) {
-        self.with(out, |inner, effects, out| {
+        self.with(out, |inner, actions, out| {
             if let Some(disk_state) = &mut inner.disk_state {
                 disk_state.set_lagging(&mut inner.role, disk_lags);
             }
             inner.applied.expire_hold(now);
             if let Role::Primary(primary) = &mut inner.role {
-                for effect in primary.logic.handle_timer_with(now, can_arrive) {
-                    match effect {
-                        Effect::Send { to, request } if is_heartbeat(&primary.logic, &to, &request) => {
+                for action in primary.logic.handle_timer_with(now, can_arrive) {
+                    match action {
+                        Action::Send { to, request } if is_heartbeat(&primary.logic, &to, &request) => {
                             out.heartbeats.push((to, request));
                         }
-                        other => effects.push(other),
+                        other => actions.push(other),
                     }
                 }
-                effects.extend(primary.take_commit_updates(now));
+                actions.extend(primary.take_commit_updates(now));
             }
 
             // No event marks the end of a disk lag, so only the timers can notice it. Don't become quiet during one.
@@ -557,7 +557,7 @@ impl LocalReplica {
         gone: Vec<NodeName>,
         out: &mut ReplicaActions,
     ) {
-        self.with(out, |inner, effects, out| {
+        self.with(out, |inner, actions, out| {
             // A fence starts only once, because a second start would write different entries at the same positions.
             if matches!(&inner.role, Role::Primary(primary) if *primary.logic.fence() == fence) {
                 return;
@@ -575,7 +575,7 @@ impl LocalReplica {
             let is_closed = inner.disk_state.as_ref().is_some_and(DiskState::is_closed);
             let primary = PrimaryState::new(logic, mode, is_closed, &inner.config, inner.kinds.clone());
             inner.role = Role::Primary(Box::new(primary));
-            effects.extend(more);
+            actions.extend(more);
         });
     }
 
@@ -731,47 +731,47 @@ impl Inner {
         }
     }
 
-    fn apply_effects(
+    fn apply_actions(
         &mut self,
         partition: PartitionId,
-        effects: Vec<Effect<Bytes>>,
+        actions: Vec<Action<Bytes>>,
         out: &mut ReplicaActions,
     ) {
-        let mut effects = VecDeque::from(effects);
-        while let Some(effect) = effects.pop_front() {
-            match effect {
-                Effect::Send { to, request } => out.requests.push((to, request)),
-                Effect::SendStateSnapshot { to, header } => out.state_snapshots.push((to, header)),
-                Effect::SaveStateSnapshot => match &mut self.disk_state {
+        let mut actions = VecDeque::from(actions);
+        while let Some(action) = actions.pop_front() {
+            match action {
+                Action::Send { to, request } => out.requests.push((to, request)),
+                Action::SendStateSnapshot { to, header } => out.state_snapshots.push((to, header)),
+                Action::SaveStateSnapshot => match &mut self.disk_state {
                     // It counts as saved once its bytes are on disk.
                     Some(disk_state) => {
                         out.needs_state_write |= disk_state.request_state_write();
                     }
-                    None => effects.extend(self.save_snapshot()),
+                    None => actions.extend(self.save_snapshot()),
                 },
-                Effect::RequestInSyncUpdate { epoch, revision, change } => {
+                Action::RequestInSyncUpdate { epoch, revision, change } => {
                     let is_urgent =
                         matches!(&self.role, Role::Primary(primary) if primary.logic.is_urgent(&change));
                     let update = InSyncUpdate { partition, epoch, revision, change };
                     out.in_sync_updates.push(RequestedUpdate { update, is_urgent });
                 }
-                Effect::Opened { opening } => {
+                Action::Opened { opening } => {
                     tracing::debug!(%partition, %opening, "partition opened");
                     self.handle_opened();
                 }
-                Effect::Renewing { lost } => {
+                Action::Renewing { lost } => {
                     tracing::warn!(
                         %partition, ?lost,
                         "partition opens from the data on disk, entries that no disk has are lost"
                     );
                 }
-                Effect::DiscardReplica => {
+                Action::DiscardReplica => {
                     if let Role::Primary(primary) = &self.role {
                         out.discarded = Some(*primary.logic.fence());
                     }
                 }
-                Effect::Released { last } => tracing::debug!(%partition, %last, "partition released"),
-                Effect::Deposed => {
+                Action::Released { last } => tracing::debug!(%partition, %last, "partition released"),
+                Action::Deposed => {
                     tracing::debug!(%partition, "newer primary found, stepping down");
                     self.step_down();
                 }
@@ -779,7 +779,7 @@ impl Inner {
         }
     }
 
-    fn save_snapshot(&mut self) -> Vec<Effect<Bytes>> {
+    fn save_snapshot(&mut self) -> Vec<Action<Bytes>> {
         self.apply_committed();
         let now = MonotonicTime::ZERO;
         let applied = self.applied.position();
@@ -838,9 +838,9 @@ impl Inner {
                         .handle_state_snapshot_saved(self.applied.position(), self.config.keep_entries);
                 }
                 Role::Primary(_) => {
-                    let effects = self.save_snapshot();
+                    let actions = self.save_snapshot();
                     // After the log is trimmed, another replica may need a state snapshot.
-                    self.apply_effects(partition, effects, out);
+                    self.apply_actions(partition, actions, out);
                 }
                 Role::Changing => {}
             }

@@ -38,9 +38,9 @@ impl Exchange {
             if inner.closed {
                 return false;
             }
-            let (is_new, effects) =
+            let (is_new, actions) =
                 inner.logic.handle_join(&GroupKey::Actors(group.clone()), actor, Bytes::new());
-            self.perform(inner, effects, deferred);
+            self.perform(inner, actions, deferred);
             if is_new {
                 let holder = ActorAddress { node: self.shared.transport.local().clone(), actor };
                 let exchange = self.clone();
@@ -61,8 +61,8 @@ impl Exchange {
     pub fn leave(&self, group: &Name, actor: u64) -> bool {
         self.with_inner(|inner, deferred| {
             inner.member_watches.remove(&(group.clone(), actor)).inspect(|watching| watching.abort());
-            let (was_member, effects) = inner.logic.handle_leave(&GroupKey::Actors(group.clone()), actor);
-            self.perform(inner, effects, deferred);
+            let (was_member, actions) = inner.logic.handle_leave(&GroupKey::Actors(group.clone()), actor);
+            self.perform(inner, actions, deferred);
             was_member
         })
     }

@@ -40,8 +40,8 @@ impl Exchange {
     /// Returns a barrier that a node passes once it has all announcements so far.
     pub(super) fn set_barrier(&self) -> u64 {
         self.with_inner(|inner, deferred| {
-            let (barrier, effects) = inner.logic.handle_barrier();
-            self.perform(inner, effects, deferred);
+            let (barrier, actions) = inner.logic.handle_barrier();
+            self.perform(inner, actions, deferred);
             barrier
         })
     }

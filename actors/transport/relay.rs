@@ -15,7 +15,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use tumen_core::cluster::transport::relays::{Effect, End, Frame, Relays, Route};
+use tumen_core::cluster::transport::relays::{Action, End, Frame, Relays, Route};
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::{MonotonicTime, SortedMap};
 
@@ -164,37 +164,37 @@ impl Relay {
     }
 
     /// Passes an event to the decision logic, and carries out the effects. Nothing is delivered until the result is dropped.
-    fn update(&self, event: impl FnOnce(&mut Relays, MonotonicTime) -> Vec<Effect>) -> MutexGuard<'_, ()> {
+    fn update(&self, event: impl FnOnce(&mut Relays, MonotonicTime) -> Vec<Action>) -> MutexGuard<'_, ()> {
         let delivering = self.delivery.lock();
         let mut state = self.state.lock();
         let planned = state.logic.wake_at();
-        let effects = event(&mut state.logic, self.now());
+        let actions = event(&mut state.logic, self.now());
         if state.logic.wake_at() != planned {
             self.wake.notify_one();
         }
         drop(state);
-        for effect in effects {
-            self.run_effect(effect);
+        for action in actions {
+            self.run_action(action);
         }
         delivering
     }
 
-    fn run_effect(&self, effect: Effect) {
-        match effect {
-            Effect::Send { to, frame } => {
+    fn run_action(&self, action: Action) {
+        match action {
+            Action::Send { to, frame } => {
                 if let Err(error) = self.send(&to, &frame) {
                     tracing::debug!(%to, %error, "relay message not sent");
                 }
             }
-            Effect::Up(route, peer) => {
+            Action::Up(route, peer) => {
                 tracing::warn!(node = %route.peer.node, via = %route.via, "link is cut, another node relays its messages");
                 let link = Arc::new(RelayedLink::new(route));
                 let session = link.session.number;
                 self.change_links(|links| links.insert(peer.info.name().clone(), link));
                 self.notify(Event::SessionUp { peer, session });
             }
-            Effect::Down(route, why) => self.close(&route, why),
-            Effect::Receive { from, channel, body } => {
+            Action::Down(route, why) => self.close(&route, why),
+            Action::Receive { from, channel, body } => {
                 let handler =
                     self.with_receivers(|it| it.handlers.control.get(usize::from(channel))?.clone());
                 if let Some((handler, link)) = handler.flatten().zip(self.link(&from)) {

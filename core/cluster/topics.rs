@@ -42,7 +42,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Next action of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Deliver `message` to a local subscriber.
     Deliver {
         /// The subscriber.
@@ -132,7 +132,7 @@ impl Topics {
         topic: &Topic,
         retain: bool,
         body: Bytes,
-    ) -> Result<Vec<Effect>, PublishError> {
+    ) -> Result<Vec<Action>, PublishError> {
         if body.len() > MESSAGE_LEN_MAX {
             return Err(PublishError::TooLong { len: body.len() });
         }
@@ -158,31 +158,31 @@ impl Topics {
             }
         }
 
-        let mut effects = vec![Effect::Broadcast { topic: topic.clone(), packet }];
-        self.deliver(&mut effects, topic, &message);
-        Ok(effects)
+        let mut actions = vec![Action::Broadcast { topic: topic.clone(), packet }];
+        self.deliver(&mut actions, topic, &message);
+        Ok(actions)
     }
 
     /// Releases this node's current value on `topic`, so that late subscribers receive none. Present subscribers are not
     /// notified.
-    pub fn handle_release(&mut self, topic: &Topic) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    pub fn handle_release(&mut self, topic: &Topic) -> Vec<Action> {
+        let mut actions = Vec::new();
         if let Some(state) = self.topics.get_mut(topic)
             && state.values.remove(&self.this.node).is_some()
         {
             state.released = true;
             let packet = packet::released(self.instance, topic);
-            effects.push(Effect::Broadcast { topic: topic.clone(), packet });
+            actions.push(Action::Broadcast { topic: topic.clone(), packet });
         }
-        effects
+        actions
     }
 
     /// Adds a subscriber. It first receives the current value of each node.
-    pub fn handle_subscribe(&mut self, subscriber: SubscriberId, topic: &Topic) -> Vec<Effect> {
+    pub fn handle_subscribe(&mut self, subscriber: SubscriberId, topic: &Topic) -> Vec<Action> {
         let state = self.topics.entry(topic.clone()).or_default();
         state.subscribers.insert(subscriber);
         self.subscribers.insert(subscriber, topic.clone());
-        let deliver = |message: &Message| Effect::Deliver { to: subscriber, message: message.clone() };
+        let deliver = |message: &Message| Action::Deliver { to: subscriber, message: message.clone() };
         state.values.values().map(deliver).collect()
     }
 
@@ -198,13 +198,13 @@ impl Topics {
 
     /// A session with `peer` opened. It receives the values that this node retains, and learns which ones were released:
     /// this may have happened since its last session.
-    pub fn handle_session_up(&mut self, peer: &NodeBoot) -> Vec<Effect> {
+    pub fn handle_session_up(&mut self, peer: &NodeBoot) -> Vec<Action> {
         let to = &peer.node;
         self.sessions.insert(to.clone(), BTreeSet::new());
-        let begin = Effect::Send { to: to.clone(), topic: None, packet: packet::begin(self.instance) };
+        let begin = Action::Send { to: to.clone(), topic: None, packet: packet::begin(self.instance) };
         let retained = self.topics.iter().filter_map(|(topic, state)| {
             let packet = self.packet_of_state(topic, state)?;
-            Some(Effect::Send { to: to.clone(), topic: Some(topic.clone()), packet })
+            Some(Action::Send { to: to.clone(), topic: Some(topic.clone()), packet })
         });
         std::iter::once(begin).chain(retained).collect()
     }
@@ -240,7 +240,7 @@ impl Topics {
     ///
     /// # Errors
     /// The packet was dropped, because it is invalid or its publisher retains too much. Nothing changed.
-    pub fn handle_packet(&mut self, from: &NodeBoot, packet: &Bytes) -> Result<Vec<Effect>, PacketError> {
+    pub fn handle_packet(&mut self, from: &NodeBoot, packet: &Bytes) -> Result<Vec<Action>, PacketError> {
         if from.node == self.this.node {
             return Err(PacketError::Malformed("from a node of this one's name"));
         }
@@ -269,7 +269,7 @@ impl Topics {
     }
 
     /// A packet could not be sent to `to`. A retained value is sent again soon, in its newest form.
-    pub fn handle_unsent(&mut self, now: MonotonicTime, to: &NodeName, topic: &Topic) -> Vec<Effect> {
+    pub fn handle_unsent(&mut self, now: MonotonicTime, to: &NodeName, topic: &Topic) -> Vec<Action> {
         let is_retained = |state: &TopicState| state.released || state.values.contains_key(&self.this.node);
         let must_resend = self.topics.get(topic).is_some_and(is_retained);
         if !must_resend {
@@ -282,11 +282,11 @@ impl Topics {
         }
         let at = now + RETRY_DELAY;
         self.wake = Some(at);
-        vec![Effect::WakeAt(at)]
+        vec![Action::WakeAt(at)]
     }
 
-    /// The time of an [`Effect::WakeAt`] has come. Returns the packets that are still to be sent.
-    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    /// The time of an [`Action::WakeAt`] has come. Returns the packets that are still to be sent.
+    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Action> {
         if self.wake.is_none_or(|at| now < at) {
             return Vec::new();
         }
@@ -297,7 +297,7 @@ impl Topics {
         }
         let packet_for = |(to, topic): (NodeName, Topic)| {
             let packet = self.packet_of_state(&topic, self.topics.get(&topic)?)?;
-            Some(Effect::Send { to, topic: Some(topic), packet })
+            Some(Action::Send { to, topic: Some(topic), packet })
         };
         unsent.into_iter().filter_map(packet_for).collect()
     }
@@ -307,7 +307,7 @@ impl Topics {
         self.topics.get(topic).into_iter().flat_map(|state| state.values.values())
     }
 
-    /// The nodes with a session, sorted. They receive each [`Effect::Broadcast`].
+    /// The nodes with a session, sorted. They receive each [`Action::Broadcast`].
     pub fn peers(&self) -> impl Iterator<Item = &NodeName> {
         self.sessions.keys()
     }
@@ -350,7 +350,7 @@ impl Topics {
         &mut self,
         from: &NodeBoot,
         packet: IncomingMessage<'_>,
-    ) -> Result<Vec<Effect>, PacketError> {
+    ) -> Result<Vec<Action>, PacketError> {
         let IncomingMessage { series, number, retain, topic, body } = packet;
         if retain && !self.has_room(&from.node, topic, body.len()) {
             return Err(PacketError::RetainsTooMuch { publisher: from.clone() });
@@ -378,14 +378,14 @@ impl Topics {
             state.values.insert(from.node.clone(), message.clone());
         }
 
-        let mut effects = Vec::new();
-        self.deliver(&mut effects, &topic, &message);
-        Ok(effects)
+        let mut actions = Vec::new();
+        self.deliver(&mut actions, &topic, &message);
+        Ok(actions)
     }
 
-    fn deliver(&self, effects: &mut Vec<Effect>, topic: &Topic, message: &Message) {
+    fn deliver(&self, actions: &mut Vec<Action>, topic: &Topic, message: &Message) {
         let subscribers = self.topics.get(topic).into_iter().flat_map(|state| &state.subscribers);
-        effects.extend(subscribers.map(|to| Effect::Deliver { to: *to, message: message.clone() }));
+        actions.extend(subscribers.map(|to| Action::Deliver { to: *to, message: message.clone() }));
     }
 
     /// A node is gone, so its current values are withdrawn.

@@ -19,7 +19,7 @@ use crate::ids::{Epoch, NodeBoot, PartitionId, Version};
 
 /// An action for the caller. Stops come before starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Withhold all further replies of this partition's workers, then stop the workers. Call
     /// [`Reconciler::handle_stopped`] once they have stopped.
     Stop {
@@ -112,7 +112,7 @@ impl Reconciler {
     }
 
     /// Applies a snapshot. Snapshots that are not newer than the present one have no effect.
-    pub fn handle_snapshot(&mut self, snapshot: &Snapshot) -> Vec<Effect> {
+    pub fn handle_snapshot(&mut self, snapshot: &Snapshot) -> Vec<Action> {
         if snapshot.version <= self.version {
             return Vec::new();
         }
@@ -120,13 +120,13 @@ impl Reconciler {
         self.wanted = local_assignments(&self.me, snapshot);
         // A released epoch is forgotten once a newer one is known, because no later snapshot can contain the old one.
         self.released.retain(|id, epoch| snapshot.assignment(*id).is_some_and(|a| a.epoch <= *epoch));
-        let mut effects = self.stop_unassigned();
-        effects.extend(self.start_missing());
-        effects
+        let mut actions = self.stop_unassigned();
+        actions.extend(self.start_missing());
+        actions
     }
 
     /// The node left its cluster. All its workers stop, and the next snapshot is accepted with any version.
-    pub fn handle_cluster_left(&mut self) -> Vec<Effect> {
+    pub fn handle_cluster_left(&mut self) -> Vec<Action> {
         self.version = Version::ZERO;
         self.wanted.clear();
         self.released.clear();
@@ -140,11 +140,11 @@ impl Reconciler {
 
     /// The leader requests the release of a partition. Without a worker the release follows immediately, otherwise once
     /// the worker has stopped. Duplicate requests have no further effect.
-    pub fn handle_release_requested(&mut self, partition: PartitionId, epoch: Epoch) -> Vec<Effect> {
+    pub fn handle_release_requested(&mut self, partition: PartitionId, epoch: Epoch) -> Vec<Action> {
         if self.is_released(partition, epoch) {
             // The leader retries the request because the release did not reach it, so the release is sent again.
             let stopping = self.served.get(&partition).is_some_and(|served| served.epoch <= epoch);
-            return if stopping { Vec::new() } else { vec![Effect::Release { partition, epoch }] };
+            return if stopping { Vec::new() } else { vec![Action::Release { partition, epoch }] };
         }
         self.released.insert(partition, epoch);
         match self.served.get_mut(&partition) {
@@ -152,65 +152,65 @@ impl Reconciler {
                 let stopping = matches!(served.state, State::Stopping { .. });
                 self.serving_len -= usize::from(!stopping);
                 served.state = State::Stopping { then_release: true };
-                let stop = Effect::Stop { partition, epoch: served.epoch };
+                let stop = Action::Stop { partition, epoch: served.epoch };
                 if stopping { Vec::new() } else { vec![stop] }
             }
-            _ => vec![Effect::Release { partition, epoch }],
+            _ => vec![Action::Release { partition, epoch }],
         }
     }
 
     /// A worker has stopped.
-    pub fn handle_stopped(&mut self, partition: PartitionId, epoch: Epoch) -> Vec<Effect> {
+    pub fn handle_stopped(&mut self, partition: PartitionId, epoch: Epoch) -> Vec<Action> {
         let Some(served) = self.served.get(&partition).copied().filter(|served| served.epoch == epoch) else {
             return Vec::new();
         };
         let State::Stopping { then_release } = served.state else { return Vec::new() };
         self.served.remove(&partition);
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         if then_release {
             let epoch = self.released.get(&partition).copied().unwrap_or(epoch);
-            effects.push(Effect::Release { partition, epoch });
+            actions.push(Action::Release { partition, epoch });
         }
         // A later snapshot may have assigned the partition to this boot again.
         if let Some(epoch) = self.wanted.get(&partition).copied() {
-            effects.extend(self.start_if_missing(partition, epoch));
+            actions.extend(self.start_if_missing(partition, epoch));
         }
-        effects
+        actions
     }
 
     fn is_released(&self, partition: PartitionId, epoch: Epoch) -> bool {
         self.released.get(&partition).is_some_and(|released| epoch <= *released)
     }
 
-    fn stop_unassigned(&mut self) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    fn stop_unassigned(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
         for (partition, served) in &mut self.served {
             let is_assigned = self.wanted.get(partition) == Some(&served.epoch);
             if !is_assigned && served.state == State::Serving {
                 served.state = State::Stopping { then_release: false };
                 self.serving_len -= 1;
-                effects.push(Effect::Stop { partition: *partition, epoch: served.epoch });
+                actions.push(Action::Stop { partition: *partition, epoch: served.epoch });
             }
         }
-        effects
+        actions
     }
 
-    fn start_missing(&mut self) -> Vec<Effect> {
+    fn start_missing(&mut self) -> Vec<Action> {
         let wanted = std::mem::take(&mut self.wanted);
         let start = |(partition, epoch): (&PartitionId, &Epoch)| self.start_if_missing(*partition, *epoch);
-        let effects = wanted.iter().filter_map(start).collect();
+        let actions = wanted.iter().filter_map(start).collect();
         self.wanted = wanted;
-        effects
+        actions
     }
 
-    fn start_if_missing(&mut self, partition: PartitionId, epoch: Epoch) -> Option<Effect> {
+    fn start_if_missing(&mut self, partition: PartitionId, epoch: Epoch) -> Option<Action> {
         // If the worker of the previous epoch is still stopping, the new worker starts after it.
         if self.served.contains_key(&partition) || self.is_released(partition, epoch) {
             return None;
         }
         self.served.insert(partition, ServedPartition { epoch, state: State::Serving });
         self.serving_len += 1;
-        Some(Effect::Start { partition, epoch })
+        Some(Action::Start { partition, epoch })
     }
 }
 

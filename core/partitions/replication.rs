@@ -33,7 +33,7 @@ pub mod wire;
 use std::time::Duration;
 
 pub use log::{Body, Entry, Payload};
-pub use primary::{AppendError, Awaited, BacklogProgress, Effect, Phase, Primary, StateSnapshotRejected};
+pub use primary::{AppendError, Awaited, BacklogProgress, Action, Phase, Primary, StateSnapshotRejected};
 pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedReplica, WriteNumber};
 
 pub use super::identity::LogPosition;

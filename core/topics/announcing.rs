@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::BytesMut;
 
 use super::queue::AnnouncementKey;
-use super::{Effect, Exchange, GroupKey, Members, Position, ReceivedPosition, TopicState, packet};
+use super::{Action, Exchange, GroupKey, Members, Position, ReceivedPosition, TopicState, packet};
 use crate::SortedMap;
 use crate::cluster::topics::Topic;
 use crate::ids::NodeBoot;
@@ -45,16 +45,16 @@ impl Announced<'_> {
 
 impl Exchange {
     /// Sets a barrier behind all announcements so far, and returns its number.
-    pub fn handle_barrier(&mut self) -> (u64, Vec<Effect>) {
+    pub fn handle_barrier(&mut self) -> (u64, Vec<Action>) {
         self.last_barrier += 1;
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for (node, peer) in &mut self.peers {
             peer.queue.last_barrier = self.last_barrier;
             if peer.queue.is_due() {
-                effects.push(Effect::BatchReady(node.clone()));
+                actions.push(Action::BatchReady(node.clone()));
             }
         }
-        (self.last_barrier, effects)
+        (self.last_barrier, actions)
     }
 
     /// Returns the latest barrier that all nodes with a session have passed.
@@ -70,7 +70,7 @@ impl Exchange {
     }
 
     /// Announces a change in each peer's next batch.
-    pub(super) fn announce(&mut self, key: &AnnouncementKey, effects: &mut Vec<Effect>) {
+    pub(super) fn announce(&mut self, key: &AnnouncementKey, actions: &mut Vec<Action>) {
         for (node, peer) in &mut self.peers {
             if key.is_room() && !peer.reads_rooms {
                 continue;
@@ -78,19 +78,19 @@ impl Exchange {
             let was_due = peer.queue.is_due();
             peer.queue.announcements.insert(key.clone());
             if !was_due && peer.queue.is_due() {
-                effects.push(Effect::BatchReady(node.clone()));
+                actions.push(Action::BatchReady(node.clone()));
             }
         }
     }
 
     /// Announces a change without waiting for the batches in flight.
-    pub(super) fn announce_at_once(&mut self, key: &AnnouncementKey, effects: &mut Vec<Effect>) {
-        self.announce(key, effects);
+    pub(super) fn announce_at_once(&mut self, key: &AnnouncementKey, actions: &mut Vec<Action>) {
+        self.announce(key, actions);
 
         let announced = Announced { this: &self.this, topics: &self.topics, groups: &self.groups };
         for (node, peer) in &mut self.peers {
             if let Some(batch) = peer.queue.take_express(key, |head| announced.put(key, head)) {
-                effects.push(Effect::SendExpress(node.clone(), batch));
+                actions.push(Action::SendExpress(node.clone(), batch));
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::queue::AnnouncementKey;
-use super::{Effect, Exchange};
+use super::{Action, Exchange};
 use crate::names::{ActorAddress, Name};
 
 /// Identifies a group. A room and a group of actors may have the same name.
@@ -46,30 +46,30 @@ pub enum ChangeKind {
 
 impl Exchange {
     /// Adds a member of this node to a group, or changes its value. Returns `false` if it already was a member.
-    pub fn handle_join(&mut self, group: &GroupKey, actor: u64, value: Bytes) -> (bool, Vec<Effect>) {
+    pub fn handle_join(&mut self, group: &GroupKey, actor: u64, value: Bytes) -> (bool, Vec<Action>) {
         let member = ActorAddress { node: self.this.clone(), actor };
         let change = self.set_member(group.clone(), member, value);
         let is_new = change == Some(ChangeKind::Joined);
 
         let key = AnnouncementKey::Member(group.clone(), actor);
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         if is_new {
-            self.announce_at_once(&key, &mut effects);
+            self.announce_at_once(&key, &mut actions);
         } else if change.is_some() {
-            self.announce(&key, &mut effects);
+            self.announce(&key, &mut actions);
         }
-        (is_new, effects)
+        (is_new, actions)
     }
 
     /// Removes a member of this node from a group. Returns `false` if it was not a member.
-    pub fn handle_leave(&mut self, group: &GroupKey, actor: u64) -> (bool, Vec<Effect>) {
+    pub fn handle_leave(&mut self, group: &GroupKey, actor: u64) -> (bool, Vec<Action>) {
         let member = ActorAddress { node: self.this.clone(), actor };
         let removed = self.remove_member(group.clone(), member);
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         if removed {
-            self.announce(&AnnouncementKey::Member(group.clone(), actor), &mut effects);
+            self.announce(&AnnouncementKey::Member(group.clone(), actor), &mut actions);
         }
-        (removed, effects)
+        (removed, actions)
     }
 
     /// Returns the changes on all nodes since the last call, in order.

@@ -42,7 +42,7 @@ pub struct PublishReport {
 
 /// An action for the node's actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Deliver `event` to a local subscriber.
     Deliver {
         /// The subscriber.

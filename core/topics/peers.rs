@@ -10,7 +10,7 @@ use super::announcing::Announced;
 use super::packet::{self, BatchReply, Entry, MessageEntry};
 use super::queue::{Batch, BatchId, MessageQueue, Rejection};
 use super::{
-    Effect, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,
+    Action, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,
     RemoteValue,
 };
 use crate::cluster::topics::{Presence, Topic};
@@ -20,8 +20,8 @@ use crate::time::MonotonicTime;
 
 impl Exchange {
     /// A session with a boot of a node was established. The node receives all announcements that it reads.
-    pub fn handle_session_up(&mut self, peer: &NodeBoot, session: u64, reads_rooms: bool) -> Vec<Effect> {
-        let mut effects = self.end_session(&peer.node);
+    pub fn handle_session_up(&mut self, peer: &NodeBoot, session: u64, reads_rooms: bool) -> Vec<Action> {
+        let mut actions = self.end_session(&peer.node);
         let is_other = |received: &ReceivedPosition| received.publisher != *peer;
         for state in self.topics.values_mut() {
             // A new boot of the node does not know the values that the previous boot retained.
@@ -48,13 +48,13 @@ impl Exchange {
         };
         let due = new_peer.queue.is_due();
         self.peers.insert(peer.node.clone(), new_peer);
-        effects.extend(due.then(|| Effect::BatchReady(peer.node.clone())));
-        effects
+        actions.extend(due.then(|| Action::BatchReady(peer.node.clone())));
+        actions
     }
 
     /// A session was closed. The peer's subscribers and group members are removed with it. Its retained values stay
     /// current until [`Self::handle_view`] reports the node as gone.
-    pub fn handle_session_down(&mut self, peer: &NodeBoot, session: u64) -> Vec<Effect> {
+    pub fn handle_session_down(&mut self, peer: &NodeBoot, session: u64) -> Vec<Action> {
         let is_current = self.peers.get(&peer.node).is_some_and(|it| it.session == session && it.id == *peer);
         if is_current { self.end_session(&peer.node) } else { Vec::new() }
     }
@@ -77,11 +77,11 @@ impl Exchange {
         }
     }
 
-    fn end_session(&mut self, node: &NodeName) -> Vec<Effect> {
+    fn end_session(&mut self, node: &NodeName) -> Vec<Action> {
         let Some(mut peer) = self.peers.remove(node) else { return Vec::new() };
         self.forget_announced(&mut peer);
         let unconfirmed =
-            |count_request| Effect::RecipientCount { count_request, node: peer.id.clone(), count: None };
+            |count_request| Action::RecipientCount { count_request, node: peer.id.clone(), count: None };
         peer.queue.count_requests().into_iter().map(unconfirmed).collect()
     }
 
@@ -113,57 +113,57 @@ impl Exchange {
     }
 
     /// A node replied to a batch.
-    pub fn handle_reply(&mut self, to: &NodeName, batch: BatchId, reply: &[u8]) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        let Some(peer) = self.peers.get_mut(to) else { return effects };
+    pub fn handle_reply(&mut self, to: &NodeName, batch: BatchId, reply: &[u8]) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let Some(peer) = self.peers.get_mut(to) else { return actions };
         match BatchReply::read(reply) {
             BatchReply::Accepted(counts) => {
-                let Some(count_requests) = peer.queue.handle_accepted(batch) else { return effects };
+                let Some(count_requests) = peer.queue.handle_accepted(batch) else { return actions };
                 let counts = counts.into_iter().map(Some).chain(std::iter::repeat(None));
-                let confirmed = |(count_request, count)| Effect::RecipientCount {
+                let confirmed = |(count_request, count)| Action::RecipientCount {
                     count_request,
                     node: peer.id.clone(),
                     count,
                 };
-                effects.extend(count_requests.into_iter().zip(counts).map(confirmed));
+                actions.extend(count_requests.into_iter().zip(counts).map(confirmed));
                 self.queue_unsent_topics(to);
                 let due = self.peers.get(to).is_some_and(|peer| peer.queue.is_due());
-                effects.extend(due.then(|| Effect::BatchReady(to.clone())));
+                actions.extend(due.then(|| Action::BatchReady(to.clone())));
             }
-            BatchReply::Restart => self.restart_stream(to, batch, &mut effects),
+            BatchReply::Restart => self.restart_stream(to, batch, &mut actions),
         }
-        effects
+        actions
     }
 
     /// A batch received no reply. `maybe_processed`: the node may have processed it.
-    pub fn handle_failed(&mut self, to: &NodeName, batch: BatchId, maybe_processed: bool) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        let Some(peer) = self.peers.get_mut(to) else { return effects };
+    pub fn handle_failed(&mut self, to: &NodeName, batch: BatchId, maybe_processed: bool) -> Vec<Action> {
+        let mut actions = Vec::new();
+        let Some(peer) = self.peers.get_mut(to) else { return actions };
         if !peer.queue.is_in_flight(batch) {
-            return effects;
+            return actions;
         }
         if maybe_processed {
-            self.restart_stream(to, batch, &mut effects);
-            return effects;
+            self.restart_stream(to, batch, &mut actions);
+            return actions;
         }
 
         match peer.queue.handle_rejected(batch) {
-            Rejection::WaitsForRetry => effects.push(Effect::RetryAfter(to.clone(), self.config.retry_after)),
+            Rejection::WaitsForRetry => actions.push(Action::RetryAfter(to.clone(), self.config.retry_after)),
             Rejection::TakenBack => {
-                effects.extend(peer.queue.is_due().then(|| Effect::BatchReady(to.clone())));
+                actions.extend(peer.queue.is_due().then(|| Action::BatchReady(to.clone())));
             }
-            Rejection::LeavesGap => self.restart_stream(to, batch, &mut effects),
+            Rejection::LeavesGap => self.restart_stream(to, batch, &mut actions),
         }
-        effects
+        actions
     }
 
-    /// The delay of an [`Effect::RetryAfter`] has passed. Returns the batch to send.
+    /// The delay of an [`Action::RetryAfter`] has passed. Returns the batch to send.
     pub fn handle_retry(&mut self, now: MonotonicTime, to: &NodeName) -> Option<Arc<Batch>> {
         let rejected = self.peers.get_mut(to)?.queue.handle_retry();
         rejected.or_else(|| self.take_batch(now, to))
     }
 
-    fn restart_stream(&mut self, to: &NodeName, batch: BatchId, effects: &mut Vec<Effect>) {
+    fn restart_stream(&mut self, to: &NodeName, batch: BatchId, actions: &mut Vec<Action>) {
         let Some(peer) = self.peers.get(to).filter(|peer| peer.queue.is_in_flight(batch)) else { return };
         let announcements = self.all_announcements(peer.reads_rooms);
         let Some(peer) = self.peers.get_mut(to) else { return };
@@ -171,7 +171,7 @@ impl Exchange {
         self.counts.restarts += 1;
         peer.queue.restart_stream(self.last_stream, announcements);
         // The delay limits the load if a node rejects every stream.
-        effects.push(Effect::RetryAfter(to.clone(), self.config.retry_after));
+        actions.push(Action::RetryAfter(to.clone(), self.config.retry_after));
     }
 
     /// Processes a batch from a node, and returns the response.
@@ -182,20 +182,20 @@ impl Exchange {
         &mut self,
         from: &NodeBoot,
         mut batch: Bytes,
-    ) -> Result<(Bytes, Vec<Effect>), PacketError> {
-        let mut effects = Vec::new();
+    ) -> Result<(Bytes, Vec<Action>), PacketError> {
+        let mut actions = Vec::new();
         let (stream, number) = packet::read_header(&mut batch)?;
         let Some(peer) = self.peers.get_mut(&from.node).filter(|peer| peer.id == *from) else {
-            return Ok((BatchReply::Restart.write(), effects));
+            return Ok((BatchReply::Restart.write(), actions));
         };
         if stream < peer.incoming_stream || (stream == peer.incoming_stream && number < peer.next_batch) {
             // The batch belongs to an abandoned stream, or arrived twice.
-            return Ok((BatchReply::Accepted(Vec::new()).write(), effects));
+            return Ok((BatchReply::Accepted(Vec::new()).write(), actions));
         }
 
         if stream > peer.incoming_stream {
             if number != 0 {
-                return Ok((BatchReply::Restart.write(), effects));
+                return Ok((BatchReply::Restart.write(), actions));
             }
             if let Some(mut peer) = self.peers.remove(&from.node) {
                 self.forget_announced(&mut peer);
@@ -206,7 +206,7 @@ impl Exchange {
         }
 
         let Some(peer) = self.peers.get_mut(&from.node).filter(|peer| peer.next_batch == number) else {
-            return Ok((BatchReply::Restart.write(), effects));
+            return Ok((BatchReply::Restart.write(), actions));
         };
         peer.next_batch += 1;
 
@@ -214,7 +214,7 @@ impl Exchange {
         while let Some(entry) = packet::read_entry(&mut batch)? {
             match entry {
                 Entry::Subscribers { topic, subscription, count } => {
-                    self.handle_subscribers(from, &topic, subscription, count, &mut effects);
+                    self.handle_subscribers(from, &topic, subscription, count, &mut actions);
                 }
                 Entry::Member { group, actor, value } => {
                     let member = ActorAddress { node: from.clone(), actor };
@@ -229,16 +229,16 @@ impl Exchange {
                 }
                 Entry::Message(message) => {
                     let wants_count = message.wants_count;
-                    let count = self.handle_message(from, &message, &mut effects)?;
+                    let count = self.handle_message(from, &message, &mut actions)?;
                     counts.extend(wants_count.then(|| u32::try_from(count).unwrap_or(u32::MAX)));
                 }
                 Entry::Position { topic, retains, series, number } => {
-                    self.handle_position(from, &topic, retains, Position { series, number }, &mut effects);
+                    self.handle_position(from, &topic, retains, Position { series, number }, &mut actions);
                 }
             }
         }
 
-        Ok((BatchReply::Accepted(counts).write(), effects))
+        Ok((BatchReply::Accepted(counts).write(), actions))
     }
 
     fn handle_subscribers(
@@ -247,7 +247,7 @@ impl Exchange {
         topic: &str,
         subscription: u64,
         count: u32,
-        effects: &mut Vec<Effect>,
+        actions: &mut Vec<Action>,
     ) {
         let node = &from.node;
         let (Ok(topic), Some(peer)) = (Topic::new(topic), self.peers.get_mut(node)) else { return };
@@ -261,7 +261,7 @@ impl Exchange {
         let remote_subscribers = &mut self.topics.entry(topic.clone()).or_default().remote_subscribers;
         let former = remote_subscribers.insert(node.clone(), RemoteSubscribers { subscription, count });
         if former.is_none_or(|former| former.subscription != subscription) {
-            effects.extend(self.schedule_topic(&topic, std::slice::from_ref(node)));
+            actions.extend(self.schedule_topic(&topic, std::slice::from_ref(node)));
         }
     }
 
@@ -270,7 +270,7 @@ impl Exchange {
         &mut self,
         from: &NodeBoot,
         entry: &MessageEntry,
-        effects: &mut Vec<Effect>,
+        actions: &mut Vec<Action>,
     ) -> Result<usize, PacketError> {
         self.counts.received += 1;
         let name = entry.topic().ok_or(PacketError("a topic's name"))?;
@@ -319,9 +319,9 @@ impl Exchange {
         for to in &state.subscribers {
             if missed > 0 {
                 let event = Event::Missed { publisher: from.clone(), count: missed };
-                effects.push(Effect::Deliver { to: *to, event });
+                actions.push(Action::Deliver { to: *to, event });
             }
-            effects.push(Effect::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) });
+            actions.push(Action::Deliver { to: *to, event: Event::Message(Arc::clone(&message)) });
         }
 
         self.counts.delivered += count as u64;
@@ -336,7 +336,7 @@ impl Exchange {
         topic: &str,
         retains: bool,
         position: Position,
-        effects: &mut Vec<Effect>,
+        actions: &mut Vec<Action>,
     ) {
         let Some(state) = self.topics.get_mut(topic).filter(|state| !state.subscribers.is_empty()) else {
             return;
@@ -356,8 +356,8 @@ impl Exchange {
         if let Some(missed) = last.advance(position) {
             self.counts.missed += missed;
             let event = Event::Missed { publisher: from.clone(), count: missed };
-            let deliver = |to: &_| Effect::Deliver { to: *to, event: event.clone() };
-            effects.extend(state.subscribers.iter().map(deliver));
+            let deliver = |to: &_| Action::Deliver { to: *to, event: event.clone() };
+            actions.extend(state.subscribers.iter().map(deliver));
         }
     }
 }

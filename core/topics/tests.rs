@@ -70,10 +70,10 @@ impl World {
         self.nodes.iter().position(|(id, _)| id.node == *name).unwrap()
     }
 
-    fn run(&mut self, node: usize, effects: Vec<Effect>) {
-        for effect in effects {
-            match effect {
-                Effect::Deliver { to, event } => {
+    fn run(&mut self, node: usize, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Deliver { to, event } => {
                     let received = match event {
                         Event::Message(message) => {
                             ReceivedEvent::Message(message.publisher.node.clone(), number(&message.body))
@@ -82,21 +82,21 @@ impl World {
                     };
                     self.received.entry((node, to.0)).or_default().push(received);
                 }
-                Effect::BatchReady(to) => {
+                Action::BatchReady(to) => {
                     if let Some(batch) = self.nodes[node].1.take_batch(NOW, &to) {
                         let to = self.at(&to);
                         let id = self.nodes[node].0.clone();
                         self.in_flight.push((node, to, id, batch));
                     }
                 }
-                Effect::SendExpress(to, batch) => {
+                Action::SendExpress(to, batch) => {
                     self.in_flight.push((node, self.at(&to), self.nodes[node].0.clone(), batch));
                 }
-                Effect::RetryAfter(to, _) => {
+                Action::RetryAfter(to, _) => {
                     let to = self.at(&to);
                     self.awaiting_retry.push((node, to));
                 }
-                Effect::RecipientCount { count_request, node, count } => {
+                Action::RecipientCount { count_request, node, count } => {
                     self.recipient_counts.push((count_request, node, count));
                 }
             }
@@ -112,8 +112,8 @@ impl World {
         self.sessions.insert(pair, self.session);
         for (one, other) in [(a, b), (b, a)] {
             let peer = self.nodes[other].0.clone();
-            let effects = self.nodes[one].1.handle_session_up(&peer, self.session, true);
-            self.run(one, effects);
+            let actions = self.nodes[one].1.handle_session_up(&peer, self.session, true);
+            self.run(one, actions);
         }
     }
 
@@ -124,13 +124,13 @@ impl World {
         let lost: Vec<_> = self.in_flight.extract_if(.., |it| between(it)).collect();
         for (one, other) in [(a, b), (b, a)] {
             let peer = self.nodes[other].0.clone();
-            let effects = self.nodes[one].1.handle_session_down(&peer, session);
-            self.run(one, effects);
+            let actions = self.nodes[one].1.handle_session_down(&peer, session);
+            self.run(one, actions);
         }
         for (from, to, _, batch) in lost {
             let to_name = self.nodes[to].0.node.clone();
-            let effects = self.nodes[from].1.handle_failed(&to_name, batch.id(), true);
-            self.run(from, effects);
+            let actions = self.nodes[from].1.handle_failed(&to_name, batch.id(), true);
+            self.run(from, actions);
         }
     }
 
@@ -159,21 +159,21 @@ impl World {
         }
         let (from, to, id, batch) = self.in_flight.remove(which % self.in_flight.len());
         let name = self.nodes[to].0.node.clone();
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         if fate != 1 {
             let bytes: Vec<u8> = batch.pieces().flat_map(|piece| piece.iter().copied()).collect();
             let (reply, more) = self.nodes[to].1.handle_batch(&id, bytes.into()).unwrap();
             self.run(to, more);
             if fate == 0 {
-                effects = self.nodes[from].1.handle_reply(&name, batch.id(), &reply);
+                actions = self.nodes[from].1.handle_reply(&name, batch.id(), &reply);
             }
         }
         match fate {
-            1 => effects = self.nodes[from].1.handle_failed(&name, batch.id(), false),
-            2 => effects = self.nodes[from].1.handle_failed(&name, batch.id(), true),
+            1 => actions = self.nodes[from].1.handle_failed(&name, batch.id(), false),
+            2 => actions = self.nodes[from].1.handle_failed(&name, batch.id(), true),
             _ => {}
         }
-        self.run(from, effects);
+        self.run(from, actions);
     }
 
     fn run_until_idle(&mut self) {
@@ -194,20 +194,20 @@ impl World {
 
     fn subscribe(&mut self, node: usize, name: &str) -> u64 {
         self.subscribed += 1;
-        let effects = self.nodes[node].1.handle_subscribe(SubscriberId(self.subscribed), &topic(name));
-        self.run(node, effects);
+        let actions = self.nodes[node].1.handle_subscribe(SubscriberId(self.subscribed), &topic(name));
+        self.run(node, actions);
         self.subscribed
     }
 
     fn unsubscribe(&mut self, node: usize, subscriber: u64) {
-        let effects = self.nodes[node].1.handle_unsubscribe(SubscriberId(subscriber));
-        self.run(node, effects);
+        let actions = self.nodes[node].1.handle_unsubscribe(SubscriberId(subscriber));
+        self.run(node, actions);
     }
 
     fn publish(&mut self, node: usize, name: &str, retain: bool, value: u64) -> PublishReport {
         let body = Bytes::copy_from_slice(&value.to_le_bytes());
-        let (report, effects) = self.nodes[node].1.handle_publish(&topic(name), retain, body, None).unwrap();
-        self.run(node, effects);
+        let (report, actions) = self.nodes[node].1.handle_publish(&topic(name), retain, body, None).unwrap();
+        self.run(node, actions);
         report
     }
 
@@ -247,8 +247,8 @@ fn messages_are_sent_only_to_nodes_with_subscribers() {
     assert_eq!(world.publish(0, "a", false, 2), PublishReport { local: 1, ..PublishReport::default() });
     assert!(world.in_flight.is_empty());
     let body = Bytes::from_static(&[0; 8]);
-    let (count, effects) = world.nodes[0].1.handle_publish_local(&topic("b"), body).unwrap();
-    assert_eq!((count, effects.len()), (0, 0));
+    let (count, actions) = world.nodes[0].1.handle_publish_local(&topic("b"), body).unwrap();
+    assert_eq!((count, actions.len()), (0, 0));
     assert_eq!(world.nodes[0].1.counts().published, 3);
 }
 
@@ -277,8 +277,8 @@ fn a_later_subscriber_receives_the_retained_value_once() {
     assert_eq!(world.received(1, first), [message(0, 2), message(0, 4), missed(0, 1)]);
     // A released value is no longer delivered, even if it was released while the session was down.
     world.down(0, 1);
-    let effects = world.nodes[0].1.handle_release(&topic("a"));
-    world.run(0, effects);
+    let actions = world.nodes[0].1.handle_release(&topic("a"));
+    world.run(0, actions);
     world.up(0, 1);
     world.run_until_idle();
     let fourth = world.subscribe(1, "a");
@@ -332,9 +332,9 @@ fn members_are_known_everywhere_until_they_leave_or_their_node_goes() {
     let mut world = World::new(3, &Config::default());
     let group_name = group("crew");
     for (node, actor) in [(0, 1), (1, 1), (1, 2), (2, 9)] {
-        let (is_new, effects) = world.nodes[node].1.handle_join(&group_name, actor, Bytes::new());
+        let (is_new, actions) = world.nodes[node].1.handle_join(&group_name, actor, Bytes::new());
         assert!(is_new);
-        world.run(node, effects);
+        world.run(node, actions);
     }
     assert!(!world.nodes[1].1.handle_join(&group_name, 2, Bytes::new()).0, "twice is once");
     world.run_until_idle();
@@ -345,9 +345,9 @@ fn members_are_known_everywhere_until_they_leave_or_their_node_goes() {
     for node in 0..3 {
         assert_eq!(members(&world, node), [member(0, 1), member(1, 1), member(1, 2), member(2, 9)]);
     }
-    let (left, effects) = world.nodes[1].1.handle_leave(&group_name, 1);
+    let (left, actions) = world.nodes[1].1.handle_leave(&group_name, 1);
     assert!(left && !world.nodes[1].1.handle_leave(&group_name, 1).0);
-    world.run(1, effects);
+    world.run(1, actions);
     world.run_until_idle();
     world.down(0, 2);
     assert_eq!(members(&world, 0), [member(0, 1), member(1, 2)]);
@@ -417,16 +417,16 @@ fn outdated_batches_change_nothing() {
     // The outcome of the batch is unknown, so its subscription arrives late.
     let (_, _, from, old) = world.in_flight.pop().unwrap();
     let name = id(0, 1).node;
-    let effects = world.nodes[1].1.handle_failed(&name, old.id(), true);
-    world.run(1, effects);
+    let actions = world.nodes[1].1.handle_failed(&name, old.id(), true);
+    world.run(1, actions);
     world.unsubscribe(1, first);
-    let (_, effects) = world.nodes[1].1.handle_join(&group_name, 4, Bytes::new());
-    world.run(1, effects);
+    let (_, actions) = world.nodes[1].1.handle_join(&group_name, 4, Bytes::new());
+    world.run(1, actions);
     world.run_until_idle();
     let bytes: Vec<u8> = old.pieces().flat_map(|piece| piece.iter().copied()).collect();
     for from in [from, id(1, 0), id(5, 1)] {
-        let (_, effects) = world.nodes[0].1.handle_batch(&from, bytes.clone().into()).unwrap();
-        assert_eq!(effects, []);
+        let (_, actions) = world.nodes[0].1.handle_batch(&from, bytes.clone().into()).unwrap();
+        assert_eq!(actions, []);
     }
     assert_eq!(world.publish(0, "a", false, 1).remote, 0, "it listens no more");
     assert_eq!(world.nodes[0].1.members(&group_name).len(), 1);

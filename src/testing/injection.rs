@@ -13,7 +13,7 @@ use crate::message::Message;
 #[derive(Clone, Debug)]
 #[must_use = "a failure does nothing until it is injected"]
 pub struct Injection {
-    pub(super) effect: Effect,
+    pub(super) effect: InjectedFault,
     pub(super) times: Option<u64>,
     pub(super) one_in: u64,
     role: Option<Role>,
@@ -25,7 +25,7 @@ pub struct Injection {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Effect {
+pub(super) enum InjectedFault {
     Panic,
     Error,
     Hang,
@@ -56,27 +56,27 @@ impl Injection {
     /// let one_panic = Injection::panic().times(1);
     /// ```
     pub const fn panic() -> Self {
-        Self::of(Effect::Panic)
+        Self::of(InjectedFault::Panic)
     }
 
     /// The code returns an error before its first line. A hook that returns no result is skipped, and a
     /// hosted actor exits.
     pub const fn error() -> Self {
-        Self::of(Effect::Error)
+        Self::of(InjectedFault::Error)
     }
 
     /// The code blocks before its first line, until you [end](super::Injected::end) the failure. An entity's
     /// synchronous query is not affected.
     pub const fn hang() -> Self {
-        Self::of(Effect::Hang)
+        Self::of(InjectedFault::Hang)
     }
 
     /// The code waits this long before its first line. An entity's synchronous query does not wait.
     pub const fn slow(by: Duration) -> Self {
-        Self::of(Effect::Slow(by))
+        Self::of(InjectedFault::Slow(by))
     }
 
-    const fn of(effect: Effect) -> Self {
+    const fn of(effect: InjectedFault) -> Self {
         Self {
             effect,
             times: None,

@@ -24,7 +24,7 @@ use tumen_core::cluster::membership::member::child_kinds_of;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::Directory;
-use tumen_core::names::children::commands::{Config, Effect, MemberFacts, StartCommands};
+use tumen_core::names::children::commands::{Config, Action, MemberFacts, StartCommands};
 use tumen_core::names::children::placement_registry::PlacementRegistry;
 use tumen_core::names::children::running_children::CommandBatch;
 use tumen_core::names::registry::directory::Change;
@@ -142,16 +142,16 @@ impl DirectoryAgent {
         let mut commands = StartCommands::new(now, partition, epoch, config, placements, &directory);
 
         let facts = member_facts(&state.snapshot);
-        let effects = commands.handle_members(now, &directory, state.snapshot.version, facts);
+        let actions = commands.handle_members(now, &directory, state.snapshot.version, facts);
         state.active = Some(Active { commands, directory });
-        self.perform(myself, state, effects);
+        self.perform(myself, state, actions);
     }
 
     fn perform(
         &self,
         myself: &ActorRef<DirectoryAgentMsg>,
         state: &mut DirectoryAgentState,
-        effects: Vec<Effect>,
+        actions: Vec<Action>,
     ) {
         if let Some(Active { commands, directory }) = &mut state.active {
             state.troubles.update(commands, directory);
@@ -159,15 +159,15 @@ impl DirectoryAgent {
 
         let mut changes = Vec::new();
         let mut wake = None;
-        for effect in effects {
-            match effect {
-                Effect::Commit(change) => {
+        for action in actions {
+            match action {
+                Action::Commit(change) => {
                     log_placement(&change);
                     changes.push(change);
                 }
-                Effect::Send { to, batch } => self.send(to, batch),
-                Effect::WakeAt(at) => wake = Some(at),
-                Effect::DefaultPlacementUsed { name, why } => {
+                Action::Send { to, batch } => self.send(to, batch),
+                Action::WakeAt(at) => wake = Some(at),
+                Action::DefaultPlacementUsed { name, why } => {
                     tracing::warn!(%name, error = %why, "placement failed, child placed by its name instead");
                 }
             }
@@ -338,7 +338,7 @@ impl Actor for DirectoryAgent {
             return Ok(());
         };
 
-        let effects = match message {
+        let actions = match message {
             DirectoryAgentMsg::Begin => Vec::new(),
             DirectoryAgentMsg::Steps => {
                 for step in take_steps(&myself, &state.queued_steps) {
@@ -362,11 +362,11 @@ impl Actor for DirectoryAgent {
                 commands.handle_members(now, directory, state.snapshot.version, facts)
             }
             DirectoryAgentMsg::Reports(from, reports) => {
-                let mut effects = Vec::new();
+                let mut actions = Vec::new();
                 for report in reports {
-                    effects.extend(commands.handle_report(now, directory, &from, report));
+                    actions.extend(commands.handle_report(now, directory, &from, report));
                 }
-                effects
+                actions
             }
             DirectoryAgentMsg::CommitFailed(changes) => {
                 changes.iter().for_each(|change| commands.handle_commit_failed(now, change));
@@ -379,7 +379,7 @@ impl Actor for DirectoryAgent {
             DirectoryAgentMsg::Wake => commands.handle_tick(now, directory),
         };
 
-        self.perform(&myself, state, effects);
+        self.perform(&myself, state, actions);
         Ok(())
     }
 }

@@ -28,7 +28,7 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{GroupId, PartitionId};
 use tumen_core::names::children::running_children::{
-    ChildCommand, ChildStartError, CommandBatch, Effect, InstanceId, NodeReport, RunningChildren,
+    ChildCommand, ChildStartError, CommandBatch, Action, InstanceId, NodeReport, RunningChildren,
 };
 use tumen_core::names::{Name, Reason, Specification, directory_of};
 use tumen_core::partitions::fence::Fence;
@@ -209,8 +209,8 @@ impl DistributedSupervisor {
         snapshot.member(me.node.as_str()).is_some_and(|member| member.id() == me && member.status.may_serve())
     }
 
-    fn perform(&self, myself: &Myself, state: &mut DistributedSupervisorState, effects: Vec<Effect>) {
-        self.perform_without_sending(myself, state, effects);
+    fn perform(&self, myself: &Myself, state: &mut DistributedSupervisorState, actions: Vec<Action>) {
+        self.perform_without_sending(myself, state, actions);
         self.send_reports(state);
     }
 
@@ -218,7 +218,7 @@ impl DistributedSupervisor {
     fn handle_started(&self, myself: &Myself, state: &mut DistributedSupervisorState, actor: u64) {
         let Some(instance) = state.by_actor.get(&actor).copied() else { return };
         let Some(running) = state.instances.get(&instance) else { return };
-        let effects = self.with_children(|children| children.handle_started(instance, running.actor));
+        let actions = self.with_children(|children| children.handle_started(instance, running.actor));
         if state.reports.is_empty() {
             let myself = myself.clone();
             task::spawn(async move {
@@ -227,7 +227,7 @@ impl DistributedSupervisor {
                 drop(myself.cast(DistributedSupervisorMsg::SendReports));
             });
         }
-        self.perform_without_sending(myself, state, effects);
+        self.perform_without_sending(myself, state, actions);
     }
 
     /// Performs the state machine's actions, but only collects the resulting reports instead of sending them.
@@ -235,17 +235,17 @@ impl DistributedSupervisor {
         &self,
         myself: &Myself,
         state: &mut DistributedSupervisorState,
-        effects: Vec<Effect>,
+        actions: Vec<Action>,
     ) {
-        let mut effects = std::collections::VecDeque::from(effects);
-        while let Some(effect) = effects.pop_front() {
-            match effect {
-                Effect::Spawn { instance, name, spec, handed } => {
+        let mut actions = std::collections::VecDeque::from(actions);
+        while let Some(action) = actions.pop_front() {
+            match action {
+                Action::Spawn { instance, name, spec, handed } => {
                     let Some(factory) = self.shared.kinds.factory_of(&spec.kind, &name) else {
                         let more = self.with_children(|children| {
                             children.handle_not_started(instance, ChildStartError::NoSuchKind)
                         });
-                        effects.extend(more);
+                        actions.extend(more);
                         continue;
                     };
 
@@ -263,17 +263,17 @@ impl DistributedSupervisor {
                     };
                     self.spawn(myself, state, instance, &spec, start_info, factory);
                 }
-                Effect::Stop { instance, moves, .. } => {
+                Action::Stop { instance, moves, .. } => {
                     let Some(running) = state.instances.get(&instance) else { continue };
                     let reason = if moves { Reason::Moved } else { Reason::Normal };
                     self.shared.actors.remove(running.actor, reason);
                     running.stop(moves);
                 }
-                Effect::Report { directory, report } => {
+                Action::Report { directory, report } => {
                     state.reports.entry(directory).or_default().push(report);
                 }
-                Effect::Renumber { .. } => drop(self.renumber(state, vec![effect])),
-                Effect::AllStopped => {
+                Action::Renumber { .. } => drop(self.renumber(state, vec![action])),
+                Action::AllStopped => {
                     if let Some(snapshot) = &state.snapshot {
                         self.report_applied(snapshot);
                     }
@@ -373,8 +373,8 @@ impl DistributedSupervisor {
         let stopped: Vec<InstanceId> = stopped.collect();
 
         let holds = |name: &Name, actor| self.shared.actors.holds(name, actor);
-        let effects = self.with_children(|children| children.handle_commands(batch, holds));
-        self.perform(myself, state, effects);
+        let actions = self.with_children(|children| children.handle_commands(batch, holds));
+        self.perform(myself, state, actions);
 
         // Stop children that are still starting, too. A start sees the stop signal, and gets no more time than a
         // handler.
@@ -403,11 +403,11 @@ impl DistributedSupervisor {
 
         self.remove_instance(state, instance, reason);
 
-        let effects = self.with_children(|children| match outcome.is_restarted {
+        let actions = self.with_children(|children| match outcome.is_restarted {
             true => children.handle_restarted(instance, outcome.handed),
             false => children.handle_not_started(instance, why),
         });
-        self.perform(myself, state, effects);
+        self.perform(myself, state, actions);
     }
 
     /// Aborts the handlers and starts of all children that their directories will replace.
@@ -429,13 +429,13 @@ impl DistributedSupervisor {
 
         let Outcome { handed, is_restarted, is_refused, .. } =
             running.map(|it| it.take_outcome()).unwrap_or_default();
-        let effects = self.with_children(|children| match exit {
+        let actions = self.with_children(|children| match exit {
             _ if is_restarted => children.handle_restarted(instance, handed),
             Exit::Failed(why) if is_refused => children.handle_refused(instance, why, handed),
             // Even empty data is reported. An older primary would otherwise keep the data of an earlier move.
             exit => children.handle_ended(instance, exit, Some(handed)),
         });
-        self.perform(myself, state, effects);
+        self.perform(myself, state, actions);
     }
 
     fn handle_agent_exited(
@@ -480,12 +480,12 @@ impl DistributedSupervisor {
             self.shared.reclaims.handle_arrived();
         }
 
-        let effects = self.with_children(|children| children.handle_membership(snapshot.version, serves));
+        let actions = self.with_children(|children| children.handle_membership(snapshot.version, serves));
         let is_stopping = self.with_children(|children| children.is_stopping_all());
         if is_stopping {
             self.replace_all(state);
         }
-        self.perform(myself, state, effects);
+        self.perform(myself, state, actions);
 
         // If children have to stop first, the snapshot counts as applied only once they have exited.
         if !is_stopping {
@@ -505,32 +505,32 @@ impl DistributedSupervisor {
             self.shared.link.agents.remove(&directory);
         }
 
-        let effects = if self.shared.each_side_serves {
+        let actions = if self.shared.each_side_serves {
             self.with_children(|children| children.handle_side_changed())
         } else {
             self.with_children(|children| children.handle_cluster_left())
         };
-        let effects = self.renumber(state, effects);
+        let actions = self.renumber(state, actions);
         self.replace_all(state);
         for (id, running) in &state.instances {
             if !self.with_children(|children| children.is_orphan(*id)) {
                 self.shared.actors.remove(running.actor, Reason::Dropped);
             }
         }
-        self.perform(myself, state, effects);
+        self.perform(myself, state, actions);
     }
 
     /// Performs the `Renumber` actions, which give running children their new ids. Returns the other actions.
-    fn renumber(&self, state: &mut DistributedSupervisorState, effects: Vec<Effect>) -> Vec<Effect> {
-        let mut carry_out = |effect: &Effect| {
-            let Effect::Renumber { from, to } = effect else { return false };
+    fn renumber(&self, state: &mut DistributedSupervisorState, actions: Vec<Action>) -> Vec<Action> {
+        let mut carry_out = |action: &Action| {
+            let Action::Renumber { from, to } = action else { return false };
             if let Some(running) = state.instances.remove(from) {
                 state.by_actor.insert(running.actor, *to);
                 state.instances.insert(*to, running);
             }
             true
         };
-        effects.into_iter().filter(|effect| !carry_out(effect)).collect()
+        actions.into_iter().filter(|action| !carry_out(action)).collect()
     }
 
     /// Stops a child whose name now has another holder.
@@ -538,11 +538,11 @@ impl DistributedSupervisor {
         &self,
         myself: &Myself,
         state: &mut DistributedSupervisorState,
-        effects: Vec<Effect>,
+        actions: Vec<Action>,
         why: &Reason,
     ) {
-        for effect in &effects {
-            if let Effect::Stop { instance, actor, .. } = effect {
+        for action in &actions {
+            if let Action::Stop { instance, actor, .. } = action {
                 if let Some(running) = state.instances.get(instance) {
                     running.control.supervised.replace();
                 }
@@ -550,7 +550,7 @@ impl DistributedSupervisor {
                 self.shared.actors.remove(*actor, why.clone());
             }
         }
-        self.perform(myself, state, effects);
+        self.perform(myself, state, actions);
     }
 
     /// Stops the children with outdated claim numbers, whose names belong to another side of the cluster.
@@ -562,8 +562,8 @@ impl DistributedSupervisor {
         let outdated: Vec<_> =
             self.with_children(|children| children.running_instances().filter_map(outdated).collect());
         for (id, why) in outdated {
-            let effects = self.with_children(|children| children.handle_superseded(id));
-            self.end_lost_children(myself, state, effects, &why);
+            let actions = self.with_children(|children| children.handle_superseded(id));
+            self.end_lost_children(myself, state, actions, &why);
         }
     }
 
@@ -657,9 +657,9 @@ impl Actor for DistributedSupervisor {
         let failed = Exit::Failed("the supervisor failed".into());
         let former = self.with_children(|children| children.instance_ids());
         for instance in former {
-            let effects =
+            let actions =
                 self.with_children(|children| children.handle_ended(instance, failed.clone(), None));
-            self.perform(&myself, &mut state, effects);
+            self.perform(&myself, &mut state, actions);
         }
         Ok(state)
     }
@@ -675,17 +675,17 @@ impl Actor for DistributedSupervisor {
             DistributedSupervisorMsg::NodeStopping(done) => stop_unreported(state, done),
             DistributedSupervisorMsg::LeftCluster => self.handle_cluster_left(&myself, state),
             DistributedSupervisorMsg::DirectoryLost(directory) => {
-                let effects = self.with_children(|children| children.handle_directory_lost(directory));
-                self.perform(&myself, state, effects);
+                let actions = self.with_children(|children| children.handle_directory_lost(directory));
+                self.perform(&myself, state, actions);
             }
             DistributedSupervisorMsg::Adopted(name, number) => {
-                let effect = self
+                let action = self
                     .with_children(|children| children.handle_adopted(&name, directory_of(&name), number));
-                self.perform(&myself, state, effect.into_iter().collect());
+                self.perform(&myself, state, action.into_iter().collect());
             }
             DistributedSupervisorMsg::NameLost(name, why) => {
-                let effect = self.with_children(|children| children.handle_orphan_rejected(&name));
-                self.end_lost_children(&myself, state, effect.into_iter().collect(), &why);
+                let action = self.with_children(|children| children.handle_orphan_rejected(&name));
+                self.end_lost_children(&myself, state, action.into_iter().collect(), &why);
             }
             DistributedSupervisorMsg::CheckConflicts => self.end_outdated_children(&myself, state),
             DistributedSupervisorMsg::Commands(batch) => self.handle_commands(&myself, state, batch),
@@ -700,8 +700,8 @@ impl Actor for DistributedSupervisor {
             DistributedSupervisorMsg::ListBusy(reply) => drop(reply.send(self.busy_children(state))),
             DistributedSupervisorMsg::CheckInstances => self.check_instances(&myself, state),
             DistributedSupervisorMsg::Tick => {
-                let effects = self.with_children(|children| children.handle_tick());
-                self.perform(&myself, state, effects);
+                let actions = self.with_children(|children| children.handle_tick());
+                self.perform(&myself, state, actions);
                 if self.shared.each_side_serves {
                     self.end_outdated_children(&myself, state);
                 }

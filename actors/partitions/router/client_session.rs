@@ -31,7 +31,7 @@ use tumen_core::partitions::request::{CallError, Reply, after_doubt};
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::session::SessionLimits;
 use tumen_core::partitions::session::client::{
-    Attempt, AttemptFailure, Effect, RequestTicket, SessionClient,
+    Attempt, AttemptFailure, Action, RequestTicket, SessionClient,
 };
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::resting::seed_for_casts;
@@ -88,7 +88,7 @@ pub(super) struct NumberedAttempt<'a> {
 }
 
 /// The method of [`SessionClient`] that handles one of the ways in which a session is terminated.
-type EndSession = fn(&mut SessionClient, MonotonicTime, SessionId) -> Vec<Effect>;
+type EndSession = fn(&mut SessionClient, MonotonicTime, SessionId) -> Vec<Action>;
 
 /// The result of all attempts under one identity.
 enum CallOutcome {
@@ -509,14 +509,14 @@ impl ClientSessions {
         let mut idle = Vec::new();
         for session in self.all() {
             let mut inner = session.inner.lock();
-            let effects =
+            let actions =
                 if inner.callers == 0 && now.since(inner.last_used_at) >= SessionLimits::default().idle / 2 {
                     idle.push(session.used_for);
                     inner.end()
                 } else {
                     inner.client.handle_tick(now)
                 };
-            requests.extend(outgoing_requests(session.partition(), inner.apply_effects(effects)));
+            requests.extend(outgoing_requests(session.partition(), inner.apply_actions(actions)));
         }
         if !idle.is_empty() {
             let mut all = self.by_use.write();
@@ -556,8 +556,8 @@ fn end_sessions(
     let mut requests = Vec::new();
     for session in sorted(all.into_iter().map(|(_, session)| session).collect()) {
         let mut inner = session.inner.lock();
-        let effects = inner.end();
-        requests.extend(outgoing_requests(session.partition(), inner.apply_effects(effects)));
+        let actions = inner.end();
+        requests.extend(outgoing_requests(session.partition(), inner.apply_actions(actions)));
     }
     requests
 }
@@ -609,9 +609,9 @@ impl ClientSession {
 
         let ticket = RequestTicket(inner.next_ticket);
         inner.add_caller(now);
-        let effects = inner.client.handle_request(now, ticket);
+        let actions = inner.client.handle_request(now, ticket);
         let mut slot = RequestSlot::new(router, Arc::clone(self), ticket);
-        if let [Effect::Send { ticket: sent, numbered }] = effects[..]
+        if let [Action::Send { ticket: sent, numbered }] = actions[..]
             && sent == ticket
         {
             return Some((slot, Some(numbered)));
@@ -620,7 +620,7 @@ impl ClientSession {
         let (to, number) = oneshot::channel();
         inner.waiting.insert(ticket, to);
         slot.number = Some(number);
-        let messages = inner.apply_effects(effects);
+        let messages = inner.apply_actions(actions);
         drop(inner);
         router.send_messages(self, messages);
         Some((slot, None))
@@ -634,7 +634,7 @@ impl ClientSession {
         opened: Result<SessionId, CallError>,
     ) -> Vec<OutgoingMessage> {
         let mut inner = self.inner.lock();
-        let effects = match opened {
+        let actions = match opened {
             Ok(id) => inner.client.handle_opened(now, nonce, id),
             Err(
                 CallError::Stale { .. }
@@ -644,7 +644,7 @@ impl ClientSession {
             ) => inner.client.handle_open_lost(nonce),
             Err(failure) => inner.client.handle_open_refused(nonce, &failure),
         };
-        inner.apply_effects(effects)
+        inner.apply_actions(actions)
     }
 }
 
@@ -656,30 +656,30 @@ impl Inner {
         self.last_used_at = now;
     }
 
-    fn end(&mut self) -> Vec<Effect> {
+    fn end(&mut self) -> Vec<Action> {
         self.is_removed = true;
         self.client.handle_end()
     }
 
     /// Sends results to the callers and returns the messages to send.
-    fn apply_effects(&mut self, effects: Vec<Effect>) -> Vec<OutgoingMessage> {
+    fn apply_actions(&mut self, actions: Vec<Action>) -> Vec<OutgoingMessage> {
         let mut messages = Vec::new();
-        for effect in effects {
-            match effect {
-                Effect::Open { nonce } => messages.push(OutgoingMessage::Open { nonce }),
-                Effect::Acknowledge { session, lowest } => {
+        for action in actions {
+            match action {
+                Action::Open { nonce } => messages.push(OutgoingMessage::Open { nonce }),
+                Action::Acknowledge { session, lowest } => {
                     messages.push(OutgoingMessage::Send(SessionControl::Acknowledge { session, lowest }));
                 }
-                Effect::End { session } => {
+                Action::End { session } => {
                     messages.push(OutgoingMessage::Send(SessionControl::End { session }));
                 }
-                Effect::Send { ticket, numbered } => {
+                Action::Send { ticket, numbered } => {
                     if let Some(waiting) = self.waiting.remove(&ticket) {
                         // A caller that stopped waiting drops its slot, and that cancels the request.
                         drop(waiting.send(Ok(numbered)));
                     }
                 }
-                Effect::Fail { ticket, failure } => match self.waiting.remove(&ticket) {
+                Action::Fail { ticket, failure } => match self.waiting.remove(&ticket) {
                     Some(waiting) => drop(waiting.send(Err(failure))),
                     None => drop(self.failures.insert(ticket, failure)),
                 },
@@ -759,9 +759,9 @@ impl<'a> RequestSlot<'a> {
         let len = reply.as_ref().map_or(0, |reply| reply.len());
         let failure =
             self.end_request(|client, now| match client.handle_reply_of_len(now, ticket, attempt, len) {
-                Some(effects) => {
+                Some(actions) => {
                     is_accepted = true;
-                    effects
+                    actions
                 }
                 None => Vec::new(),
             });
@@ -779,13 +779,13 @@ impl<'a> RequestSlot<'a> {
     }
 
     /// Completes the request with `act`, and returns its error.
-    fn end_request(&mut self, act: impl FnOnce(&mut SessionClient, MonotonicTime) -> Vec<Effect>) -> CallError {
+    fn end_request(&mut self, act: impl FnOnce(&mut SessionClient, MonotonicTime) -> Vec<Action>) -> CallError {
         let now = self.router.now();
         let mut inner = self.session.inner.lock();
         inner.callers -= usize::from(!std::mem::replace(&mut self.is_ended, true));
         inner.waiting.remove(&self.ticket);
-        let effects = act(&mut inner.client, now);
-        let messages = inner.apply_effects(effects);
+        let actions = act(&mut inner.client, now);
+        let messages = inner.apply_actions(actions);
         let failure = inner.take_failure(self.ticket);
         drop(inner);
         self.router.send_messages(&self.session, messages);

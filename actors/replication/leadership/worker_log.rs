@@ -15,7 +15,7 @@ use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
 use tumen_core::partitions::failure::Cause;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
-use tumen_core::partitions::replication::Effect;
+use tumen_core::partitions::replication::Action;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::control::SessionControl;
 use tumen_core::partitions::session::erasure::{Erase, Erased};
@@ -228,11 +228,11 @@ impl WorkerLog {
     /// Runs `act` under the replica's lock, and performs the resulting actions afterwards.
     fn with_serving<T>(
         &self,
-        act: impl FnOnce(Result<&mut PrimaryState, CallError>, &mut Vec<Effect<Bytes>>, &mut ReplicaActions) -> T,
+        act: impl FnOnce(Result<&mut PrimaryState, CallError>, &mut Vec<Action<Bytes>>, &mut ReplicaActions) -> T,
     ) -> T {
         let mut out = ReplicaActions::default();
-        let result = self.replica.with_primary(&mut out, |primary, effects, out| {
-            act(PrimaryState::serving(primary, &self.fence), effects, out)
+        let result = self.replica.with_primary(&mut out, |primary, actions, out| {
+            act(PrimaryState::serving(primary, &self.fence), actions, out)
         });
         self.services.driver.perform(&self.replica, out);
         result
@@ -248,9 +248,9 @@ impl WorkerLog {
     pub fn flush(&self) {
         let mut out = ReplicaActions::default();
         let now = self.services.local.now();
-        self.replica.with_primary(&mut out, |primary, effects, out| {
+        self.replica.with_primary(&mut out, |primary, actions, out| {
             if let Some(primary) = primary {
-                primary.flush(now, &self.fence, effects, out);
+                primary.flush(now, &self.fence, actions, out);
             }
         });
         self.services.driver.perform(&self.replica, out);
@@ -278,7 +278,7 @@ impl WorkerLog {
 
     fn append(&self, entry: Entry) -> Result<LogPosition, CallError> {
         let now = self.services.local.now();
-        self.with_serving(|primary, effects, _| primary?.append_entry(now, &self.fence, entry, effects))
+        self.with_serving(|primary, actions, _| primary?.append_entry(now, &self.fence, entry, actions))
     }
 
     /// Logs the mark of the restore with this id, unless the log has it. Returns whether a write quorum has the mark and the
@@ -289,8 +289,8 @@ impl WorkerLog {
         sequence: u64,
     ) -> Result<bool, CallError> {
         let now = self.services.local.now();
-        self.with_serving(|primary, effects, _| {
-            primary?.confirm_restore(now, &self.fence, id, sequence, effects)
+        self.with_serving(|primary, actions, _| {
+            primary?.confirm_restore(now, &self.fence, id, sequence, actions)
         })
     }
 
@@ -355,10 +355,10 @@ impl WorkerLog {
                     codec::encode_body_into(&id, &mut bytes).expect("a number is small and encodable");
                     Ok(bytes.freeze())
                 };
-                self.replica.with_primary(&mut out, |primary, effects, _| {
+                self.replica.with_primary(&mut out, |primary, actions, _| {
                     match PrimaryState::serving(primary, &self.fence) {
                         Ok(primary) => {
-                            primary.open_session(now, &self.fence, nonce, delivery, encode, effects);
+                            primary.open_session(now, &self.fence, nonce, delivery, encode, actions);
                         }
                         Err(why) => delivery.reply(Err(why)),
                     }
@@ -371,9 +371,9 @@ impl WorkerLog {
                 delivery.reply(Ok(Bytes::new()));
             }
             SessionControl::End { session } => {
-                self.replica.with_primary(&mut out, |primary, effects, _| {
+                self.replica.with_primary(&mut out, |primary, actions, _| {
                     if let Ok(primary) = PrimaryState::serving(primary, &self.fence) {
-                        primary.end_session(now, &self.fence, session, effects);
+                        primary.end_session(now, &self.fence, session, actions);
                     }
                 });
                 delivery.reply(Ok(Bytes::new()));

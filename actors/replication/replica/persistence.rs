@@ -112,8 +112,8 @@ impl LocalReplica {
 
     /// Called once this write and all earlier ones are on disk.
     pub(crate) fn handle_written(&self, now: MonotonicTime, ticket: WriteNumber, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, out| {
-            inner.role.handle_written(now, ticket, effects);
+        self.with(out, |inner, actions, out| {
+            inner.role.handle_written(now, ticket, actions);
             if let Some(disk_state) = &mut inner.disk_state {
                 disk_state.handle_written(ticket, &mut out.written_replies);
             }
@@ -142,9 +142,9 @@ impl LocalReplica {
         state: StateRecord,
         out: &mut ReplicaActions,
     ) -> bool {
-        self.with(out, |inner, effects, _| {
+        self.with(out, |inner, actions, _| {
             let keep = inner.config.keep_entries;
-            let is_accepted = inner.role.handle_state_written(now, position, keep, effects);
+            let is_accepted = inner.role.handle_state_written(now, position, keep, actions);
             if let Some(disk_state) = &mut inner.disk_state {
                 disk_state.end_state_write();
                 disk_state.handle_state_written(position, state, is_accepted);

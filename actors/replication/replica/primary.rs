@@ -15,7 +15,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::replication::{
-    AppendError, Body, Config, Effect, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
+    AppendError, Body, Config, Action, LossNotAccepted, Phase, Primary, ReplicaLog, SealProgress,
 };
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::key_rows::{CopiedKey, KeyRows, mark_deletion};
@@ -397,12 +397,12 @@ impl PrimaryState {
         &mut self,
         now: MonotonicTime,
         fence: &Fence,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
         out: &mut ReplicaActions,
     ) {
         if self.logic.fence() == fence {
             out.replies.append(&mut self.immediate_replies);
-            effects.extend(self.logic.handle_appended(now));
+            actions.extend(self.logic.handle_appended(now));
         }
     }
 
@@ -413,10 +413,10 @@ impl PrimaryState {
         now: MonotonicTime,
         fence: &Fence,
         entry: Entry,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) -> Result<LogPosition, CallError> {
         let position = self.append(now, fence, entry)?;
-        effects.extend(self.logic.handle_appended(now));
+        actions.extend(self.logic.handle_appended(now));
         Ok(position)
     }
 
@@ -453,7 +453,7 @@ impl PrimaryState {
         nonce: u128,
         delivery: Delivery,
         encode: impl FnOnce(LogPosition) -> Reply,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) {
         let Some(sessions) = &self.sessions else { return delivery.reply(Err(CallError::NotReady)) };
         let (position, changed) = match self.open_requests.check_open(now, sessions, nonce) {
@@ -465,7 +465,7 @@ impl PrimaryState {
             },
         };
         if changed {
-            effects.extend(self.logic.handle_appended(now));
+            actions.extend(self.logic.handle_appended(now));
         }
 
         let depends_on = self.logic.own_replica().last();
@@ -486,13 +486,13 @@ impl PrimaryState {
         now: MonotonicTime,
         fence: &Fence,
         session: SessionId,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) {
         if let Some(sessions) = &self.sessions
             && let Some(expiry) = self.open_requests.handle_end(sessions, session)
             && self.append(now, fence, Entry::Expire(expiry)).is_ok()
         {
-            effects.extend(self.logic.handle_appended(now));
+            actions.extend(self.logic.handle_appended(now));
         }
     }
 
@@ -501,7 +501,7 @@ impl PrimaryState {
         &mut self,
         now: MonotonicTime,
         key_retention: Duration,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) {
         self.pending.shrink();
         let fence = *self.logic.fence();
@@ -517,7 +517,7 @@ impl PrimaryState {
         }
 
         if entries.into_iter().map_while(|entry| self.append(now, &fence, entry).ok()).count() > 0 {
-            effects.extend(self.logic.handle_appended(now));
+            actions.extend(self.logic.handle_appended(now));
         }
     }
 
@@ -620,7 +620,7 @@ impl PrimaryState {
         fence: &Fence,
         id: Option<ConfigVersion>,
         mut sequence: u64,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) -> Result<bool, CallError> {
         if let Some(nonce) = id.map(|id| restore::mark(fence.generation, id)) {
             let known = self.sessions.as_ref().ok_or(CallError::NotReady)?.session_with_nonce(nonce);
@@ -628,7 +628,7 @@ impl PrimaryState {
                 Some(SessionId(position)) => position,
                 None => self.append(now, fence, Entry::OpenSession { nonce })?,
             };
-            effects.extend(self.logic.handle_appended(now));
+            actions.extend(self.logic.handle_appended(now));
             sequence = sequence.max(mark.sequence);
         }
         Ok(self.logic.quorum_index() >= sequence)
@@ -677,13 +677,13 @@ impl PrimaryState {
         &mut self,
         epoch: Epoch,
         alive: impl Fn(&NodeName) -> bool,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) -> Result<SealProgress, LossNotAccepted> {
         if self.logic.fence().epoch != epoch {
             return Err(LossNotAccepted::NotSealing);
         }
         let (survivors, more) = self.logic.handle_loss_accepted(alive)?;
-        effects.extend(more);
+        actions.extend(more);
         Ok(survivors)
     }
 
@@ -711,11 +711,11 @@ impl PrimaryState {
     }
 
     /// Requests that carry the commit index to replicas without other traffic.
-    pub(super) fn take_commit_updates(&mut self, now: MonotonicTime) -> Vec<Effect<Bytes>> {
+    pub(super) fn take_commit_updates(&mut self, now: MonotonicTime) -> Vec<Action<Bytes>> {
         let nodes: Vec<NodeName> = self.logic.progress().map(|(node, _)| node.clone()).collect();
         let updates = nodes.into_iter().filter_map(|to| {
             let request = self.logic.take_commit_update(now, &to)?;
-            Some(Effect::Send { to, request })
+            Some(Action::Send { to, request })
         });
         updates.collect()
     }

@@ -6,7 +6,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::partitions::replication::{
-    AckPolicy, Config, DeferredReply, DiskWrite, Effect, Phase, ReplicaLog, WriteNumber,
+    AckPolicy, Config, DeferredReply, DiskWrite, Action, Phase, ReplicaLog, WriteNumber,
 };
 use tumen_core::partitions::request::CallError;
 use tumen_core::time::MonotonicTime;
@@ -74,13 +74,13 @@ impl Role {
         now: MonotonicTime,
         config: &Config,
         request: Request<Bytes>,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) -> DeferredReply<Bytes> {
         match self {
             Self::Secondary(replica_log) => replica_log.handle_request(now, config, request),
             Self::Primary(primary) => {
                 let (answer, more) = primary.logic.handle_request(now, request);
-                effects.extend(more);
+                actions.extend(more);
                 answer
             }
             Self::Changing => unreachable!("seen from outside the lock"),
@@ -92,13 +92,13 @@ impl Role {
         &mut self,
         now: MonotonicTime,
         ticket: WriteNumber,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) {
         match self {
             Self::Secondary(replica_log) => replica_log.handle_written(ticket),
             Self::Primary(primary) => {
                 primary.note_time(now);
-                effects.extend(primary.logic.handle_written(now, ticket));
+                actions.extend(primary.logic.handle_written(now, ticket));
             }
             Self::Changing => {}
         }
@@ -110,7 +110,7 @@ impl Role {
         now: MonotonicTime,
         position: LogPosition,
         keep: u64,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) -> bool {
         // The same state may have other files than before.
         let is_same = position == self.replica_log().snapshot_position() && position != LogPosition::ZERO;
@@ -126,7 +126,7 @@ impl Role {
             Self::Secondary(replica_log) => replica_log.handle_state_snapshot_saved(position, keep),
             Self::Primary(primary) => match primary.logic.handle_state_snapshot_saved(now, position) {
                 Ok(more) => {
-                    effects.extend(more);
+                    actions.extend(more);
                     true
                 }
                 Err(_) => false,
@@ -141,7 +141,7 @@ impl Role {
         now: MonotonicTime,
         applied: Option<LogPosition>,
         kept_len: usize,
-        effects: &mut Vec<Effect<Bytes>>,
+        actions: &mut Vec<Action<Bytes>>,
     ) {
         match self {
             Self::Secondary(replica_log) => {
@@ -152,10 +152,10 @@ impl Role {
             }
             Self::Primary(primary) => {
                 if let Some(applied) = applied {
-                    effects
+                    actions
                         .extend(primary.logic.handle_state_snapshot_saved(now, applied).unwrap_or_default());
                 }
-                effects.extend(primary.logic.drop_saved_entries(now, kept_len));
+                actions.extend(primary.logic.drop_saved_entries(now, kept_len));
             }
             Self::Changing => {}
         }

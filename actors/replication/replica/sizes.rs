@@ -68,10 +68,10 @@ impl LocalReplica {
     /// Drops the entries that a state snapshot has, and that the log keeps for replicas that might lag, except the last
     /// `kept_len` bytes.
     pub(crate) fn drop_saved_entries(&self, now: MonotonicTime, kept_len: usize, out: &mut ReplicaActions) {
-        self.with(out, |inner, effects, _| {
+        self.with(out, |inner, actions, _| {
             // Without a disk, the state in memory is the state snapshot.
             let applied = inner.disk_state.is_none().then_some(inner.applied.position());
-            inner.role.drop_saved_entries(now, applied, kept_len, effects);
+            inner.role.drop_saved_entries(now, applied, kept_len, actions);
         });
     }
 }

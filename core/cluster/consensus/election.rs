@@ -53,7 +53,7 @@ pub struct Timing {
 
 /// Next action of the voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Ask the other voters whether they would vote for this one. Pass their responses to
     /// [`Election::handle_pre_vote`].
     RequestPreVotes {
@@ -220,7 +220,7 @@ impl Election {
     }
 
     /// Time has passed. Call this again at the time of [`Self::wake_at`].
-    pub fn handle_tick(&mut self, now: MonotonicTime) -> Option<Effect> {
+    pub fn handle_tick(&mut self, now: MonotonicTime) -> Option<Action> {
         if self.wake_at()? > now {
             return None;
         }
@@ -249,11 +249,11 @@ impl Election {
 
         self.rounds_without_leader = self.rounds_without_leader.saturating_add(1);
         self.next_attempt = now + pause + self.random_below(pause);
-        Some(Effect::RequestPreVotes { round: self.round })
+        Some(Action::RequestPreVotes { round: self.round })
     }
 
     /// Another voter would vote for this one.
-    pub fn handle_pre_vote(&mut self, now: MonotonicTime, round: u64, voter: StoreId) -> Option<Effect> {
+    pub fn handle_pre_vote(&mut self, now: MonotonicTime, round: u64, voter: StoreId) -> Option<Action> {
         if round != self.round || self.is_leader {
             return None;
         }
@@ -265,7 +265,7 @@ impl Election {
         Some(self.stand_for_election(now))
     }
 
-    fn stand_for_election(&mut self, now: MonotonicTime) -> Effect {
+    fn stand_for_election(&mut self, now: MonotonicTime) -> Action {
         let retry = if self.crash_proven { self.timing.retry_proven } else { self.timing.retry };
         self.pre_votes = None;
         let decided_at = now + retry + self.allowance.for_election();
@@ -275,7 +275,7 @@ impl Election {
             self.granted_until = decided_at;
         }
         self.next_attempt = decided_at + self.random_below(retry);
-        Effect::StandForElection
+        Action::StandForElection
     }
 
     /// Time of the last message from a leader, or of this voter's start.
@@ -339,7 +339,7 @@ mod tests {
             if proven {
                 election.handle_leader_crash(at(300));
                 // It stood immediately, and did not win.
-                assert_eq!(election.handle_tick(at(300)), Some(Effect::StandForElection));
+                assert_eq!(election.handle_tick(at(300)), Some(Action::StandForElection));
             }
             let round_trip = 80 * MS;
             let mut answers = Vec::new();
@@ -351,7 +351,7 @@ mod tests {
                 if let Some((arrives, round)) = next {
                     answers.remove(0);
                     stood = election.handle_pre_vote(arrives, round, StoreId(2)).map(|_| arrives);
-                } else if let Some(Effect::RequestPreVotes { round }) = election.handle_tick(wake) {
+                } else if let Some(Action::RequestPreVotes { round }) = election.handle_tick(wake) {
                     answers.push((wake + round_trip, round));
                 }
             }
@@ -365,8 +365,8 @@ mod tests {
         assert_eq!(election.handle_tick(at(299)), None);
         let wake = election.wake_at().unwrap();
         assert!(wake >= at(305) && wake < at(350));
-        assert_eq!(election.handle_tick(wake), Some(Effect::RequestPreVotes { round: 1 }));
-        assert_eq!(election.handle_pre_vote(at(351), 1, StoreId(2)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_tick(wake), Some(Action::RequestPreVotes { round: 1 }));
+        assert_eq!(election.handle_pre_vote(at(351), 1, StoreId(2)), Some(Action::StandForElection));
         assert_eq!(election.handle_pre_vote(at(352), 1, StoreId(3)), None, "once is enough");
     }
 
@@ -375,7 +375,7 @@ mod tests {
         let mut frozen = voter(1);
         let mut well = voter(2);
         well.handle_leader_message(at(4_990));
-        assert_eq!(frozen.handle_tick(at(5_000)), Some(Effect::RequestPreVotes { round: 1 }));
+        assert_eq!(frozen.handle_tick(at(5_000)), Some(Action::RequestPreVotes { round: 1 }));
         assert!(!well.would_vote(at(5_001), true));
         frozen.handle_leader_message(at(5_002));
         assert_eq!(frozen.handle_pre_vote(at(5_003), 1, StoreId(2)), None, "old news");
@@ -385,15 +385,15 @@ mod tests {
     #[test]
     fn pre_votes_are_repeated_and_old_answers_do_not_count() {
         let mut election = voter(1);
-        assert_eq!(election.handle_tick(at(400)), Some(Effect::RequestPreVotes { round: 1 }));
+        assert_eq!(election.handle_tick(at(400)), Some(Action::RequestPreVotes { round: 1 }));
         let again = election.wake_at().unwrap();
         assert!(again > at(400) && again <= at(480));
-        assert_eq!(election.handle_tick(again), Some(Effect::RequestPreVotes { round: 2 }));
+        assert_eq!(election.handle_tick(again), Some(Action::RequestPreVotes { round: 2 }));
         assert_eq!(election.handle_pre_vote(again, 1, StoreId(2)), None);
-        assert_eq!(election.handle_pre_vote(again, 2, StoreId(2)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_pre_vote(again, 2, StoreId(2)), Some(Action::StandForElection));
         let unheard = election.wake_at().unwrap();
         assert!(unheard > again, "an election without outcome is tried again");
-        assert_eq!(election.handle_tick(unheard), Some(Effect::RequestPreVotes { round: 3 }));
+        assert_eq!(election.handle_tick(unheard), Some(Action::RequestPreVotes { round: 3 }));
     }
 
     #[test]
@@ -402,7 +402,7 @@ mod tests {
         election.handle_leader_message(at(1_000));
         election.handle_leader_crash(at(1_001));
         assert!(election.would_vote(at(1_001), true) && !election.would_vote(at(1_001), false));
-        assert_eq!(election.handle_tick(at(1_001)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_tick(at(1_001)), Some(Action::StandForElection));
         let again = election.wake_at().unwrap();
         assert!(again <= at(1_031));
         election.handle_leader_message(again);
@@ -410,7 +410,7 @@ mod tests {
         election.handle_leader_crash(again + 200 * MS);
         assert_eq!(
             election.handle_tick(again + 200 * MS),
-            Some(Effect::StandForElection),
+            Some(Action::StandForElection),
             "another leader's crash"
         );
     }
@@ -419,13 +419,13 @@ mod tests {
     fn a_voter_that_lost_an_election_sends_pre_votes_before_the_next() {
         let mut election = voter(1);
         election.handle_leader_crash(at(1_001));
-        assert_eq!(election.handle_tick(at(1_001)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_tick(at(1_001)), Some(Action::StandForElection));
         let again = election.wake_at().unwrap();
-        assert_eq!(election.handle_tick(again), Some(Effect::RequestPreVotes { round: 1 }));
+        assert_eq!(election.handle_tick(again), Some(Action::RequestPreVotes { round: 1 }));
         election.handle_leader_crash(again);
         assert_eq!(
             election.handle_tick(again),
-            Some(Effect::RequestPreVotes { round: 2 }),
+            Some(Action::RequestPreVotes { round: 2 }),
             "the same proof again proves no more"
         );
         election.handle_log_behind(again);
@@ -433,10 +433,10 @@ mod tests {
         assert!(again > at(1_001) + 40 * MS, "who is behind lets others go first");
         assert_eq!(
             election.handle_tick(again),
-            Some(Effect::RequestPreVotes { round: 3 }),
+            Some(Action::RequestPreVotes { round: 3 }),
             "and raises no term meanwhile"
         );
-        assert_eq!(election.handle_pre_vote(again, 3, StoreId(3)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_pre_vote(again, 3, StoreId(3)), Some(Action::StandForElection));
         assert!(election.wake_at().unwrap() <= again + 30 * MS, "quickly, for the crash is proven");
     }
 
@@ -457,7 +457,7 @@ mod tests {
     #[test]
     fn a_candidate_that_received_votes_has_time_to_win() {
         let mut election = voter(1);
-        assert_eq!(election.handle_tick(at(400)), Some(Effect::RequestPreVotes { round: 1 }));
+        assert_eq!(election.handle_tick(at(400)), Some(Action::RequestPreVotes { round: 1 }));
         election.handle_vote_granted(at(401));
         assert_eq!(election.handle_pre_vote(at(402), 1, StoreId(2)), None);
         assert!(!election.would_vote(at(402), true) && election.would_vote(at(481), true));
@@ -468,9 +468,9 @@ mod tests {
     #[test]
     fn a_candidate_encourages_no_rival_while_it_has_time_to_win() {
         let mut election = voter(1);
-        assert_eq!(election.handle_tick(at(400)), Some(Effect::RequestPreVotes { round: 1 }));
+        assert_eq!(election.handle_tick(at(400)), Some(Action::RequestPreVotes { round: 1 }));
         assert!(election.would_vote(at(400), true), "two voters that only ask must not block each other");
-        assert_eq!(election.handle_pre_vote(at(401), 1, StoreId(2)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_pre_vote(at(401), 1, StoreId(2)), Some(Action::StandForElection));
         assert!(!election.would_vote(at(402), true) && election.would_vote(at(481), true));
     }
 
@@ -484,7 +484,7 @@ mod tests {
         election.handle_membership(at(9_000), Electorate { sets: vec![[2, 3].map(StoreId).into()] }, false);
         assert_eq!(election.wake_at(), None);
         election.handle_membership(at(9_000), Electorate { sets: vec![[1].map(StoreId).into()] }, false);
-        assert_eq!(election.handle_tick(at(9_001)), Some(Effect::StandForElection));
+        assert_eq!(election.handle_tick(at(9_001)), Some(Action::StandForElection));
         assert_eq!(election.handle_tick(at(9_002)), None, "one try at a time");
     }
 

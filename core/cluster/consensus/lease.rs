@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use contacts::Contacts;
 pub use grantor::{Grantor, ProposalError, ProposalId, RequestOutcome};
-pub use holder::{Effect, Holder};
+pub use holder::{Action, Holder};
 pub use need::Need;
 pub use setting::{AUTOMATIC_MAX, AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting};
 pub use tuner::Tuner;

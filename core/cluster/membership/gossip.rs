@@ -51,7 +51,7 @@ pub use self::view::{ObservedNode, Source, State, View};
 
 /// Next action of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Send `packet` over the session with `to`. If that session is gone, drop it.
     Send {
         /// The receiver.
@@ -63,7 +63,7 @@ pub enum Effect {
     WakeAt(MonotonicTime),
     /// The node's view has changed.
     ViewChanged(Arc<View>),
-    /// Keep a session with `node` open, which listens at `address`. Dial it repeatedly until [`Effect::Forget`].
+    /// Keep a session with `node` open, which listens at `address`. Dial it repeatedly until [`Action::Forget`].
     Dial {
         /// The node.
         node: NodeName,
@@ -110,7 +110,7 @@ pub struct Membership {
     nodes: Vec<ObservedNode>,
     view_changed: bool,
     view: Arc<View>,
-    effects: Vec<Effect>,
+    actions: Vec<Action>,
 }
 
 /// Another node, with the same state as in foca.
@@ -172,7 +172,7 @@ impl Membership {
         former: Option<&View>,
         seed: u64,
         now: MonotonicTime,
-    ) -> Result<(Self, Vec<Effect>), ConfigError> {
+    ) -> Result<(Self, Vec<Action>), ConfigError> {
         config.check()?;
         let texts = [Some(&*info.address), info.http.as_deref(), info.zone.as_ref().map(|zone| &*zone.0)];
         let len = texts.into_iter().flatten().map(str::len).sum::<usize>() + info.services_len() + 256;
@@ -203,7 +203,7 @@ impl Membership {
             nodes: view.nodes.clone(),
             view_changed: false,
             view: Arc::new(view),
-            effects: Vec::new(),
+            actions: Vec::new(),
         };
 
         membership.digest.hash = membership.swim.identity().hash();
@@ -212,31 +212,31 @@ impl Membership {
             membership.take_over(now, former);
         }
 
-        let effects = membership.take_effects(now);
-        Ok((membership, effects))
+        let actions = membership.take_actions(now);
+        Ok((membership, actions))
     }
 
     /// A session with `peer` opened.
-    pub fn handle_session_up(&mut self, now: MonotonicTime, peer: &NodeInfo) -> Vec<Effect> {
+    pub fn handle_session_up(&mut self, now: MonotonicTime, peer: &NodeInfo) -> Vec<Action> {
         let name = peer.name();
         let boot = peer.boot();
         if self.has_left || name == self.name() {
-            return self.take_effects(now);
+            return self.take_actions(now);
         }
         // Two boots of one node may both have a session for a while. The newer one counts.
         if self.sessions.get(name).is_some_and(|session| session.boot > boot) {
-            return self.take_effects(now);
+            return self.take_actions(now);
         }
 
         self.sessions.insert(name.clone(), Session { boot, busy_until: now, list_sent_at: None });
         self.send_hello(name.clone());
-        self.take_effects(now)
+        self.take_actions(now)
     }
 
     /// The session with `peer` was closed. The node becomes suspected, because its process may have exited too.
-    pub fn handle_session_down(&mut self, now: MonotonicTime, peer: &NodeBoot) -> Vec<Effect> {
+    pub fn handle_session_down(&mut self, now: MonotonicTime, peer: &NodeBoot) -> Vec<Action> {
         if self.has_left || self.sessions.get(&peer.node).is_none_or(|session| session.boot != peer.boot) {
-            return self.take_effects(now);
+            return self.take_actions(now);
         }
 
         self.sessions.remove(&peer.node);
@@ -253,7 +253,7 @@ impl Membership {
             self.apply_swim_changes(now, Cause::Session);
         }
 
-        self.take_effects(now)
+        self.take_actions(now)
     }
 
     /// A packet arrived over the session with `from`.
@@ -265,9 +265,9 @@ impl Membership {
         now: MonotonicTime,
         from: &NodeName,
         packet: &[u8],
-    ) -> Result<Vec<Effect>, PacketError> {
+    ) -> Result<Vec<Action>, PacketError> {
         if self.has_left {
-            return Ok(self.take_effects(now));
+            return Ok(self.take_actions(now));
         }
         self.check_rate(now, from)?;
 
@@ -288,11 +288,11 @@ impl Membership {
             Packet::Leave(raw) => self.receive_leave(now, from, raw)?,
         }
 
-        Ok(self.take_effects(now))
+        Ok(self.take_actions(now))
     }
 
-    /// The time of an [`Effect::WakeAt`] has come. A call that is too early or repeated does no harm.
-    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    /// The time of an [`Action::WakeAt`] has come. A call that is too early or repeated does no harm.
+    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Action> {
         // If the call was too early, the wake-up is requested again.
         self.requested_wake = None;
         self.postpone_timers(now);
@@ -324,14 +324,14 @@ impl Membership {
             }
         }
 
-        self.take_effects(now)
+        self.take_actions(now)
     }
 
     /// An operator marks `node` as up, with its address if `address` is given. This reverts [`Self::handle_marked_down`]. A
     /// repeated call changes nothing.
-    pub fn handle_marked_up(&mut self, now: MonotonicTime, node: &NodeName, address: Option<String>) -> Vec<Effect> {
+    pub fn handle_marked_up(&mut self, now: MonotonicTime, node: &NodeName, address: Option<String>) -> Vec<Action> {
         if self.has_left || node == self.name() {
-            return self.take_effects(now);
+            return self.take_actions(now);
         }
 
         let was_down = self.marked_down.remove(node).is_some();
@@ -340,41 +340,41 @@ impl Membership {
         if let Some(address) = address
             && !self.sessions.contains_key(node)
         {
-            self.effects.push(Effect::Dial { node: node.clone(), address });
+            self.actions.push(Action::Dial { node: node.clone(), address });
         }
 
         self.update_view(node);
-        self.take_effects(now)
+        self.take_actions(now)
     }
 
     /// An operator marks `node` as down. It leaves this node's view, whatever others report, until
     /// [`Self::handle_marked_up`] or until a newer boot of it appears. A node cannot remove itself from its own view,
     /// and an unknown name cannot be removed. A repeated call changes nothing.
-    pub fn handle_marked_down(&mut self, now: MonotonicTime, node: &NodeName) -> Vec<Effect> {
+    pub fn handle_marked_down(&mut self, now: MonotonicTime, node: &NodeName) -> Vec<Action> {
         if let Some(known) = self.known_nodes.get(node) {
             let boot = known.identity.boot();
             if self.marked_down.insert(node.clone(), boot) != Some(boot) {
-                self.effects.push(Effect::Forget { node: node.clone() });
+                self.actions.push(Action::Forget { node: node.clone() });
             }
         }
         self.update_view(node);
-        self.take_effects(now)
+        self.take_actions(now)
     }
 
     /// This node leaves. It notifies all others, and ignores all later events.
-    pub fn handle_leave(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    pub fn handle_leave(&mut self, now: MonotonicTime) -> Vec<Action> {
         if !self.has_left {
             let goodbye = packet::leave(self.swim.identity());
             self.swim.leave();
             // All nodes receive the departure from this node itself, instead of detecting a death.
             self.swim.actions.sends.clear();
             let to_all = self.sessions.keys().cloned();
-            self.effects.extend(to_all.map(|to| Effect::Send { to, packet: goodbye.clone() }));
+            self.actions.extend(to_all.map(|to| Action::Send { to, packet: goodbye.clone() }));
 
             self.has_left = true;
             self.timers.clear();
         }
-        self.take_effects(now)
+        self.take_actions(now)
     }
 
     /// The node's present view.

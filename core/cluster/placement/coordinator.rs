@@ -101,7 +101,7 @@ pub struct Now {
 
 /// An action for the leader's actor to perform.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Effect {
+pub enum Action {
     /// Respond to a lease request.
     SendLeaseReply(lease::Reply),
     /// Ask a primary to release partitions. The primary reports the releases in its next lease requests.
@@ -258,7 +258,7 @@ impl Coordinator {
     }
 
     /// Sets the requirements of the cluster's data. The node calls this again until a snapshot records them.
-    pub fn handle_requirements(&mut self, now: Now, requirements: Vec<Requirement>) -> Vec<Effect> {
+    pub fn handle_requirements(&mut self, now: Now, requirements: Vec<Requirement>) -> Vec<Action> {
         let recorded = self.control.snapshot.as_deref().map(Requirement::recorded_in);
         let is_due = self.leadership.ready_term().is_some() && recorded.as_ref() != Some(&requirements);
         self.next_requirements = is_due.then_some(requirements);
@@ -266,7 +266,7 @@ impl Coordinator {
     }
 
     /// A session with a boot of a node opened.
-    pub fn handle_peer_up(&mut self, now: Now, info: &NodeInfo) -> Vec<Effect> {
+    pub fn handle_peer_up(&mut self, now: Now, info: &NodeInfo) -> Vec<Action> {
         let older = self.known_nodes.get(info.name()).filter(|seen| seen.info.boot() < info.boot());
         // A newer boot that listens at the previous boot's address proves that the previous boot no longer listens,
         // provided that both listen there directly. A node closes its listener last.
@@ -294,14 +294,14 @@ impl Coordinator {
 
     /// The session with a boot of a node was closed. This alone doesn't prove a crash, but the node gets no grace
     /// period.
-    pub fn handle_peer_down(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
+    pub fn handle_peer_down(&mut self, now: Now, id: &NodeBoot) -> Vec<Action> {
         self.known_nodes.handle_disconnected(id, Some(now.moment));
         self.probes.reset(id);
         self.decide(now)
     }
 
     /// This node closed the session with a boot of a node, because nothing arrived.
-    pub fn handle_peer_silent(&mut self, now: Now, id: &NodeBoot) -> Vec<Effect> {
+    pub fn handle_peer_silent(&mut self, now: Now, id: &NodeBoot) -> Vec<Action> {
         self.known_nodes.handle_disconnected(id, None);
         self.probes.reset(id);
         self.decide(now)
@@ -314,7 +314,7 @@ impl Coordinator {
     }
 
     /// A probe of a node's own address has finished. `refused` is true if the connection attempt was actively rejected.
-    pub fn handle_probed(&mut self, now: Now, id: &NodeBoot, refused: bool) -> Vec<Effect> {
+    pub fn handle_probed(&mut self, now: Now, id: &NodeBoot, refused: bool) -> Vec<Action> {
         let seen = self.known_nodes.get_boot(id);
         let proven = seen.is_some_and(|s| !s.connected && self.config.refusal_proves_crash(&s.info));
         if refused && proven {
@@ -336,7 +336,7 @@ impl Coordinator {
         leader: Option<NodeName>,
         term: Term,
         is_ready: bool,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         if leader.as_ref() != Some(self.me.name()) {
             self.leadership.follow(leader.clone());
             self.grantor.handle_not_leading(leader);
@@ -389,14 +389,14 @@ impl Coordinator {
     }
 
     /// A majority of the voters confirmed this leader at some time after `stamp`.
-    pub fn handle_quorum_ack(&mut self, now: Now, term: Term, stamp: MonotonicTime) -> Vec<Effect> {
+    pub fn handle_quorum_ack(&mut self, now: Now, term: Term, stamp: MonotonicTime) -> Vec<Action> {
         self.leadership.handle_quorum_ack(now.moment, term, stamp, self.grantor.setting().bound);
         self.grantor.handle_quorum_ack(term, stamp);
         self.decide(now)
     }
 
     /// Replicated state was applied.
-    pub fn handle_control(&mut self, now: Now, control: &ControlState) -> Vec<Effect> {
+    pub fn handle_control(&mut self, now: Now, control: &ControlState) -> Vec<Action> {
         let order = |control: &ControlState| control.snapshot.as_ref().map(|snapshot| snapshot.order());
         let known_order = order(&self.control);
         let new_order = order(control);
@@ -439,14 +439,14 @@ impl Coordinator {
 
     /// Raft responded to a proposed snapshot. `None` means that the outcome is unknown. It is then safe to propose the
     /// same snapshot again, because a snapshot is accepted only on top of the version that it was made for.
-    pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&Outcome>) -> Vec<Effect> {
+    pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&Outcome>) -> Vec<Action> {
         self.losses.handle_outcome(outcome);
         self.proposals.handle_snapshot_outcome(now.moment, outcome, &mut self.grantor);
         self.decide(now)
     }
 
     /// Raft responded to proposed in-sync updates, or timed out. The requester then reads the current in-sync replicas.
-    pub fn handle_in_sync_outcome(&mut self, now: Now) -> Vec<Effect> {
+    pub fn handle_in_sync_outcome(&mut self, now: Now) -> Vec<Action> {
         self.proposals.handle_in_sync_outcome();
         self.decide(now)
     }
@@ -457,7 +457,7 @@ impl Coordinator {
         now: Now,
         key: &Key,
         outcome: Option<&Outcome>,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         self.departures.handle_configure_outcome(key, outcome);
         if outcome.is_none() {
             self.proposals.retry_later(now.moment);
@@ -467,7 +467,7 @@ impl Coordinator {
 
     /// The proposal was never sent, because it has `len` bytes and the voters accept at most `max`. The next attempt follows
     /// after a pause, because members may have left by then. Also returns the error for the requester.
-    pub fn handle_proposal_too_large(&mut self, now: Now, len: usize, max: usize) -> (Vec<Effect>, AskError) {
+    pub fn handle_proposal_too_large(&mut self, now: Now, len: usize, max: usize) -> (Vec<Action>, AskError) {
         let error = AskError::PlanTooLong { len, max };
         self.proposals.withdraw(&mut self.grantor);
         self.creation_requested = false;
@@ -482,16 +482,16 @@ impl Coordinator {
     }
 
     /// A node requests its lease. For a node that is not a member yet, this is also its request to join.
-    pub fn handle_lease_request(&mut self, now: Now, request: &lease::Request) -> Vec<Effect> {
+    pub fn handle_lease_request(&mut self, now: Now, request: &lease::Request) -> Vec<Action> {
         self.known_nodes.handle_lease_request(now.moment, request);
         let snapshot = self.control.snapshot.clone();
         let answered = match snapshot.as_deref().filter(|plan| self.has_left(plan, &request.from)) {
             Some(plan) => self.grantor.handle_last_request(request, plan),
             None => self.grantor.handle_request(now.moment, request, snapshot.as_deref()),
         };
-        let mut effects = vec![Effect::SendLeaseReply(answered.reply)];
-        effects.extend(self.decide(now));
-        effects
+        let mut actions = vec![Action::SendLeaseReply(answered.reply)];
+        actions.extend(self.decide(now));
+        actions
     }
 
     /// A node needs a lease of this length. The node's next lease request follows this call, so nothing is decided
@@ -509,7 +509,7 @@ impl Coordinator {
     }
 
     /// Time has passed.
-    pub fn handle_tick(&mut self, now: Now) -> Vec<Effect> {
+    pub fn handle_tick(&mut self, now: Now) -> Vec<Action> {
         self.decide(now)
     }
 

@@ -47,8 +47,8 @@ impl Net {
 
     fn connect_one_way(&mut self, at: usize, peer: usize) {
         let peer = self.nodes[peer].0.clone();
-        let effects = self.nodes[at].1.handle_session_up(&peer);
-        self.run(at, effects);
+        let actions = self.nodes[at].1.handle_session_up(&peer);
+        self.run(at, actions);
     }
 
     fn disconnect(&mut self, a: usize, b: usize) {
@@ -67,14 +67,14 @@ impl Net {
     }
 
     fn publish(&mut self, at: usize, on: &str, retain: bool, text: &str) -> Result<(), PublishError> {
-        let effects = self.nodes[at].1.handle_publish(&topic(on), retain, body(text))?;
-        self.run(at, effects);
+        let actions = self.nodes[at].1.handle_publish(&topic(on), retain, body(text))?;
+        self.run(at, actions);
         Ok(())
     }
 
     fn subscribe(&mut self, at: usize, subscriber: u64, on: &str) {
-        let effects = self.nodes[at].1.handle_subscribe(SubscriberId(subscriber), &topic(on));
-        self.run(at, effects);
+        let actions = self.nodes[at].1.handle_subscribe(SubscriberId(subscriber), &topic(on));
+        self.run(at, actions);
     }
 
     /// Messages of a subscriber since the last call.
@@ -86,18 +86,18 @@ impl Net {
     fn tick(&mut self) {
         self.now += Duration::from_millis(20);
         for at in std::mem::take(&mut self.wakes) {
-            let effects = self.nodes[at].1.handle_timer(self.now);
-            self.run(at, effects);
+            let actions = self.nodes[at].1.handle_timer(self.now);
+            self.run(at, actions);
         }
     }
 
-    fn run(&mut self, at: usize, effects: Vec<Effect>) {
-        for effect in effects {
-            match effect {
-                Effect::Deliver { to, message } => self.inbox.entry((at, to)).or_default().push(message),
-                Effect::WakeAt(_) => drop(self.wakes.insert(at)),
-                Effect::Send { to, topic, packet } => self.send(at, &to, topic.as_ref(), &packet),
-                Effect::Broadcast { topic, packet } => {
+    fn run(&mut self, at: usize, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Deliver { to, message } => self.inbox.entry((at, to)).or_default().push(message),
+                Action::WakeAt(_) => drop(self.wakes.insert(at)),
+                Action::Send { to, topic, packet } => self.send(at, &to, topic.as_ref(), &packet),
+                Action::Broadcast { topic, packet } => {
                     let peers: Vec<_> = self.nodes[at].1.sessions.keys().cloned().collect();
                     peers.iter().for_each(|to| self.send(at, to, Some(&topic), &packet));
                 }
@@ -109,14 +109,14 @@ impl Net {
         let at = self.nodes.iter().position(|(id, _)| id.node == *to).unwrap();
         if self.full.contains(&(from, at)) {
             if let Some(topic) = topic {
-                let effects = self.nodes[from].1.handle_unsent(self.now, to, topic);
-                self.run(from, effects);
+                let actions = self.nodes[from].1.handle_unsent(self.now, to, topic);
+                self.run(from, actions);
             }
             return;
         }
         let from = self.nodes[from].0.clone();
-        let effects = self.nodes[at].1.handle_packet(&from, packet).unwrap();
-        self.run(at, effects);
+        let actions = self.nodes[at].1.handle_packet(&from, packet).unwrap();
+        self.run(at, actions);
     }
 }
 
@@ -151,8 +151,8 @@ fn a_late_subscriber_receives_the_current_value_first() {
     net.subscribe(1, 2, "t");
     assert_eq!(net.received(1, 2), ["next"]);
     net.full.insert((0, 1));
-    let effects = net.nodes[0].1.handle_release(&topic("t"));
-    net.run(0, effects);
+    let actions = net.nodes[0].1.handle_release(&topic("t"));
+    net.run(0, actions);
     net.full.clear();
     net.tick();
     net.subscribe(1, 3, "t");
@@ -183,8 +183,8 @@ fn a_value_that_is_released_between_two_sessions_is_withdrawn_in_the_next_one() 
     net.publish(0, "lost", true, "partition 7").unwrap();
     assert_eq!(net.nodes[1].1.current(&topic("lost")).count(), 1);
     net.disconnect(0, 1);
-    let effects = net.nodes[0].1.handle_release(&topic("lost"));
-    net.run(0, effects);
+    let actions = net.nodes[0].1.handle_release(&topic("lost"));
+    net.run(0, actions);
     assert_eq!(net.nodes[1].1.current(&topic("lost")).count(), 1, "the node is alive, and its value stays");
     net.connect_one_way(0, 1);
     assert_eq!(net.nodes[1].1.current(&topic("lost")).count(), 0);
@@ -214,8 +214,8 @@ fn old_and_repeated_messages_are_dropped() {
     let mut b = Topics::new(id(1, 1), 1);
     b.handle_subscribe(SubscriberId(1), &topic("t"));
     let publish = |topics: &mut Topics, text: &str| {
-        let effects = topics.handle_publish(&topic("t"), false, body(text)).unwrap();
-        let [Effect::Broadcast { packet, .. }] = &effects[..] else { panic!("{effects:?}") };
+        let actions = topics.handle_publish(&topic("t"), false, body(text)).unwrap();
+        let [Action::Broadcast { packet, .. }] = &actions[..] else { panic!("{actions:?}") };
         packet.clone()
     };
     let packets: Vec<_> = ["x", "y"].map(|text| publish(&mut a, text)).into();

@@ -114,8 +114,8 @@ impl Route {
         Frame::Forward(self.peer.clone(), Message { session: self.session, content })
     }
 
-    fn send(&self, content: Content) -> Effect {
-        Effect::Send { to: self.via.clone(), frame: self.frame(content) }
+    fn send(&self, content: Content) -> Action {
+        Action::Send { to: self.via.clone(), frame: self.frame(content) }
     }
 }
 
@@ -136,7 +136,7 @@ pub enum End {
 
 /// Next action of the transport.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Send a frame over a direct session. It may be lost.
     Send {
         /// The receiver.
@@ -248,14 +248,14 @@ impl Relays {
     }
 
     /// A direct session begins. Carry out the effects before it is announced.
-    pub fn handle_direct_up(&mut self, now: MonotonicTime, peer: &NodeInfo) -> Vec<Effect> {
+    pub fn handle_direct_up(&mut self, now: MonotonicTime, peer: &NodeInfo) -> Vec<Action> {
         self.direct.insert(peer.name().clone(), (peer.release() >= Release::V0_1_2).then(|| peer.id.clone()));
         self.searches.remove(peer.name());
         self.end(now, peer.name(), End::Replaced)
     }
 
     /// A direct session was closed. `was_silent` is true if the reason was that no messages arrived.
-    pub fn handle_direct_down(&mut self, now: MonotonicTime, peer: &NodeName, was_silent: bool) -> Vec<Effect> {
+    pub fn handle_direct_down(&mut self, now: MonotonicTime, peer: &NodeName, was_silent: bool) -> Vec<Action> {
         self.direct.remove(peer);
         self.begin_search(now, peer, was_silent);
         self.end_all(now, |session| (session.route.via == *peer).then_some(End::Closed))
@@ -269,7 +269,7 @@ impl Relays {
     }
 
     /// This node stops. It closes its relayed sessions, and accepts no others.
-    pub fn handle_stop(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    pub fn handle_stop(&mut self, now: MonotonicTime) -> Vec<Action> {
         self.is_stopped = true;
         self.searches.clear();
         self.end_all(now, |_| Some(End::Stopped))
@@ -282,8 +282,8 @@ impl Relays {
         from: &NodeBoot,
         frame: Frame,
         greeting: Option<Greeting>,
-    ) -> Vec<Effect> {
-        let reply = |frame| Effect::Send { to: from.node.clone(), frame };
+    ) -> Vec<Action> {
+        let reply = |frame| Action::Send { to: from.node.clone(), frame };
         match frame {
             _ if self.is_stopped => Vec::new(),
             Frame::Find(node) => {
@@ -293,7 +293,7 @@ impl Relays {
                 greeting.and_then(|ours| self.handle_found(now, &from.node, peer, ours)).into_iter().collect()
             }
             Frame::Forward(to, message) if self.relay_for(&to.node) == Some(&to) => {
-                vec![Effect::Send { to: to.node, frame: Frame::Deliver(from.clone(), message) }]
+                vec![Action::Send { to: to.node, frame: Frame::Deliver(from.clone(), message) }]
             }
             Frame::Forward(_, Message { content: Content::Close, .. }) => Vec::new(),
             Frame::Forward(to, Message { session, .. }) => {
@@ -306,18 +306,18 @@ impl Relays {
     }
 
     /// Call this at the time of [`Self::wake_at`], and after [`Self::handle_disconnect`].
-    pub fn handle_tick(&mut self, now: MonotonicTime) -> Vec<Effect> {
-        let mut effects = self.end_all(now, |session| session.is_disconnected.then_some(End::Disconnected));
+    pub fn handle_tick(&mut self, now: MonotonicTime) -> Vec<Action> {
+        let mut actions = self.end_all(now, |session| session.is_disconnected.then_some(End::Disconnected));
         if now >= self.next_heartbeat {
             self.next_heartbeat = now + HEARTBEAT_EVERY;
-            effects.extend(
+            actions.extend(
                 self.end_all(now, |session| session.silence.handle_heartbeat().then_some(End::Silence)),
             );
-            effects
+            actions
                 .extend(self.sessions.values().map(|it| it.route.send(Content::Heartbeat { sent: it.sent })));
         }
-        effects.extend(self.search(now));
-        effects
+        actions.extend(self.search(now));
+        actions
     }
 
     /// Numbers a message for `to`, and passes it to `send` with the relay's name. A message that `send` rejects leaves no gap.
@@ -356,9 +356,9 @@ impl Relays {
         self.searches.insert(node.clone(), search);
     }
 
-    fn search(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    fn search(&mut self, now: MonotonicTime) -> Vec<Action> {
         let relays: Vec<&NodeName> = self.direct.values().flatten().map(|relay| &relay.node).collect();
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for (node, search) in self.searches.iter_mut().filter(|(_, search)| search.next_at <= now) {
             search.next_at = now + search.wait;
             search.opening = None;
@@ -368,10 +368,10 @@ impl Relays {
             let first = self.search_count * ASKED_MAX % relays.len().max(1);
             let next = relays.iter().copied().cycle().skip(first).take(ASKED_MAX);
             let asked: BTreeSet<&NodeName> = next.chain(search.sighting.as_ref().map(|it| &it.via)).collect();
-            let find = |to: &NodeName| Effect::Send { to: to.clone(), frame: Frame::Find(node.clone()) };
-            effects.extend(asked.into_iter().map(find));
+            let find = |to: &NodeName| Action::Send { to: to.clone(), frame: Frame::Find(node.clone()) };
+            actions.extend(asked.into_iter().map(find));
         }
-        effects
+        actions
     }
 
     fn handle_found(
@@ -380,7 +380,7 @@ impl Relays {
         via: &NodeName,
         peer: NodeBoot,
         ours: Greeting,
-    ) -> Option<Effect> {
+    ) -> Option<Action> {
         let search = self.searches.get_mut(&peer.node).filter(|search| search.opening.is_none())?;
         let first = search.sighting.take().filter(|seen| seen.peer == peer).map_or(now, |seen| seen.first);
         search.sighting = Some(Sighting { peer: peer.clone(), via: via.clone(), first, last: now });
@@ -401,7 +401,7 @@ impl Relays {
         route: Route,
         content: Content,
         ours: Option<Greeting>,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let from = route.peer.node.clone();
         let Some(session) = self.sessions.get_mut(&from).filter(|session| session.route == route) else {
             return self.handle_opening(now, route, content, ours);
@@ -410,7 +410,7 @@ impl Relays {
         match content {
             Content::Cast { number, channel, body } if number == session.received + 1 => {
                 session.received = number;
-                vec![Effect::Receive { from, channel, body }]
+                vec![Action::Receive { from, channel, body }]
             }
             Content::Heartbeat { sent } if sent <= session.received => Vec::new(),
             _ => self.end(now, &from, End::Closed),
@@ -424,7 +424,7 @@ impl Relays {
         route: Route,
         content: Content,
         ours: Option<Greeting>,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let node = route.peer.node.clone();
         let search = self.searches.get_mut(&node).filter(|search| search.opening.as_ref() == Some(&route));
         let was_opening = search.is_some();
@@ -440,11 +440,11 @@ impl Relays {
             is_free && theirs.info.id == route.peer && ours.check_peer(theirs).is_ok()
         };
 
-        let (mut effects, theirs) = match (content, ours) {
+        let (mut actions, theirs) = match (content, ours) {
             (Content::Open(theirs), Some(ours)) if fits(&ours, &theirs) => {
-                let mut effects = self.end(now, &node, End::Replaced);
-                effects.push(route.send(Content::Accept(Box::new(ours))));
-                (effects, theirs)
+                let mut actions = self.end(now, &node, End::Replaced);
+                actions.push(route.send(Content::Accept(Box::new(ours))));
+                (actions, theirs)
             }
             (Content::Accept(theirs), Some(ours)) if was_opening && fits(&ours, &theirs) => {
                 (Vec::new(), theirs)
@@ -457,11 +457,11 @@ impl Relays {
         self.searches.remove(&node);
         let session = Relayed { route: route.clone(), sent: 0, received: 0, silence, is_disconnected: false };
         self.sessions.insert(node, session);
-        effects.push(Effect::Up(route, theirs));
-        effects
+        actions.push(Action::Up(route, theirs));
+        actions
     }
 
-    fn end_all(&mut self, now: MonotonicTime, mut why: impl FnMut(&mut Relayed) -> Option<End>) -> Vec<Effect> {
+    fn end_all(&mut self, now: MonotonicTime, mut why: impl FnMut(&mut Relayed) -> Option<End>) -> Vec<Action> {
         let ended: Vec<(NodeName, End)> = self
             .sessions
             .iter_mut()
@@ -470,9 +470,9 @@ impl Relays {
         ended.iter().flat_map(|(node, end)| self.end(now, node, *end)).collect()
     }
 
-    fn end(&mut self, now: MonotonicTime, node: &NodeName, why: End) -> Vec<Effect> {
+    fn end(&mut self, now: MonotonicTime, node: &NodeName, why: End) -> Vec<Action> {
         let Some(Relayed { route, .. }) = self.sessions.remove(node) else { return Vec::new() };
         self.begin_search(now, node, why != End::Disconnected);
-        vec![route.send(Content::Close), Effect::Down(route, why)]
+        vec![route.send(Content::Close), Action::Down(route, why)]
     }
 }

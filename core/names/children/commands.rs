@@ -113,7 +113,7 @@ pub struct MemberFacts {
 
 /// An action for the primary's actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Log this change, in the order of the effects. Call [`StartCommands::handle_applied`] once W replicas hold it, or
     /// [`StartCommands::handle_commit_failed`] if it could not be logged.
     Commit(Change),
@@ -234,7 +234,7 @@ impl StartCommands {
         directory: &Directory,
         version: Version,
         members: Vec<MemberFacts>,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         if version <= self.snapshot_version {
             return Vec::new();
         }
@@ -260,7 +260,7 @@ impl StartCommands {
     }
 
     /// Processes a change that W replicas hold. `directory` already contains it.
-    pub fn handle_applied(&mut self, now: MonotonicTime, directory: &Directory, change: &Change) -> Vec<Effect> {
+    pub fn handle_applied(&mut self, now: MonotonicTime, directory: &Directory, change: &Change) -> Vec<Action> {
         self.record_applied(now, directory, change);
         self.handle_tick(now, directory)
     }
@@ -323,7 +323,7 @@ impl StartCommands {
     }
 
     /// Processes a mover's command. The mover resends it until the child has its next node.
-    pub fn handle_move(&mut self, directory: &Directory, order: MoveOrder) -> Vec<Effect> {
+    pub fn handle_move(&mut self, directory: &Directory, order: MoveOrder) -> Vec<Action> {
         let MoveOrder { name, number, to } = order;
         let Some(claim) = directory.get(&name).filter(|claim| claim.number == number) else {
             return Vec::new();
@@ -370,33 +370,33 @@ impl StartCommands {
     }
 
     /// Processes the passage of time.
-    pub fn handle_tick(&mut self, now: MonotonicTime, directory: &Directory) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    pub fn handle_tick(&mut self, now: MonotonicTime, directory: &Directory) -> Vec<Action> {
+        let mut actions = Vec::new();
         if now >= self.paused_until {
-            effects.extend(self.remove_departed_nodes(directory));
+            actions.extend(self.remove_departed_nodes(directory));
             if std::mem::take(&mut self.redistribution_due) {
-                effects.extend(self.redistribute(directory));
+                actions.extend(self.redistribute(directory));
             }
-            effects.extend(self.evacuate_older_nodes(directory));
-            effects.extend(self.given_up.take_removals(directory).into_iter().map(Effect::Commit));
+            actions.extend(self.evacuate_older_nodes(directory));
+            actions.extend(self.given_up.take_removals(directory).into_iter().map(Action::Commit));
         }
         let due = self.due.iter().take_while(|(due, _)| *due <= now).map(|(_, name)| name.clone());
         let due: Vec<Name> = due.collect();
         let mut batches: SortedMap<NodeBoot, Vec<ChildCommand>> = SortedMap::new();
         for name in due {
-            self.advance_child(now, directory, &name, &mut batches, &mut effects);
+            self.advance_child(now, directory, &name, &mut batches, &mut actions);
         }
         if now >= self.paused_until {
-            effects.extend(self.check_sets(now, directory));
+            actions.extend(self.check_sets(now, directory));
         }
         self.audit(now, directory, &mut batches);
-        effects.extend(self.send_batches(batches));
+        actions.extend(self.send_batches(batches));
         let next =
             self.due.first().map(|(due, _)| *due).into_iter().chain(self.audits.values().map(Audit::next_at));
         let next = next.chain([self.paused_until]).chain(self.next_check_of_sets());
         let next = next.filter(|due| *due > now && *due < MonotonicTime::MAX);
-        effects.extend(next.min().map(Effect::WakeAt));
-        effects
+        actions.extend(next.min().map(Action::WakeAt));
+        actions
     }
 
     /// Returns whether the next wake-up is only for an audit.
@@ -408,7 +408,7 @@ impl StartCommands {
     }
 
     /// Removes nodes that are no longer members, which frees their names.
-    fn remove_departed_nodes(&mut self, directory: &Directory) -> Vec<Effect> {
+    fn remove_departed_nodes(&mut self, directory: &Directory) -> Vec<Action> {
         if self.members.is_empty() {
             return Vec::new();
         }
@@ -417,7 +417,7 @@ impl StartCommands {
             directory.nodes().filter(|node| !self.is_member(node) && !self.removing.contains(*node));
         let departed: Vec<NodeBoot> = departed.cloned().collect();
 
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for node in departed {
             // `NodeRemoved` keeps handover state and the records of trees, and replicas of all versions must apply it
             // alike. So the exit of each child that has either is logged first, as a change of its own.
@@ -437,45 +437,45 @@ impl StartCommands {
                     true => Change::Unassigned { name: name.clone(), number, reason, handed },
                     false => Change::Released { name: name.clone(), number, reason },
                 };
-                effects.extend(self.commit_change(name.clone(), number, change));
+                actions.extend(self.commit_change(name.clone(), number, change));
             }
 
             if !has_own_changes {
                 self.removing.insert(node.clone());
-                effects.push(Effect::Commit(Change::NodeRemoved { node }));
+                actions.push(Action::Commit(Change::NodeRemoved { node }));
             }
         }
-        effects
+        actions
     }
 
     /// Moves the children of leaving nodes that have no mover. They move immediately, because the node's deadline is
     /// unknown. Each tick retries this, since a child can't move while another change to it is being logged.
-    fn evacuate_older_nodes(&mut self, directory: &Directory) -> Vec<Effect> {
+    fn evacuate_older_nodes(&mut self, directory: &Directory) -> Vec<Action> {
         let leaving =
             self.members.iter().filter(|it| it.serves && !it.accepts_children && !it.moves_children);
         let leaving: Vec<NodeBoot> = leaving.map(|member| member.node.clone()).collect();
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for node in leaving {
             for name in directory.on_node(&node) {
-                effects.extend(self.move_away(directory, name, |_| true));
+                actions.extend(self.move_away(directory, name, |_| true));
             }
         }
-        effects
+        actions
     }
 
     /// Takes children from nodes without their required labels, where a primary of an older version put them.
-    fn redistribute(&mut self, directory: &Directory) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    fn redistribute(&mut self, directory: &Directory) -> Vec<Action> {
+        let mut actions = Vec::new();
         for (name, claim) in directory.iter() {
             let Some(child) = claim.child() else { continue };
             let Some(node) = child.status.node() else { continue };
             if self.lacks_labels(node, &child.spec)
                 && let Some(change) = directory.validate_move(name)
             {
-                effects.extend(self.commit_change(name.clone(), claim.number, change));
+                actions.extend(self.commit_change(name.clone(), claim.number, change));
             }
         }
-        effects
+        actions
     }
 
     /// Moves a child that runs or is starting, if a node is available for it and `accepts` accepts that node.
@@ -484,17 +484,17 @@ impl StartCommands {
         directory: &Directory,
         name: &Name,
         accepts: impl FnOnce(&NodeBoot) -> bool,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let Some(claim) = directory.get(name) else { return Vec::new() };
         let Some(change) = directory.validate_move(name) else { return Vec::new() };
         if self.pending_changes.get(name) == Some(&claim.number) {
             return Vec::new();
         }
-        let (selected, mut effects) = self.pick_with_fallback(directory, name);
+        let (selected, mut actions) = self.pick_with_fallback(directory, name);
         if selected.is_some_and(|it| accepts(&it)) {
-            effects.extend(self.commit_change(name.clone(), claim.number, change));
+            actions.extend(self.commit_change(name.clone(), claim.number, change));
         }
-        effects
+        actions
     }
 
     /// Takes the next action for a child, depending on its stage.
@@ -504,7 +504,7 @@ impl StartCommands {
         directory: &Directory,
         name: &Name,
         batches: &mut SortedMap<NodeBoot, Vec<ChildCommand>>,
-        effects: &mut Vec<Effect>,
+        actions: &mut Vec<Action>,
     ) {
         let found = directory.get(name).and_then(|claim| Some((claim.number, claim.child()?)));
         let (Some((number, child)), Some(task)) = (found, self.tasks.get(name).copied()) else {
@@ -521,10 +521,10 @@ impl StartCommands {
                 next.due = MonotonicTime::MAX;
             }
             ChildStatus::Waiting if is_left_to_set => next.due = MonotonicTime::MAX,
-            ChildStatus::Waiting => match self.place_child(now, directory, name, task, effects) {
+            ChildStatus::Waiting => match self.place_child(now, directory, name, task, actions) {
                 Ok(change) => {
                     next.has_pending_change = true;
-                    effects.push(Effect::Commit(change));
+                    actions.push(Action::Commit(change));
                 }
                 Err(due) => {
                     next.is_unplaced = true;
@@ -589,8 +589,8 @@ impl StartCommands {
         self.tasks.get(name).is_none_or(|task| task.is_unplaced)
     }
 
-    fn send_batches(&mut self, batches: SortedMap<NodeBoot, Vec<ChildCommand>>) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    fn send_batches(&mut self, batches: SortedMap<NodeBoot, Vec<ChildCommand>>) -> Vec<Action> {
+        let mut actions = Vec::new();
         for (to, mut commands) in batches {
             while !commands.is_empty() {
                 let rest = commands.split_off(commands.len().min(self.config.batch_commands_max.max(1)));
@@ -602,11 +602,11 @@ impl StartCommands {
                     snapshot_version: self.snapshot_version,
                     commands,
                 };
-                effects.push(Effect::Send { to: to.clone(), batch });
+                actions.push(Action::Send { to: to.clone(), batch });
                 commands = rest;
             }
         }
-        effects
+        actions
     }
 
     /// Updates the pending work for a child after its stage changed.

@@ -204,7 +204,7 @@ pub enum ChildStartError {
 
 /// An action for the node's actor.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Start an instance. Report the result with [`RunningChildren::handle_started`] or
     /// [`RunningChildren::handle_not_started`].
     Spawn {
@@ -304,7 +304,7 @@ impl RunningChildren {
     /// Applies the membership of this boot from a snapshot. If the boot may not serve, all its instances stop and none
     /// starts. If it may serve again, none starts until all previous instances have stopped: see
     /// [`Self::is_stopping_all`].
-    pub fn handle_membership(&mut self, version: Version, serves: bool) -> Vec<Effect> {
+    pub fn handle_membership(&mut self, version: Version, serves: bool) -> Vec<Action> {
         match (self.member_since, serves) {
             (None, true) if self.instances.is_empty() => self.member_since = Some(version),
             (None, true) => {
@@ -319,7 +319,7 @@ impl RunningChildren {
 
     /// The node left its cluster for another one, whose directories assign fencing tokens independently. All instances
     /// stop.
-    pub fn handle_cluster_left(&mut self) -> Vec<Effect> {
+    pub fn handle_cluster_left(&mut self) -> Vec<Action> {
         self.newest_batches.clear();
         self.eras.clear();
         self.member_again_since = None;
@@ -328,21 +328,21 @@ impl RunningChildren {
 
     /// True while instances still run that have to stop because the node ceased to be a member. The node applies a
     /// snapshot only once this is false: with the next snapshot it may receive a lease, and no earlier instance may
-    /// reply under that lease. [`Effect::AllStopped`] signals that they have stopped.
+    /// reply under that lease. [`Action::AllStopped`] signals that they have stopped.
     pub fn is_stopping_all(&self) -> bool {
         self.member_since.is_none() && !self.instances.is_empty()
     }
 
-    fn stop_all(&mut self) -> Vec<Effect> {
+    fn stop_all(&mut self) -> Vec<Action> {
         self.member_since = None;
         // No directory requests a report about these instances again, because the directories remove the whole node.
         self.instances.retain(|_, instance| !matches!(instance.state, State::Ended(_)));
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for (id, instance) in &mut self.instances {
-            instance.stop(*id, false, &mut effects);
+            instance.stop(*id, false, &mut actions);
         }
-        effects.extend(self.finish_stop_all());
-        effects
+        actions.extend(self.finish_stop_all());
+        actions
     }
 
     /// Processes a batch of commands. `holds` returns true if an actor of this node still runs and wants that name.
@@ -350,7 +350,7 @@ impl RunningChildren {
         &mut self,
         batch: CommandBatch,
         holds: impl Fn(&Name, u64) -> bool,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let CommandBatch { directory, position, snapshot_version, commands } = batch;
         let newest_batch = self.newest_batches.entry(directory).or_default();
         if position <= *newest_batch || self.member_since.is_none_or(|since| snapshot_version < since) {
@@ -358,25 +358,25 @@ impl RunningChildren {
         }
         *newest_batch = position;
 
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for command in commands {
             // The directory already knows instances that were kept running here.
             for (name, number) in command.names() {
-                effects.extend(self.handle_adopted(name, directory, number));
+                actions.extend(self.handle_adopted(name, directory, number));
             }
 
             match command {
                 ChildCommand::Start { name, number, spec, handed } => {
                     let id = InstanceId { directory, number };
-                    effects.extend(self.start(id, name, spec, handed));
+                    actions.extend(self.start(id, name, spec, handed));
                 }
                 ChildCommand::Stop { name, number, moves } => {
                     let id = InstanceId { directory, number };
                     match self.instances.get_mut(&id) {
-                        Some(instance) => instance.stop(id, moves, &mut effects),
+                        Some(instance) => instance.stop(id, moves, &mut actions),
                         None => {
                             let report = NodeReport::Ended { name, number, exit: None, handed: None };
-                            effects.push(Effect::Report { directory, report });
+                            actions.push(Action::Report { directory, report });
                         }
                     }
                 }
@@ -397,19 +397,19 @@ impl RunningChildren {
                                 continue;
                             }
                         };
-                        effects.push(Effect::Report { directory, report });
+                        actions.push(Action::Report { directory, report });
                     }
 
                     let missing = registered.into_iter().filter(|(name, actor)| !holds(name, *actor));
-                    effects.extend(missing.map(|(name, actor)| Effect::Report {
+                    actions.extend(missing.map(|(name, actor)| Action::Report {
                         directory,
                         report: NodeReport::HolderGone { name, actor },
                     }));
-                    effects.push(Effect::Report { directory, report: NodeReport::Audited });
+                    actions.push(Action::Report { directory, report: NodeReport::Audited });
                 }
             }
         }
-        effects
+        actions
     }
 
     fn start(
@@ -418,10 +418,10 @@ impl RunningChildren {
         name: Name,
         spec: Arc<Specification>,
         handed: Bytes,
-    ) -> Option<Effect> {
+    ) -> Option<Action> {
         let directory = id.directory;
         let number = id.number;
-        let send = |report| Some(Effect::Report { directory, report });
+        let send = |report| Some(Action::Report { directory, report });
         if let Some(instance) = self.instances.get(&id) {
             return match &instance.state {
                 State::Running { actor } => send(NodeReport::Started { name, number, actor: *actor }),
@@ -434,34 +434,34 @@ impl RunningChildren {
         }
         let state = State::Starting { stop: None };
         self.instances.insert(id, Instance { name: name.clone(), restart: spec.restart, state });
-        Some(Effect::Spawn { instance: id, name, spec, handed })
+        Some(Action::Spawn { instance: id, name, spec, handed })
     }
 
     /// An instance runs.
-    pub fn handle_started(&mut self, id: InstanceId, actor: u64) -> Vec<Effect> {
+    pub fn handle_started(&mut self, id: InstanceId, actor: u64) -> Vec<Action> {
         let Some(instance) = self.instances.get_mut(&id) else { return Vec::new() };
         let State::Starting { stop } = instance.state else { return Vec::new() };
         instance.state = State::Running { actor };
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         match stop {
-            Some(moves) => instance.stop(id, moves, &mut effects),
+            Some(moves) => instance.stop(id, moves, &mut actions),
             None => {
                 let report = NodeReport::Started { name: instance.name.clone(), number: id.number, actor };
-                effects.push(Effect::Report { directory: id.directory, report });
+                actions.push(Action::Report { directory: id.directory, report });
             }
         }
-        effects
+        actions
     }
 
     /// An instance could not be started.
-    pub fn handle_not_started(&mut self, id: InstanceId, why: ChildStartError) -> Vec<Effect> {
+    pub fn handle_not_started(&mut self, id: InstanceId, why: ChildStartError) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else { return Vec::new() };
         let report = NodeReport::NotStarted { name: instance.name.clone(), number: id.number, why };
         self.end(id, report)
     }
 
     /// An instance has exited, on its own or on a command.
-    pub fn handle_ended(&mut self, id: InstanceId, exit: Exit, handed: Option<Bytes>) -> Vec<Effect> {
+    pub fn handle_ended(&mut self, id: InstanceId, exit: Exit, handed: Option<Bytes>) -> Vec<Action> {
         if id.directory == ORPHANED {
             // A later transfer of the name finds no instance here.
             self.orphans.retain(|_, orphan| orphan.id != id);
@@ -474,7 +474,7 @@ impl RunningChildren {
     }
 
     /// An instance has exited because an operator restarts it. `handed` is the handover state that it has not used.
-    pub fn handle_restarted(&mut self, id: InstanceId, handed: Bytes) -> Vec<Effect> {
+    pub fn handle_restarted(&mut self, id: InstanceId, handed: Bytes) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Normal, None);
         };
@@ -483,7 +483,7 @@ impl RunningChildren {
     }
 
     /// An instance has exited because tumen rejected one of its requests.
-    pub fn handle_refused(&mut self, id: InstanceId, why: String, handed: Bytes) -> Vec<Effect> {
+    pub fn handle_refused(&mut self, id: InstanceId, why: String, handed: Bytes) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Failed(why), None);
         };
@@ -499,7 +499,7 @@ impl RunningChildren {
         }
     }
 
-    fn end(&mut self, id: InstanceId, report: NodeReport) -> Vec<Effect> {
+    fn end(&mut self, id: InstanceId, report: NodeReport) -> Vec<Action> {
         if self.outdated.remove(&id) || self.member_since.is_none() {
             self.instances.remove(&id);
             return self.finish_stop_all().into_iter().collect();
@@ -508,21 +508,21 @@ impl RunningChildren {
             instance.state = State::Ended(report.clone());
             self.ended.insert(id, 0);
         }
-        vec![Effect::Report { directory: id.directory, report }]
+        vec![Action::Report { directory: id.directory, report }]
     }
 
     /// Resends the reports that a directory has not acknowledged, with exponential backoff.
-    pub fn handle_tick(&mut self) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    pub fn handle_tick(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
         self.ended.retain(|id, ticks| {
             let Some(State::Ended(report)) = self.instances.get(id).map(|it| &it.state) else { return false };
             *ticks = ticks.wrapping_add(1);
             if ticks.is_power_of_two() || ticks.is_multiple_of(REPORT_PAUSE_MAX) {
-                effects.push(Effect::Report { directory: id.directory, report: report.clone() });
+                actions.push(Action::Report { directory: id.directory, report: report.clone() });
             }
             true
         });
-        effects
+        actions
     }
 
     /// Ids of all instances that are running, starting or stopping.
@@ -534,11 +534,11 @@ impl RunningChildren {
         self.instances.iter().filter_map(active_id).chain(orphans).collect()
     }
 
-    fn finish_stop_all(&mut self) -> Option<Effect> {
+    fn finish_stop_all(&mut self) -> Option<Action> {
         let all_stopped = self.member_since.is_none() && self.instances.is_empty();
         all_stopped.then(|| {
             self.member_since = self.member_again_since.take();
-            Effect::AllStopped
+            Action::AllStopped
         })
     }
 
@@ -563,17 +563,17 @@ impl RunningChildren {
 }
 
 impl Instance {
-    fn stop(&mut self, id: InstanceId, moves: bool, effects: &mut Vec<Effect>) {
+    fn stop(&mut self, id: InstanceId, moves: bool, actions: &mut Vec<Action>) {
         match &mut self.state {
             // A command to terminate the child is final and overrides a move.
             State::Starting { stop } => *stop = Some(stop.unwrap_or(true) && moves),
             State::Running { actor } => {
-                effects.push(Effect::Stop { instance: id, actor: *actor, moves });
+                actions.push(Action::Stop { instance: id, actor: *actor, moves });
                 self.state = State::Stopping;
             }
             State::Stopping => {}
             State::Ended(report) => {
-                effects.push(Effect::Report { directory: id.directory, report: report.clone() });
+                actions.push(Action::Report { directory: id.directory, report: report.clone() });
             }
         }
     }

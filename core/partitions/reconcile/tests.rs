@@ -28,12 +28,12 @@ fn snapshot(version: u64, holders: &[(u32, u64)]) -> Snapshot {
     test_snapshot(version, &members, &[(GroupId::Users, users), (GroupId::Names, names)])
 }
 
-fn start(index: u32, epoch: u64) -> Effect {
-    Effect::Start { partition: PartitionId::user(index), epoch: Epoch(epoch) }
+fn start(index: u32, epoch: u64) -> Action {
+    Action::Start { partition: PartitionId::user(index), epoch: Epoch(epoch) }
 }
 
-fn stop(index: u32, epoch: u64) -> Effect {
-    Effect::Stop { partition: PartitionId::user(index), epoch: Epoch(epoch) }
+fn stop(index: u32, epoch: u64) -> Action {
+    Action::Stop { partition: PartitionId::user(index), epoch: Epoch(epoch) }
 }
 
 #[test]
@@ -156,10 +156,10 @@ impl Scenario {
                 let (partition, now) =
                     self.snapshots[self.snapshots.len() - 1].partitions().nth(*at).unwrap();
                 let epoch = Epoch(now.epoch.0.saturating_add_signed(*off));
-                let effects = self.reconciler.handle_release_requested(partition, epoch);
+                let actions = self.reconciler.handle_release_requested(partition, epoch);
                 let requested = self.requested.entry(partition).or_default();
                 *requested = epoch.max(*requested);
-                self.carry_out(&effects);
+                self.carry_out(&actions);
             }
             Event::Stopped(which) => {
                 let stopping: Vec<_> = self.stopping().collect();
@@ -174,19 +174,19 @@ impl Scenario {
     /// epoch.
     fn receive_snapshot(&mut self, at: usize) {
         let old = self.snapshots[at].version <= self.reconciler.version();
-        let effects = self.reconciler.handle_snapshot(&self.snapshots[at]);
-        assert!(effects.is_empty() || !old, "by an old plan: {effects:?}");
+        let actions = self.reconciler.handle_snapshot(&self.snapshots[at]);
+        assert!(actions.is_empty() || !old, "by an old plan: {actions:?}");
         let former = &self.snapshots[self.newest_received];
-        for effect in &effects {
-            let (Effect::Stop { partition, .. } | Effect::Start { partition, .. }) = effect else {
-                panic!("a plan asks for no release: {effect:?}");
+        for action in &actions {
+            let (Action::Stop { partition, .. } | Action::Start { partition, .. }) = action else {
+                panic!("a plan asks for no release: {action:?}");
             };
             let was = former.primary_of(*partition);
             let is = self.snapshots[at].primary_of(*partition);
-            assert_ne!(was, is, "{effect:?}, and nothing changed");
+            assert_ne!(was, is, "{action:?}, and nothing changed");
         }
         self.newest_received = self.newest_received.max(at);
-        self.carry_out(&effects);
+        self.carry_out(&actions);
     }
 
     fn stopping(&self) -> impl Iterator<Item = (PartitionId, Epoch)> {
@@ -197,28 +197,28 @@ impl Scenario {
         // The end of a worker that never ran must not be mistaken for the expected one.
         assert_eq!(self.reconciler.handle_stopped(partition, epoch.next()), []);
         self.running.remove(&partition);
-        let effects = self.reconciler.handle_stopped(partition, epoch);
-        self.carry_out(&effects);
+        let actions = self.reconciler.handle_stopped(partition, epoch);
+        self.carry_out(&actions);
         assert_eq!(self.reconciler.handle_stopped(partition, epoch), [], "it is gone once");
     }
 
-    fn carry_out(&mut self, effects: &[Effect]) {
-        assert!(effects.is_sorted_by_key(|effect| matches!(effect, Effect::Start { .. })), "{effects:?}");
-        for effect in effects {
-            match *effect {
-                Effect::Start { partition, epoch } => {
-                    assert_eq!(self.running.insert(partition, (epoch, false)), None, "{effect:?}");
-                    assert!(self.requested.get(&partition).is_none_or(|asked| *asked < epoch), "{effect:?}");
+    fn carry_out(&mut self, actions: &[Action]) {
+        assert!(actions.is_sorted_by_key(|action| matches!(action, Action::Start { .. })), "{actions:?}");
+        for action in actions {
+            match *action {
+                Action::Start { partition, epoch } => {
+                    assert_eq!(self.running.insert(partition, (epoch, false)), None, "{action:?}");
+                    assert!(self.requested.get(&partition).is_none_or(|asked| *asked < epoch), "{action:?}");
                 }
-                Effect::Stop { partition, epoch } => {
+                Action::Stop { partition, epoch } => {
                     assert_eq!(self.running.insert(partition, (epoch, true)), Some((epoch, false)));
                 }
-                Effect::Release { partition, epoch } => {
+                Action::Release { partition, epoch } => {
                     let runs = self.running.get(&partition);
-                    assert!(runs.is_none_or(|(running, _)| *running > epoch), "{effect:?}: {runs:?}");
+                    assert!(runs.is_none_or(|(running, _)| *running > epoch), "{action:?}: {runs:?}");
                     assert!(
                         self.requested.get(&partition).is_some_and(|asked| *asked >= epoch),
-                        "{effect:?}"
+                        "{action:?}"
                     );
                 }
             }
@@ -241,8 +241,8 @@ impl Scenario {
         // Every requested partition is released by now. The leader receives the release again if it retries the
         // request.
         for (partition, epoch) in std::mem::take(&mut self.requested) {
-            let effects = self.reconciler.handle_release_requested(partition, epoch);
-            assert_eq!(effects, [Effect::Release { partition, epoch }]);
+            let actions = self.reconciler.handle_release_requested(partition, epoch);
+            assert_eq!(actions, [Action::Release { partition, epoch }]);
         }
     }
 }

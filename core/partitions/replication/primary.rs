@@ -54,7 +54,7 @@ pub enum Phase {
 
 /// An action for the caller.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Effect<E> {
+pub enum Action<E> {
     /// Send this request to the replica on that node.
     Send {
         /// The receiving node.
@@ -191,7 +191,7 @@ impl<E: Payload> Primary<E> {
         record: Record,
         wanted_nodes: Vec<NodeName>,
         gone_nodes: Vec<NodeName>,
-    ) -> (Self, Vec<Effect<E>>) {
+    ) -> (Self, Vec<Action<E>>) {
         let mut primary = Self {
             config,
             fence,
@@ -213,37 +213,37 @@ impl<E: Payload> Primary<E> {
             held_at: None,
         };
 
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         let is_nominated = primary.record.epoch == fence.epoch && primary.own.seal(fence).is_ok();
         if !is_nominated {
-            primary.depose(&mut effects);
-            return (primary, effects);
+            primary.depose(&mut actions);
+            return (primary, actions);
         }
 
         // This must come after the seal. Otherwise it could refer to a write that doesn't contain the new fence (R3).
         primary.own_seal_write = primary.own.write_for_promise();
         primary.update_peers();
-        primary.send_seal_requests(now, &mut effects);
-        primary.advance(now, &mut effects);
-        (primary, effects)
+        primary.send_seal_requests(now, &mut actions);
+        primary.advance(now, &mut actions);
+        (primary, actions)
     }
 
     /// Processes a replica's reply.
-    pub fn handle_reply(&mut self, now: MonotonicTime, reply: Reply<E>) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    pub fn handle_reply(&mut self, now: MonotonicTime, reply: Reply<E>) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         if *reply.fence() != self.fence || self.has_ended() {
-            return effects;
+            return actions;
         }
         if let Reply::Refused { sealed_fence: sealed, .. } = reply {
             if sealed.supersedes(&self.fence) {
                 mark!("primary: a replica refused it for a newer fence");
-                self.depose(&mut effects);
+                self.depose(&mut actions);
             }
-            return effects;
+            return actions;
         }
 
         let Some(at) = self.peers.iter().position(|peer| peer.node == reply.replica().node) else {
-            return effects;
+            return actions;
         };
         let log = &self.own.log;
         let peer = &mut self.peers[at];
@@ -253,12 +253,12 @@ impl<E: Payload> Primary<E> {
         match reply {
             Reply::Sealed { replica, former_store_ids, last, commit_position, .. } => {
                 peer.record_report(replica, former_store_ids, last, commit_position);
-                self.catch_up(now, at, &mut effects);
+                self.catch_up(now, at, &mut actions);
             }
             Reply::Acked { end, .. } if is_known => {
                 let was_streaming = peer.stage == Stage::Streaming;
                 if !peer.acknowledge(end, log) {
-                    return effects;
+                    return actions;
                 }
                 if !was_streaming {
                     peer.find_backlog(now, log, self.quorum_index);
@@ -268,33 +268,33 @@ impl<E: Payload> Primary<E> {
             }
             Reply::Behind { prev, last, commit_position, .. } if is_known => {
                 if !peer.record_mismatch(prev, last, commit_position) {
-                    return effects;
+                    return actions;
                 }
-                self.catch_up(now, at, &mut effects);
+                self.catch_up(now, at, &mut actions);
             }
             Reply::Tail { replica, prev, entries, .. } if is_known => {
-                self.adopt_tail(now, &replica, prev, entries, &mut effects);
+                self.adopt_tail(now, &replica, prev, entries, &mut actions);
             }
             Reply::Acked { .. }
             | Reply::Behind { .. }
             | Reply::Tail { .. }
             | Reply::StateSnapshot { .. }
-            | Reply::Refused { .. } => return effects,
+            | Reply::Refused { .. } => return actions,
         }
 
-        self.advance(now, &mut effects);
-        effects
+        self.advance(now, &mut actions);
+        actions
     }
 
     /// Processes another primary's request to this node's replica. If that primary is newer, this epoch is over.
-    pub fn handle_request(&mut self, now: MonotonicTime, request: Request<E>) -> (DeferredReply<E>, Vec<Effect<E>>) {
-        let mut effects = Vec::new();
+    pub fn handle_request(&mut self, now: MonotonicTime, request: Request<E>) -> (DeferredReply<E>, Vec<Action<E>>) {
+        let mut actions = Vec::new();
         let reply = self.own.handle_request(now, &self.config, request);
         if *self.own.sealed_fence() != self.fence {
             mark!("primary: a newer primary sealed its own replica");
-            self.depose(&mut effects);
+            self.depose(&mut actions);
         }
-        (reply, effects)
+        (reply, actions)
     }
 
     /// Processes a fetched state snapshot after all its bytes have arrived. Returns true if it replaces the state of
@@ -303,55 +303,55 @@ impl<E: Payload> Primary<E> {
         &mut self,
         now: MonotonicTime,
         header: StateSnapshotHeader,
-    ) -> (bool, Vec<Effect<E>>) {
-        let mut effects = Vec::new();
-        let Some(source) = &mut self.source else { return (false, effects) };
+    ) -> (bool, Vec<Action<E>>) {
+        let mut actions = Vec::new();
+        let Some(source) = &mut self.source else { return (false, actions) };
         if self.phase != Phase::Adopting || header.fence != self.fence || source.is_outdated(header.position)
         {
-            return (false, effects);
+            return (false, actions);
         }
         let Ok(installed) = self.own.install_snapshot(&header) else {
             // The source is missing entries that are committed here, although its last entry is newer.
-            self.discard(&mut effects);
-            return (false, effects);
+            self.discard(&mut actions);
+            return (false, actions);
         };
         if installed {
             mark!("primary: a takeover installed a state snapshot");
             source.installed = header.position.sequence;
         }
-        self.fetch(now, &mut effects);
-        self.advance(now, &mut effects);
-        (installed, effects)
+        self.fetch(now, &mut actions);
+        self.advance(now, &mut actions);
+        (installed, actions)
     }
 
     /// A write of this node's replica, and all earlier ones, are on disk.
-    pub fn handle_written(&mut self, now: MonotonicTime, number: WriteNumber) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    pub fn handle_written(&mut self, now: MonotonicTime, number: WriteNumber) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         self.own.handle_written(number);
-        self.advance(now, &mut effects);
-        effects
+        self.advance(now, &mut actions);
+        actions
     }
 
     /// Processes a replica set that the voters committed, from a snapshot or from the response to a requested change.
-    pub fn handle_record(&mut self, now: MonotonicTime, record: Record) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    pub fn handle_record(&mut self, now: MonotonicTime, record: Record) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         if self.has_ended() {
-            return effects;
+            return actions;
         }
         if record.epoch > self.fence.epoch {
-            self.depose(&mut effects);
+            self.depose(&mut actions);
         } else if (record.epoch, record.revision) > (self.record.epoch, self.record.revision) {
             // A request for the previous revision has either led to this replica set, or can never take effect.
             self.pending = None;
             self.renewing = false;
             self.record = record;
             self.update_peers();
-            self.send_seal_requests(now, &mut effects);
+            self.send_seal_requests(now, &mut actions);
             // The message also informs a replica that it has become a member.
-            self.notify_all(now, &mut effects);
-            self.advance(now, &mut effects);
+            self.notify_all(now, &mut actions);
+            self.advance(now, &mut actions);
         }
-        effects
+        actions
     }
 
     /// Applies a later snapshot in which this boot is still the primary. `wanted_nodes` and `gone_nodes` are as in
@@ -361,44 +361,44 @@ impl<E: Payload> Primary<E> {
         now: MonotonicTime,
         wanted_nodes: Vec<NodeName>,
         gone_nodes: Vec<NodeName>,
-    ) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    ) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         if !self.has_ended() {
             self.wanted_nodes = wanted_nodes;
             self.gone_nodes = gone_nodes;
             self.update_peers();
-            self.send_seal_requests(now, &mut effects);
+            self.send_seal_requests(now, &mut actions);
             // A node that returned may have another store than before, and reports the store in its response.
-            self.notify_all(now, &mut effects);
-            self.advance(now, &mut effects);
+            self.notify_all(now, &mut actions);
+            self.advance(now, &mut actions);
         }
-        effects
+        actions
     }
 
     /// These nodes stop or leave as planned, or have done so. Their replicas are removed from the replica set if too
     /// few others remain for the write quorum.
-    pub fn handle_leaving(&mut self, now: MonotonicTime, leaving_nodes: Vec<NodeName>) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    pub fn handle_leaving(&mut self, now: MonotonicTime, leaving_nodes: Vec<NodeName>) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         if !self.has_ended() && self.leaving_nodes != leaving_nodes {
             self.leaving_nodes = leaving_nodes;
-            self.advance(now, &mut effects);
+            self.advance(now, &mut actions);
         }
-        effects
+        actions
     }
 
     /// Sets the number of replicas that the operator wants, however many nodes there are. The write quorum falls to
     /// what that number needs. Pass `None` if the voters may not support [`Change::Lower`].
-    pub fn handle_replication(&mut self, now: MonotonicTime, replication: Option<u32>) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    pub fn handle_replication(&mut self, now: MonotonicTime, replication: Option<u32>) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         if !self.has_ended() && self.replication != replication {
             self.replication = replication;
-            self.advance(now, &mut effects);
+            self.advance(now, &mut actions);
         }
-        effects
+        actions
     }
 
     /// Retries messages that got no response. Call it every [`Config::retry_every`].
-    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
+    pub fn handle_timer(&mut self, now: MonotonicTime) -> Vec<Action<E>> {
         self.handle_timer_with(now, |_, _| false)
     }
 
@@ -408,10 +408,10 @@ impl<E: Payload> Primary<E> {
         &mut self,
         now: MonotonicTime,
         can_arrive: impl Fn(&NodeName, Awaited) -> bool,
-    ) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    ) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         if self.has_ended() {
-            return effects;
+            return actions;
         }
 
         let retry_every = self.config.retry_every;
@@ -431,15 +431,15 @@ impl<E: Payload> Primary<E> {
                 && peer.stage == Stage::Streaming
                 && self.own.log.position_at(peer.next - 1).is_none();
             if is_cut || (self.opening_sequence > 0 && peer.sealed && peer.stage == Stage::Probing) {
-                self.catch_up(now, at, &mut effects);
+                self.catch_up(now, at, &mut actions);
             }
         }
 
-        self.notify_idle(now, &mut effects);
-        self.retry_source(now, |node| can_arrive(node, Awaited::Log), &mut effects);
-        self.send_seal_requests(now, &mut effects);
-        self.advance(now, &mut effects);
-        effects
+        self.notify_idle(now, &mut actions);
+        self.retry_source(now, |node| can_arrive(node, Awaited::Log), &mut actions);
+        self.send_seal_requests(now, &mut actions);
+        self.advance(now, &mut actions);
+        actions
     }
 
     /// True if the timer has only heartbeats to send until the next event. It is then enough to call [`Self::handle_timer`]
@@ -483,7 +483,7 @@ impl<E: Payload> Primary<E> {
 
     /// Continues with the entries that a replica is missing. If the log no longer contains them, sends the newest state
     /// snapshot, or requests a new one.
-    fn catch_up(&mut self, now: MonotonicTime, at: usize, effects: &mut Vec<Effect<E>>) {
+    fn catch_up(&mut self, now: MonotonicTime, at: usize, actions: &mut Vec<Action<E>>) {
         let peer = &mut self.peers[at];
         // Before the opening entry, this log may still be replaced by a better one.
         if self.opening_sequence == 0 || matches!(peer.stage, Stage::StateSnapshot(_)) {
@@ -499,26 +499,26 @@ impl<E: Payload> Primary<E> {
         let position = self.own.snapshot_position();
         // The replica rejects a state snapshot that is not ahead of its committed entries.
         if position <= peer.commit_position {
-            effects.push(Effect::SaveStateSnapshot);
+            actions.push(Action::SaveStateSnapshot);
             return;
         }
         let in_sync_store_id = self.record.life_on(&peer.node);
         let header = StateSnapshotHeader { fence: self.fence, store_id: id.life, in_sync_store_id, position };
         peer.stage = Stage::StateSnapshot(position);
         peer.retry_timer = Some(now);
-        effects.push(Effect::SendStateSnapshot { to: peer.node.clone(), header });
+        actions.push(Action::SendStateSnapshot { to: peer.node.clone(), header });
     }
 
     /// Sends the commit index and the membership to all replicas now, unless such messages are switched off.
-    fn notify_all(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    fn notify_all(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         if self.config.heartbeat_every < Duration::MAX {
             self.peers.iter_mut().for_each(|peer| peer.last_sent = None);
-            self.notify_idle(now, effects);
+            self.notify_idle(now, actions);
         }
     }
 
     /// Sends the commit index to idle replicas. A replica that lost its store responds with another store id.
-    fn notify_idle(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    fn notify_idle(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         if self.opening_sequence == 0 {
             return;
         }
@@ -529,7 +529,7 @@ impl<E: Payload> Primary<E> {
             let request =
                 peer.append(now, fence, &self.own.log, quorum_index, &self.record, BatchLimits::NO_ENTRIES);
             let to = || peer.node.clone();
-            effects.extend(request.map(|request| Effect::Send { to: to(), request }));
+            actions.extend(request.map(|request| Action::Send { to: to(), request }));
         }
     }
 
@@ -550,14 +550,14 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Sends a seal request to each replica that has not sealed yet, unless a request is in flight.
-    fn send_seal_requests(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    fn send_seal_requests(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         let fence = self.fence;
         let retry_every = self.config.retry_every;
         for peer in self.peers.iter_mut().filter(|peer| !peer.sealed) {
             if peer.needs_retry(now, retry_every) {
                 peer.retry_timer = Some(now);
                 let in_sync_store_id = self.record.life_on(&peer.node);
-                effects.push(Effect::Send {
+                actions.push(Action::Send {
                     to: peer.node.clone(),
                     request: Request::Seal { fence, in_sync_store_id },
                 });
@@ -566,19 +566,19 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Takes all steps that the present state allows.
-    fn advance(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    fn advance(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         // Each step can enable the ones after it.
-        self.adopt_if_sealed(now, effects);
-        self.open_if_adopted(now, effects);
-        self.advance_commit_index(now, effects);
-        self.change_members(now, effects);
-        self.release_if_drained(effects);
+        self.adopt_if_sealed(now, actions);
+        self.open_if_adopted(now, actions);
+        self.advance_commit_index(now, actions);
+        self.change_members(now, actions);
+        self.release_if_drained(actions);
     }
 
-    fn depose(&mut self, effects: &mut Vec<Effect<E>>) {
+    fn depose(&mut self, actions: &mut Vec<Action<E>>) {
         if !self.has_ended() {
             self.phase = Phase::Deposed;
-            effects.push(Effect::Deposed);
+            actions.push(Action::Deposed);
         }
     }
 

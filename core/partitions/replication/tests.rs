@@ -92,7 +92,7 @@ pub(super) fn serving(config: Config) -> Checked {
     assert_eq!(primary.phase(), Phase::Opening);
     assert!(primary.take_batch(NOW, &name("b"), 8, 1 << 20).is_some());
     let opened = primary.handle_reply(NOW, acked(id("b", 1), 1, 1));
-    assert_eq!(opened, [Effect::Opened { opening: LogPosition::new(Epoch(1), 1) }]);
+    assert_eq!(opened, [Action::Opened { opening: LogPosition::new(Epoch(1), 1) }]);
     primary
 }
 
@@ -105,10 +105,10 @@ fn an_append_shows_its_fence_when_it_is_made() {
     let mut primary = serving(Config::default());
     assert_eq!(primary.append(&fence(2), data()), Err(AppendError::Fenced(fence(1))));
     assert_eq!(primary.append(&fence(1), data()), Ok(LogPosition::new(Epoch(1), 2)));
-    let (reply, effects) =
+    let (reply, actions) =
         primary.handle_request(NOW, Request::Seal { fence: fence(2), in_sync_store_id: Some(StoreId(1)) });
     assert!(matches!(reply.reply, Reply::Sealed { last: LogPosition { sequence: 2, .. }, .. }));
-    assert_eq!(effects, [Effect::Deposed]);
+    assert_eq!(actions, [Action::Deposed]);
     assert_eq!(primary.append(&fence(1), data()), Err(AppendError::Fenced(fence(2))));
     assert!(!primary.may_serve(&fence(1)));
 }
@@ -185,7 +185,7 @@ fn a_release_waits_for_what_was_appended() {
     let last = primary.append(&fence(1), data()).unwrap();
     assert_eq!(primary.handle_release_requested(NOW), []);
     assert_eq!(primary.append(&fence(1), data()), Err(AppendError::NotServing(Phase::Releasing)));
-    assert_eq!(primary.handle_reply(NOW, acked(id("b", 1), 1, 2)), [Effect::Released { last }]);
+    assert_eq!(primary.handle_reply(NOW, acked(id("b", 1), 1, 2)), [Action::Released { last }]);
     assert!(!primary.may_serve(&fence(1)));
 }
 
@@ -201,8 +201,8 @@ fn a_replica_without_its_store_leaves_the_partition_lost() {
     assert!(primary.seal_progress().is_lost(|_| true));
     // An operator accepts the loss.
     let accepted = primary.record().with_loss_accepted(Vec::new()).unwrap();
-    assert_eq!(primary.handle_record(NOW, accepted.clone()), [Effect::Deposed]);
-    let (primary, effects) = Primary::new(
+    assert_eq!(primary.handle_record(NOW, accepted.clone()), [Action::Deposed]);
+    let (primary, actions) = Primary::new(
         NOW,
         Config::default(),
         fence(3),
@@ -212,12 +212,12 @@ fn a_replica_without_its_store_leaves_the_partition_lost() {
         Vec::new(),
     );
     check!(primary);
-    let request = Effect::RequestInSyncUpdate {
+    let request = Action::RequestInSyncUpdate {
         epoch: Epoch(3),
         revision: Revision::ZERO,
         change: Change::Add(id("b", 1)),
     };
-    assert_eq!((primary.phase(), effects), (Phase::Opening, vec![request]));
+    assert_eq!((primary.phase(), actions), (Phase::Opening, vec![request]));
 }
 
 #[test]
@@ -242,10 +242,10 @@ fn below_s_all_disks_together_open_a_partition_and_an_event_reports_it() {
     primary.handle_reply(NOW, sealed(id("b", 2), &[1], 2, at(2)));
     primary.handle_reply(NOW, sealed(id("c", 2), &[], 2, at(9)));
     assert_eq!(primary.phase(), Phase::Sealing, "c read no disk of the life that counted");
-    let effects = primary.handle_reply(NOW, sealed(id("c", 3), &[1, 2], 2, at(1)));
-    assert!(matches!(&effects[0], Effect::Renewing { lost } if lost.len() == 3));
+    let actions = primary.handle_reply(NOW, sealed(id("c", 3), &[1, 2], 2, at(1)));
+    assert!(matches!(&actions[0], Action::Renewing { lost } if lost.len() == 3));
     assert!(
-        matches!(&effects[1], Effect::Send { to, request: Request::Fetch { .. } } if *to == name("b")),
+        matches!(&actions[1], Action::Send { to, request: Request::Fetch { .. } } if *to == name("b")),
         "the best of them is b's"
     );
 }
@@ -379,10 +379,10 @@ fn an_accepted_loss_continues_with_the_newest_logs_and_ends_the_epoch() {
     // Three members are sufficient. c is available and may be the third.
     assert!(matches!(primary.handle_loss_accepted(alive), Err(LossNotAccepted::MayAnswer(_))));
     let one_more = |node: &NodeName| ["a", "b"].contains(&node.as_str());
-    let (progress, effects) = primary.handle_loss_accepted(one_more).unwrap();
+    let (progress, actions) = primary.handle_loss_accepted(one_more).unwrap();
     assert_eq!(progress.survivors.len(), 2);
     assert_eq!(progress.best_survivors(), [id("a", 1)], "b has less, and follows");
-    assert_eq!(effects, [Effect::Released { last: LogPosition::new(Epoch(1), 2) }]);
+    assert_eq!(actions, [Action::Released { last: LogPosition::new(Epoch(1), 2) }]);
     // Later responses have no effect.
     assert_eq!(primary.handle_reply(NOW, sealed(id("c", 1), &[], 2, LogPosition::new(Epoch(1), 9))), []);
     assert_eq!(primary.handle_loss_accepted(one_more), Err(LossNotAccepted::NotSealing));
@@ -395,10 +395,10 @@ fn a_serving_primary_gives_up_members_only_without_a_write_quorum_and_ends_the_e
     let two = |node: &NodeName| node.as_str() != "b";
     assert_eq!(primary.handle_loss_accepted(two), Err(LossNotAccepted::NotSealing));
     let one = |node: &NodeName| node.as_str() == "a";
-    let (remains, effects) = primary.handle_loss_accepted(one).unwrap();
+    let (remains, actions) = primary.handle_loss_accepted(one).unwrap();
     assert_eq!(
-        (&remains.survivors[..], &effects[..]),
-        (&[(id("a", 1), last)][..], &[Effect::Released { last }][..])
+        (&remains.survivors[..], &actions[..]),
+        (&[(id("a", 1), last)][..], &[Action::Released { last }][..])
     );
     assert!(remains.check_lost(one).is_ok() && remains.check_lost(two).is_err(), "the leader checks again");
     assert_eq!(primary.handle_reply(NOW, acked(id("b", 1), 1, 2)), []);
@@ -427,19 +427,19 @@ fn a_replica_with_given_up_entries_is_discarded_and_writes_nothing() {
     let fresh = |record: Record, own| {
         let wanted = vec![name("a"), name("b")];
         let fence = fence(record.epoch.0);
-        let (primary, effects) = Primary::new(NOW, Config::default(), fence, own, record, wanted, Vec::new());
-        (Checked(primary), effects)
+        let (primary, actions) = Primary::new(NOW, Config::default(), fence, own, record, wanted, Vec::new());
+        (Checked(primary), actions)
     };
-    let (mut primary, effects) = fresh(record(2, &[]), with_two_committed("a"));
-    assert!(effects.contains(&Effect::DiscardReplica), "{effects:?}");
+    let (mut primary, actions) = fresh(record(2, &[]), with_two_committed("a"));
+    assert!(actions.contains(&Action::DiscardReplica), "{actions:?}");
     assert_released(&mut primary);
     let (primary, _) = fresh(record(2, &[]), empty("a", 2, AckPolicy::WithoutDisk));
     assert_eq!(primary.phase(), Phase::Opening, "a new life has nothing to give up");
 
     // The remaining member has fewer entries, or a different log.
     let (mut primary, _) = fresh(record(2, &[("b", 1)]), with_two_committed("a"));
-    let effects = primary.handle_reply(NOW, sealed(id("b", 1), &[], 2, LogPosition::new(Epoch(1), 1)));
-    assert_eq!(effects, [Effect::DiscardReplica]);
+    let actions = primary.handle_reply(NOW, sealed(id("b", 1), &[], 2, LogPosition::new(Epoch(1), 1)));
+    assert_eq!(actions, [Action::DiscardReplica]);
     assert_released(&mut primary);
     let (mut primary, _) = fresh(record(3, &[("b", 1)]), with_two_committed("a"));
     primary.handle_reply(NOW, sealed(id("b", 1), &[], 3, LogPosition::new(Epoch(2), 2)));
@@ -453,7 +453,7 @@ fn a_replica_with_given_up_entries_is_discarded_and_writes_nothing() {
             Entry { epoch: Epoch(2), body: Body::Opening },
         ],
     };
-    assert_eq!(primary.handle_reply(NOW, tail), [Effect::DiscardReplica]);
+    assert_eq!(primary.handle_reply(NOW, tail), [Action::DiscardReplica]);
     assert_released(&mut primary);
 }
 
@@ -551,10 +551,10 @@ fn a_replica_that_lacks_few_large_entries_does_not_count_yet() {
     assert_eq!(primary.backlogs().map(|backlog| backlog.unsent_len / 100_000).collect::<Vec<_>>(), [2]);
     primary.take_batch(NOW, &c, 8, usize::MAX).unwrap();
     assert!(!primary.sends_backlog_to(&c));
-    let effects = primary.handle_reply(NOW, acked(id("c", 2), 1, 5));
+    let actions = primary.handle_reply(NOW, acked(id("c", 2), 1, 5));
     assert!(
-        matches!(effects[..], [Effect::RequestInSyncUpdate { change: Change::Swap(..), .. }]),
-        "{effects:?}"
+        matches!(actions[..], [Action::RequestInSyncUpdate { change: Change::Swap(..), .. }]),
+        "{actions:?}"
     );
 }
 
@@ -567,8 +567,8 @@ fn the_log_is_kept_for_a_running_state_snapshot_up_to_a_limit() {
         (last, primary.own_replica().start())
     };
     let (position, _) = write_and_cut(&mut primary);
-    let effects = primary.handle_reply(NOW, sealed(id("c", 2), &[], 1, LogPosition::ZERO));
-    assert!(matches!(effects[..], [Effect::SendStateSnapshot { .. }]), "{effects:?}");
+    let actions = primary.handle_reply(NOW, sealed(id("c", 2), &[], 1, LogPosition::ZERO));
+    assert!(matches!(actions[..], [Action::SendStateSnapshot { .. }]), "{actions:?}");
     primary.handle_state_snapshot_started(&name("c"), position, 25 << 20);
     assert_eq!(write_and_cut(&mut primary).1, position);
     primary.handle_reply(NOW, acked(id("c", 2), 1, position.sequence));
@@ -609,11 +609,11 @@ fn a_takeover_keeps_its_replica_if_the_second_source_lacks_the_entries_of_the_fi
 
     let later = NOW + Duration::from_secs(12);
     let seal = Request::Seal { fence: fence(3), in_sync_store_id: Some(StoreId(1)) };
-    let effects = primary.handle_reply(later, c.handle_request(later, &config, seal).reply);
-    let [Effect::Send { request, .. }] = &effects[..] else { panic!("{effects:?}") };
-    let effects = primary.handle_reply(later, c.handle_request(later, &config, request.clone()).reply);
+    let actions = primary.handle_reply(later, c.handle_request(later, &config, seal).reply);
+    let [Action::Send { request, .. }] = &actions[..] else { panic!("{actions:?}") };
+    let actions = primary.handle_reply(later, c.handle_request(later, &config, request.clone()).reply);
 
-    assert!(!effects.contains(&Effect::DiscardReplica), "{effects:?}");
+    assert!(!actions.contains(&Action::DiscardReplica), "{actions:?}");
     assert_eq!(primary.phase(), Phase::Opening);
     assert!(primary.own_replica().contains(LogPosition::new(Epoch(2), 3)));
 }

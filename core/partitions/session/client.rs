@@ -45,7 +45,7 @@ pub struct Attempt(pub u32);
 
 /// An action for the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Request a session from the partition's primary. Report the result with [`SessionClient::handle_opened`],
     /// [`SessionClient::handle_open_lost`] or [`SessionClient::handle_open_refused`].
     Open {
@@ -149,12 +149,12 @@ impl SessionClient {
     }
 
     /// Accepts a request that has to take effect once.
-    pub fn handle_request(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Vec<Effect> {
+    pub fn handle_request(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Vec<Action> {
         if let Some(numbered) = self.try_send(now, ticket) {
-            return vec![Effect::Send { ticket, numbered }];
+            return vec![Action::Send { ticket, numbered }];
         }
         if self.waiting.len() >= WAITING_MAX {
-            return vec![Effect::Fail { ticket, failure: CallError::Overloaded }];
+            return vec![Action::Fail { ticket, failure: CallError::Overloaded }];
         }
         self.waiting.push_back(ticket);
         self.send_waiting(now)
@@ -206,7 +206,7 @@ impl SessionClient {
         now: MonotonicTime,
         ticket: RequestTicket,
         attempt: Attempt,
-    ) -> Option<Vec<Effect>> {
+    ) -> Option<Vec<Action>> {
         self.handle_reply_of_len(now, ticket, attempt, 0)
     }
 
@@ -217,15 +217,15 @@ impl SessionClient {
         ticket: RequestTicket,
         attempt: Attempt,
         len: usize,
-    ) -> Option<Vec<Effect>> {
+    ) -> Option<Vec<Action>> {
         let at = self.find(ticket).filter(|at| self.sent[*at].attempt == attempt)?;
         let (sent, end) = self.take_sent(at, len)?;
         if let Some(open) = self.open.as_mut().filter(|open| open.id == sent.session) {
             open.last_contact = open.last_contact.max(sent.at);
         }
-        let mut effects = if self.waiting.is_empty() { Vec::new() } else { self.send_waiting(now) };
-        effects.extend(end);
-        Some(effects)
+        let mut actions = if self.waiting.is_empty() { Vec::new() } else { self.send_waiting(now) };
+        actions.extend(end);
+        Some(actions)
     }
 
     /// True if a reply to this request would produce no actions, so that the current time isn't needed to handle it.
@@ -235,7 +235,7 @@ impl SessionClient {
     }
 
     /// The deadline of a request has passed. The caller receives an error.
-    pub fn handle_timeout(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Vec<Effect> {
+    pub fn handle_timeout(&mut self, now: MonotonicTime, ticket: RequestTicket) -> Vec<Action> {
         let (maybe_applied, end) = match self.find(ticket).and_then(|at| self.take_sent(at, 0)) {
             Some((sent, end)) => (sent.maybe_applied || sent.is_in_flight, end),
             None if self.waiting.contains(&ticket) => {
@@ -244,26 +244,26 @@ impl SessionClient {
             }
             None => return Vec::new(),
         };
-        let mut effects = vec![Effect::Fail { ticket, failure: CallError::Timeout { maybe_applied } }];
-        effects.extend(self.send_waiting(now));
-        effects.extend(end);
-        effects
+        let mut actions = vec![Action::Fail { ticket, failure: CallError::Timeout { maybe_applied } }];
+        actions.extend(self.send_waiting(now));
+        actions.extend(end);
+        actions
     }
 
     /// The primary no longer has this session. Requests that were sent in it fail with an unknown outcome, and waiting
     /// requests use the next session.
-    pub fn handle_expired(&mut self, now: MonotonicTime, session: SessionId) -> Vec<Effect> {
+    pub fn handle_expired(&mut self, now: MonotonicTime, session: SessionId) -> Vec<Action> {
         let was_open = self.open.take_if(|open| open.id == session).is_some();
-        let mut effects = self.fail_sent(|sent| sent.session == session);
+        let mut actions = self.fail_sent(|sent| sent.session == session);
         if was_open {
-            effects.extend(self.send_waiting(now));
+            actions.extend(self.send_waiting(now));
         }
-        effects
+        actions
     }
 
     /// A failover has lost the entry that opened this session, and with it the entries of all its requests. Sent
     /// requests fail without having had an effect, so their callers may retry them in the next session.
-    pub fn handle_lost(&mut self, now: MonotonicTime, session: SessionId) -> Vec<Effect> {
+    pub fn handle_lost(&mut self, now: MonotonicTime, session: SessionId) -> Vec<Action> {
         mark!("session: a failover lost the entry that opened it");
         for sent in self.sent.iter_mut().filter(|sent| sent.session == session) {
             sent.maybe_applied = false;
@@ -273,7 +273,7 @@ impl SessionClient {
     }
 
     /// A session was opened.
-    pub fn handle_opened(&mut self, now: MonotonicTime, nonce: u128, id: SessionId) -> Vec<Effect> {
+    pub fn handle_opened(&mut self, now: MonotonicTime, nonce: u128, id: SessionId) -> Vec<Action> {
         match self.opening {
             Some(requested_at) if nonce == self.nonce => {
                 self.opening = None;
@@ -289,12 +289,12 @@ impl SessionClient {
             // The opening was requested twice, and the session is in use.
             _ if self.open.is_some_and(|open| open.id == id) => Vec::new(),
             _ if self.sent.iter().any(|sent| sent.session == id) => Vec::new(),
-            _ => vec![Effect::End { session: id }],
+            _ => vec![Action::End { session: id }],
         }
     }
 
     /// A request to open a session got no reply. It is retried with the same nonce.
-    pub fn handle_open_lost(&mut self, nonce: u128) -> Vec<Effect> {
+    pub fn handle_open_lost(&mut self, nonce: u128) -> Vec<Action> {
         if self.opening.is_none() || nonce != self.nonce {
             return Vec::new();
         }
@@ -302,11 +302,11 @@ impl SessionClient {
             self.opening = None;
             return Vec::new();
         }
-        vec![Effect::Open { nonce }]
+        vec![Action::Open { nonce }]
     }
 
     /// The primary rejected the request to open a session. All waiting requests fail, and the next request tries again.
-    pub fn handle_open_refused(&mut self, nonce: u128, failure: &CallError) -> Vec<Effect> {
+    pub fn handle_open_refused(&mut self, nonce: u128, failure: &CallError) -> Vec<Action> {
         if self.opening.is_none() || nonce != self.nonce {
             return Vec::new();
         }
@@ -316,7 +316,7 @@ impl SessionClient {
 
     /// Processes the passage of time. Call it about once a second. It acknowledges replies that the primary does not
     /// know to have arrived.
-    pub fn handle_tick(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    pub fn handle_tick(&mut self, now: MonotonicTime) -> Vec<Action> {
         let lowest = self.lowest();
         if self.sent.is_empty() {
             self.sent.shrink_to_fit();
@@ -324,7 +324,7 @@ impl SessionClient {
         match &mut self.open {
             Some(open) if open.acknowledged < lowest && now.since(open.last_contact) >= ACKNOWLEDGE_AFTER => {
                 open.acknowledged = lowest;
-                vec![Effect::Acknowledge { session: open.id, lowest }]
+                vec![Action::Acknowledge { session: open.id, lowest }]
             }
             Some(_) | None => Vec::new(),
         }
@@ -332,30 +332,30 @@ impl SessionClient {
 
     /// The client stops. Sent requests fail with an unknown outcome, and waiting requests fail without having had an
     /// effect.
-    pub fn handle_end(&mut self) -> Vec<Effect> {
-        let mut effects = self.fail_sent(|_| true);
-        effects.extend(self.fail_waiting(&CallError::NotReady));
-        effects.extend(self.open.take().map(|open| Effect::End { session: open.id }));
+    pub fn handle_end(&mut self) -> Vec<Action> {
+        let mut actions = self.fail_sent(|_| true);
+        actions.extend(self.fail_waiting(&CallError::NotReady));
+        actions.extend(self.open.take().map(|open| Action::End { session: open.id }));
         self.opening = None;
-        effects
+        actions
     }
 
-    fn send_waiting(&mut self, now: MonotonicTime) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        effects.extend(self.end_if_stale(now));
+    fn send_waiting(&mut self, now: MonotonicTime) -> Vec<Action> {
+        let mut actions = Vec::new();
+        actions.extend(self.end_if_stale(now));
         if self.is_held_back() && !self.waiting.is_empty() {
             self.open = None;
             self.former_len = self.sent.len();
         }
         while let Some(ticket) = self.waiting.front().copied() {
             if self.open.is_none() {
-                effects.extend(self.start_opening(now));
+                actions.extend(self.start_opening(now));
             }
             let Some(numbered) = self.assign_number(now, ticket) else { break };
             self.waiting.pop_front();
-            effects.push(Effect::Send { ticket, numbered });
+            actions.push(Action::Send { ticket, numbered });
         }
-        effects
+        actions
     }
 
     /// Records a request as sent, if the session is open and its window has capacity.
@@ -383,12 +383,12 @@ impl SessionClient {
 
     /// Removes a sent request whose reply has `len` bytes. If that was the last request of a previous session, the
     /// returned action closes that session.
-    fn take_sent(&mut self, at: usize, len: usize) -> Option<(SentRequest, Option<Effect>)> {
+    fn take_sent(&mut self, at: usize, len: usize) -> Option<(SentRequest, Option<Action>)> {
         let sent = if at == 0 { self.sent.pop_front() } else { self.sent.remove(at) }?;
         if at < self.former_len {
             self.former_len -= 1;
             let is_used = self.sent.iter().take(self.former_len).any(|other| other.session == sent.session);
-            return Some((sent, (!is_used).then_some(Effect::End { session: sent.session })));
+            return Some((sent, (!is_used).then_some(Action::End { session: sent.session })));
         }
         // The fixed part of the weight makes half a window of short replies reach the limit too.
         let weight = len + 2 * self.held_back_max() / self.limits.window.max(1) as usize;
@@ -431,37 +431,37 @@ impl SessionClient {
         self.open.is_some_and(|open| now.since(open.last_contact) > self.limits.idle / 2)
     }
 
-    fn end_if_stale(&mut self, now: MonotonicTime) -> Option<Effect> {
+    fn end_if_stale(&mut self, now: MonotonicTime) -> Option<Action> {
         let leave = self.is_stale(now) && self.sent.len() == self.former_len && !self.waiting.is_empty();
         if !leave {
             return None;
         }
         let left = self.open.take()?;
-        Some(Effect::End { session: left.id })
+        Some(Action::End { session: left.id })
     }
 
-    fn start_opening(&mut self, now: MonotonicTime) -> Option<Effect> {
+    fn start_opening(&mut self, now: MonotonicTime) -> Option<Action> {
         if self.opening.is_some() {
             return None;
         }
         self.nonce = self.nonce.wrapping_add(1);
         self.opening = Some(now);
-        Some(Effect::Open { nonce: self.nonce })
+        Some(Action::Open { nonce: self.nonce })
     }
 
-    fn fail_sent(&mut self, fails: impl Fn(&SentRequest) -> bool) -> Vec<Effect> {
+    fn fail_sent(&mut self, fails: impl Fn(&SentRequest) -> bool) -> Vec<Action> {
         let fail = |sent @ SentRequest { ticket, .. }: SentRequest| {
             let maybe_applied = sent.maybe_applied || sent.is_in_flight;
-            Effect::Fail { ticket, failure: CallError::Timeout { maybe_applied } }
+            Action::Fail { ticket, failure: CallError::Timeout { maybe_applied } }
         };
         self.former_len -= self.sent.iter().take(self.former_len).filter(|sent| fails(sent)).count();
-        let effects = self.sent.iter().copied().filter(&fails).map(fail).collect();
+        let actions = self.sent.iter().copied().filter(&fails).map(fail).collect();
         self.sent.retain(|sent| !fails(sent));
-        effects
+        actions
     }
 
-    fn fail_waiting(&mut self, failure: &CallError) -> Vec<Effect> {
-        let fail = |ticket| Effect::Fail { ticket, failure: failure.clone() };
+    fn fail_waiting(&mut self, failure: &CallError) -> Vec<Action> {
+        let fail = |ticket| Action::Fail { ticket, failure: failure.clone() };
         self.waiting.drain(..).map(fail).collect()
     }
 }

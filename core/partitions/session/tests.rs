@@ -3,7 +3,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::client::{Attempt, AttemptFailure, Effect, RequestTicket, SessionClient};
+use super::client::{Attempt, AttemptFailure, Action, RequestTicket, SessionClient};
 use super::open_requests::{OpenDecision, OpenRequests};
 use super::*;
 use crate::ids::Epoch;
@@ -250,23 +250,23 @@ fn client() -> SessionClient {
 
 const SESSION: SessionId = SessionId(LogPosition { epoch: Epoch(1), sequence: 4 });
 
-fn send(ticket: u64, number: u64, lowest: u64) -> Effect {
-    Effect::Send {
+fn send(ticket: u64, number: u64, lowest: u64) -> Action {
+    Action::Send {
         ticket: RequestTicket(ticket),
         numbered: NumberedRequest { session: SESSION, number, lowest },
     }
 }
 
-fn fail(ticket: u64, maybe_applied: bool) -> Effect {
-    Effect::Fail { ticket: RequestTicket(ticket), failure: CallError::Timeout { maybe_applied } }
+fn fail(ticket: u64, maybe_applied: bool) -> Action {
+    Action::Fail { ticket: RequestTicket(ticket), failure: CallError::Timeout { maybe_applied } }
 }
 
 #[test]
 fn requests_wait_for_their_session_and_for_the_window() {
     let mut client = client();
-    assert_eq!(client.handle_request(seconds(1), RequestTicket(1)), [Effect::Open { nonce: 101 }]);
+    assert_eq!(client.handle_request(seconds(1), RequestTicket(1)), [Action::Open { nonce: 101 }]);
     (2..=5).for_each(|ticket| assert_eq!(client.handle_request(seconds(1), RequestTicket(ticket)), []));
-    assert_eq!(client.handle_open_lost(101), [Effect::Open { nonce: 101 }]);
+    assert_eq!(client.handle_open_lost(101), [Action::Open { nonce: 101 }]);
     assert_eq!(client.handle_opened(seconds(1), 101, SESSION), [send(1, 1, 1), send(2, 2, 1), send(3, 3, 1)]);
     // The second answer does not move the window. The first one moves it past both.
     assert_eq!(client.handle_reply(seconds(1), RequestTicket(2), Attempt(1)), Some(vec![]));
@@ -275,7 +275,7 @@ fn requests_wait_for_their_session_and_for_the_window() {
     // A repeated answer to the opening has no effect, and a session from another opening is not used.
     assert_eq!(client.handle_opened(seconds(1), 101, SESSION), []);
     let stray = SessionId(at(77));
-    assert_eq!(client.handle_opened(seconds(1), 99, stray), [Effect::End { session: stray }]);
+    assert_eq!(client.handle_opened(seconds(1), 99, stray), [Action::End { session: stray }]);
 }
 
 #[test]
@@ -312,11 +312,11 @@ fn an_expired_session_ends_its_sent_requests_and_the_others_use_the_next_one() {
     let mut client = client();
     (1..=4).for_each(|ticket| drop(client.handle_request(seconds(1), RequestTicket(ticket))));
     client.handle_opened(seconds(1), 101, SESSION);
-    let effects = client.handle_expired(seconds(2), SESSION);
-    assert_eq!(effects, [fail(1, true), fail(2, true), fail(3, true), Effect::Open { nonce: 102 }]);
+    let actions = client.handle_expired(seconds(2), SESSION);
+    assert_eq!(actions, [fail(1, true), fail(2, true), fail(3, true), Action::Open { nonce: 102 }]);
     assert_eq!(client.handle_expired(seconds(2), SESSION), []);
     let next = SessionId(at(9));
-    let sent = Effect::Send {
+    let sent = Action::Send {
         ticket: RequestTicket(4),
         numbered: NumberedRequest { session: next, number: 1, lowest: 1 },
     };
@@ -329,10 +329,10 @@ fn a_session_is_left_before_it_can_expire() {
     client.handle_request(seconds(1), RequestTicket(1));
     client.handle_opened(seconds(1), 101, SESSION);
     client.handle_reply(seconds(1), RequestTicket(1), Attempt(1));
-    let acknowledged = Effect::Acknowledge { session: SESSION, lowest: 2 };
+    let acknowledged = Action::Acknowledge { session: SESSION, lowest: 2 };
     assert_eq!(client.handle_tick(seconds(3)), [acknowledged]);
     assert_eq!(client.handle_tick(seconds(4)), []);
-    let renewed = [Effect::End { session: SESSION }, Effect::Open { nonce: 102 }];
+    let renewed = [Action::End { session: SESSION }, Action::Open { nonce: 102 }];
     assert_eq!(client.handle_request(seconds(7), RequestTicket(2)), renewed);
 }
 
@@ -340,10 +340,10 @@ fn a_session_is_left_before_it_can_expire() {
 fn a_refused_opening_fails_all_waiting_requests() {
     let mut client = client();
     client.handle_request(seconds(1), RequestTicket(1));
-    let refused = Effect::Fail { ticket: RequestTicket(1), failure: CallError::Overloaded };
+    let refused = Action::Fail { ticket: RequestTicket(1), failure: CallError::Overloaded };
     assert_eq!(client.handle_open_refused(101, &CallError::Overloaded), [refused]);
-    assert_eq!(client.handle_request(seconds(2), RequestTicket(2)), [Effect::Open { nonce: 102 }]);
-    let stopped = Effect::Fail { ticket: RequestTicket(2), failure: CallError::NotReady };
+    assert_eq!(client.handle_request(seconds(2), RequestTicket(2)), [Action::Open { nonce: 102 }]);
+    let stopped = Action::Fail { ticket: RequestTicket(2), failure: CallError::NotReady };
     assert_eq!(client.handle_end(), [stopped]);
 }
 

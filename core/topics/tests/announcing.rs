@@ -22,8 +22,8 @@ fn a_barrier_follows_the_announcements_beyond_the_limit_of_express_batches() {
     for number in 0..5000 {
         world.subscribe(1, &number.to_string());
     }
-    let (barrier, effects) = world.nodes[1].1.handle_barrier();
-    world.run(1, effects);
+    let (barrier, actions) = world.nodes[1].1.handle_barrier();
+    world.run(1, actions);
     assert_eq!(world.in_flight.len(), 1 + 4096);
 
     while !world.nodes[1].1.has_passed(&id(0, 1), barrier) {

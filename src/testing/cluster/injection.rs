@@ -12,7 +12,7 @@ use tumen_core::wire::stable_hash;
 
 use super::TestCluster;
 use crate::node::Node;
-use crate::testing::injection::{Effect, Injection};
+use crate::testing::injection::{InjectedFault, Injection};
 
 /// An injected failure. Dropping this value does not end the failure.
 #[derive(Clone, Debug)]
@@ -112,10 +112,10 @@ impl Rule {
         }
         self.hits.fetch_add(1, Ordering::Relaxed);
         Some(match self.failure.effect {
-            Effect::Panic => Fault::Panic("injected panic".into()),
-            Effect::Error => Fault::Fail("injected error".into()),
-            Effect::Hang => Fault::Wait(Box::pin(self.ended.clone().cancelled_owned())),
-            Effect::Slow(by) => Fault::Wait(Box::pin(sleep(by))),
+            InjectedFault::Panic => Fault::Panic("injected panic".into()),
+            InjectedFault::Error => Fault::Fail("injected error".into()),
+            InjectedFault::Hang => Fault::Wait(Box::pin(self.ended.clone().cancelled_owned())),
+            InjectedFault::Slow(by) => Fault::Wait(Box::pin(sleep(by))),
         })
     }
 }

@@ -15,11 +15,11 @@ impl DistributedSupervisor {
         state: &mut DistributedSupervisorState,
         snapshot: &Snapshot,
     ) {
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for directory in directories() {
             let era = Era::of(snapshot, directory);
             let epoch = snapshot.epoch_of(directory).unwrap_or_default();
-            effects.extend(self.with_children(|children| children.handle_era(directory, era, epoch)));
+            actions.extend(self.with_children(|children| children.handle_era(directory, era, epoch)));
         }
 
         // Instances that are starting or stopping have no effect.
@@ -27,7 +27,7 @@ impl DistributedSupervisor {
         for running in outdated.iter().filter_map(|id| state.instances.get(id)) {
             running.control.supervised.replace();
         }
-        self.end_lost_children(myself, state, effects, &Reason::NodeDown);
+        self.end_lost_children(myself, state, actions, &Reason::NodeDown);
     }
 
     /// Reports and stops each instance that has no claim at two consecutive checks. One check isn't enough, because the
@@ -65,8 +65,8 @@ impl DistributedSupervisor {
             let seen = format!("{name} runs on {me} under the fence {fence}, and its directory has {known}");
             context.invariant_monitor.record_instances(Some(seen));
 
-            let effects = self.with_children(|children| children.handle_superseded(id));
-            self.end_lost_children(myself, state, effects, &Reason::Conflict(other));
+            let actions = self.with_children(|children| children.handle_superseded(id));
+            self.end_lost_children(myself, state, actions, &Reason::Conflict(other));
         }
     }
 }

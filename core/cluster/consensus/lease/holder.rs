@@ -25,7 +25,7 @@ const SENT_REQUESTS_MAX: usize = 64;
 
 /// Next action of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum Action {
     /// Send `request`. Its reply comes back through [`Holder::handle_reply`].
     SendRequest {
         /// Receiver. `None`: the node that this one takes for the leader, or else any voter.
@@ -96,32 +96,32 @@ impl Holder {
     }
 
     /// Call this at the time of [`Self::wake_at`], or at any other.
-    pub fn handle_wake(&mut self, now: MonotonicTime) -> Vec<Effect> {
-        let mut effects = self.publish_changes(now, self.lease_end);
+    pub fn handle_wake(&mut self, now: MonotonicTime) -> Vec<Action> {
+        let mut actions = self.publish_changes(now, self.lease_end);
         if now >= self.next_request_at {
-            effects.push(self.send_request(now));
+            actions.push(self.send_request(now));
         }
-        effects
+        actions
     }
 
     /// Another node leads, or the node has a new session with the same leader. The node sends a request immediately,
     /// unless it has just sent one. After a freeze that this node's clock did not count, the response is the first sign
     /// that its lease has expired.
-    pub fn handle_leader(&mut self, now: MonotonicTime, leader: NodeName) -> Vec<Effect> {
-        let mut effects = self.publish_changes(now, self.lease_end);
+    pub fn handle_leader(&mut self, now: MonotonicTime, leader: NodeName) -> Vec<Action> {
+        let mut actions = self.publish_changes(now, self.lease_end);
         let requested_recently = self
             .sent_requests
             .last_key_value()
             .is_some_and(|(_, sent)| now < *sent + self.config.retry_every());
         if self.leader.as_ref() != Some(&leader) || !requested_recently {
             self.leader = Some(leader);
-            effects.push(self.send_request(now));
+            actions.push(self.send_request(now));
         }
-        effects
+        actions
     }
 
     /// A reply arrived. A reply to another boot, to an unknown number, or from an older term is ignored.
-    pub fn handle_reply(&mut self, now: MonotonicTime, reply: Reply) -> Vec<Effect> {
+    pub fn handle_reply(&mut self, now: MonotonicTime, reply: Reply) -> Vec<Action> {
         let former_end = self.lease_end;
         if reply.to == self.me && !self.returned {
             match reply.decision {
@@ -138,7 +138,7 @@ impl Holder {
     ///
     /// Snapshots between the last one and this one may have been missed. Epochs only rise, so a partition that moved away
     /// and back has another epoch, and its worker of the old epoch must be stopped too.
-    pub fn handle_snapshot_applied(&mut self, now: MonotonicTime, snapshot: &Snapshot) -> Vec<Effect> {
+    pub fn handle_snapshot_applied(&mut self, now: MonotonicTime, snapshot: &Snapshot) -> Vec<Action> {
         let former_end = self.lease_end;
         let applied_snapshot = SnapshotId::from(snapshot);
         if applied_snapshot > self.applied_snapshot {
@@ -187,24 +187,24 @@ impl Holder {
     /// The node leaves its cluster to join another, with everything stopped. It has no lease there, and knows none of
     /// that cluster's snapshots. The request numbers continue, so that a late grant by the previous leader has no
     /// effect.
-    pub fn handle_cluster_left(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    pub fn handle_cluster_left(&mut self, now: MonotonicTime) -> Vec<Action> {
         let former_end = self.lease_end;
         let Self { last_number, paused, setting, .. } = *self;
         *self = Self { last_number, paused, setting, ..Self::new(self.me.clone(), self.config) };
-        let mut effects = self.publish_changes(now, former_end);
-        effects.push(self.send_request(now));
-        effects
+        let mut actions = self.publish_changes(now, former_end);
+        actions.push(self.send_request(now));
+        actions
     }
 
     /// The process is about to exit. Everything is stopped, and the lease is returned permanently.
-    pub fn handle_stopping(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    pub fn handle_stopping(&mut self, now: MonotonicTime) -> Vec<Action> {
         let former_end = self.lease_end;
         self.returned = true;
         self.lease_end = MonotonicTime::ZERO;
         self.pending_grants.clear();
-        let mut effects = self.publish_changes(now, former_end);
-        effects.push(self.send_request(now));
-        effects
+        let mut actions = self.publish_changes(now, former_end);
+        actions.push(self.send_request(now));
+        actions
     }
 
     /// Returns whether the node may reply at `now`. Read the value for the reply first, and check this afterwards.
@@ -288,7 +288,7 @@ impl Holder {
         self.next_request_at = self.next_request_at.min(now + self.config.retry_every());
     }
 
-    fn send_request(&mut self, now: MonotonicTime) -> Effect {
+    fn send_request(&mut self, now: MonotonicTime) -> Action {
         let length = self.config.length;
         self.sent_requests.retain(|_, sent| now < *sent + length);
         while self.sent_requests.len() >= SENT_REQUESTS_MAX {
@@ -305,7 +305,7 @@ impl Holder {
             releases: self.releases().collect(),
             returned: self.returned,
         };
-        Effect::SendRequest { to: self.leader.clone(), request }
+        Action::SendRequest { to: self.leader.clone(), request }
     }
 
     /// With more than half a lease left, the usual interval is short enough.
@@ -317,16 +317,16 @@ impl Holder {
         }
     }
 
-    fn publish_changes(&mut self, now: MonotonicTime, former_end: MonotonicTime) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    fn publish_changes(&mut self, now: MonotonicTime, former_end: MonotonicTime) -> Vec<Action> {
+        let mut actions = Vec::new();
         if self.lease_end != former_end {
-            effects.push(Effect::PublishLeaseEnd { lease_end: self.lease_end });
+            actions.push(Action::PublishLeaseEnd { lease_end: self.lease_end });
         }
         let paused = !self.holds(now);
         if paused != self.paused {
             self.paused = paused;
-            effects.push(if paused { Effect::Pause } else { Effect::Resume });
+            actions.push(if paused { Action::Pause } else { Action::Resume });
         }
-        effects
+        actions
     }
 }

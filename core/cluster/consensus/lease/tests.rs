@@ -86,10 +86,10 @@ fn snapshot(version: u64, members: [u64; 2], primary: &str, epoch: u64) -> Snaps
 }
 
 /// The request among the effects.
-fn sent_request(effects: &[Effect]) -> Request {
-    let request = effects.iter().find_map(|effect| match effect {
-        Effect::SendRequest { request, .. } => Some(request.clone()),
-        Effect::PublishLeaseEnd { .. } | Effect::Pause | Effect::Resume => None,
+fn sent_request(actions: &[Action]) -> Request {
+    let request = actions.iter().find_map(|action| match action {
+        Action::SendRequest { request, .. } => Some(request.clone()),
+        Action::PublishLeaseEnd { .. } | Action::Pause | Action::Resume => None,
     });
     request.expect("it asks")
 }

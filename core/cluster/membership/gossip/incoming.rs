@@ -32,7 +32,7 @@ use foca::Member;
 
 use super::identity::Identity;
 use super::packet::{self, Gossip, Hello, PacketError, RawIdentity, Update};
-use super::{Cause, Effect, Membership, Source, State, Timer};
+use super::{Cause, Action, Membership, Source, State, Timer};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::time::MonotonicTime;
 
@@ -189,7 +189,7 @@ impl Membership {
             known.dialled = false;
         }
         // Its next boot dials its own seeds. If it is a seed of this node, it is still dialled as that.
-        self.effects.push(Effect::Forget { node: from.clone() });
+        self.actions.push(Action::Forget { node: from.clone() });
         self.update_view(from);
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Cause, Digest, Effect, KnownNode, Membership, MonotonicTime, NodeName, ObservedNode, Source, State, Timer, View,
+    Cause, Digest, Action, KnownNode, Membership, MonotonicTime, NodeName, ObservedNode, Source, State, Timer, View,
     packet,
 };
 use crate::cluster::membership::gossip::identity::Identity;
@@ -77,14 +77,14 @@ impl Membership {
             if updated.len() == 1 && updated.contains(to) && self.known_nodes.get(to).is_some_and(same_boot) {
                 continue;
             }
-            let sends = packets.iter().map(|packet| Effect::Send { to: to.clone(), packet: packet.clone() });
-            self.effects.extend(sends);
+            let sends = packets.iter().map(|packet| Action::Send { to: to.clone(), packet: packet.clone() });
+            self.actions.extend(sends);
         }
     }
 
     pub(super) fn compare_lists(&mut self, with: NodeName) {
         if self.sessions.contains_key(&with) {
-            self.effects.push(Effect::Send { to: with, packet: packet::sync(self.digest.hash) });
+            self.actions.push(Action::Send { to: with, packet: packet::sync(self.digest.hash) });
         }
     }
 
@@ -106,13 +106,13 @@ impl Membership {
         let this = (self.swim.identity(), self.swim.incarnation(), foca::State::Alive);
         let others = names.iter().filter_map(|name| self.known_nodes.get(name)).map(KnownNode::as_update);
         let packets = packet::members(wants_reply, std::iter::once(this).chain(others));
-        self.effects.extend(packets.into_iter().map(|packet| Effect::Send { to: to.clone(), packet }));
+        self.actions.extend(packets.into_iter().map(|packet| Action::Send { to: to.clone(), packet }));
     }
 
     pub(super) fn send_hello(&mut self, to: NodeName) {
         let Digest { hash, count } = self.digest;
         let packet = packet::hello(self.swim.identity(), self.swim.incarnation(), hash, count);
-        self.effects.push(Effect::Send { to, packet });
+        self.actions.push(Action::Send { to, packet });
     }
 
     pub(super) fn forget_expired(&mut self, now: MonotonicTime) {
@@ -131,7 +131,7 @@ impl Membership {
         if let Some(known) = self.known_nodes.remove(name) {
             self.swim.forget(known.identity);
             self.marked_down.remove(name);
-            self.effects.push(Effect::Forget { node: name.clone() });
+            self.actions.push(Action::Forget { node: name.clone() });
             self.update_view(name);
         }
     }
@@ -240,7 +240,7 @@ impl Membership {
         {
             known.dialled = true;
             let address = known.identity.info().address.clone();
-            self.effects.push(Effect::Dial { node: name, address });
+            self.actions.push(Action::Dial { node: name, address });
         }
     }
 
@@ -276,18 +276,18 @@ impl Membership {
             superseded_by: self.superseded_by.clone(),
         };
         self.view = Arc::new(view);
-        self.effects.push(Effect::ViewChanged(self.view.clone()));
+        self.actions.push(Action::ViewChanged(self.view.clone()));
     }
 
     /// Returns the collected effects: foca's requests, then this node's own, then the next wake-up.
-    pub(super) fn take_effects(&mut self, now: MonotonicTime) -> Vec<Effect> {
+    pub(super) fn take_actions(&mut self, now: MonotonicTime) -> Vec<Action> {
         for (after, timer) in std::mem::take(&mut self.swim.actions.timers) {
             self.schedule(now + after, Timer::Swim(timer));
         }
         for (to, packet) in std::mem::take(&mut self.swim.actions.sends) {
             // A node without a session is probed through others.
             if self.sessions.get(to.name()).is_some_and(|session| session.boot == to.boot()) {
-                self.effects.push(Effect::Send { to: to.name().clone(), packet });
+                self.actions.push(Action::Send { to: to.name().clone(), packet });
             }
         }
         if std::mem::take(&mut self.view_changed) {
@@ -298,9 +298,9 @@ impl Membership {
             && let Some(at) = next
         {
             self.requested_wake = next;
-            self.effects.push(Effect::WakeAt(at));
+            self.actions.push(Action::WakeAt(at));
         }
-        std::mem::take(&mut self.effects)
+        std::mem::take(&mut self.actions)
     }
 }
 

@@ -168,12 +168,12 @@ fn two_clusters_that_meet_become_one_list() {
     (0..8).for_each(|at| world.start(at, 1, &[if at < 4 { 0 } else { 4 }]));
     world.run_for(ms(2000));
     assert_eq!(world.view(7).alive().count(), 4);
-    let effects = {
+    let actions = {
         let now = world.now;
         world.membership(2).handle_marked_up(now, &name(6), Some("10.0.0.6:7100".into()))
     };
-    assert_eq!(effects, [Effect::Dial { node: name(6), address: "10.0.0.6:7100".into() }]);
-    world.effects(2, effects);
+    assert_eq!(actions, [Action::Dial { node: name(6), address: "10.0.0.6:7100".into() }]);
+    world.effects(2, actions);
     let took = world.run_until(ms(5000), World::converged);
     assert!(took.is_some_and(|took| took < ms(1000)), "{took:?}");
 }
@@ -196,9 +196,9 @@ fn an_operator_marks_a_node_down_and_up_and_a_repetition_changes_nothing() {
     let mut world = settled(81, 3);
     let now = world.now;
     let membership = world.membership(0);
-    let effects = membership.handle_marked_down(now, &name(2));
+    let actions = membership.handle_marked_down(now, &name(2));
     assert_eq!(membership.view().live_nodes(), [name(0), name(1)]);
-    assert_eq!(effects, [Effect::Forget { node: name(2) }, Effect::ViewChanged(membership.view().clone())]);
+    assert_eq!(actions, [Action::Forget { node: name(2) }, Action::ViewChanged(membership.view().clone())]);
     assert_eq!(membership.handle_marked_down(now, &name(2)), []);
     assert_eq!(membership.handle_marked_down(now, &name(0)), [], "a node stays in its own view");
     assert_eq!(membership.handle_marked_down(now, &name(9)), [], "a stranger cannot be taken out");
@@ -208,14 +208,14 @@ fn an_operator_marks_a_node_down_and_up_and_a_repetition_changes_nothing() {
 
     let now = world.now;
     let membership = world.membership(0);
-    let effects = membership.handle_marked_up(now, &name(2), None);
-    assert_eq!(effects, [Effect::ViewChanged(membership.view().clone())]);
+    let actions = membership.handle_marked_up(now, &name(2), None);
+    assert_eq!(actions, [Action::ViewChanged(membership.view().clone())]);
     assert_eq!(membership.handle_marked_up(now, &name(2), None), []);
     assert_eq!(membership.view().live_nodes().len(), 3);
 
     let now = world.now;
-    let effects = world.membership(0).handle_marked_down(now, &name(2));
-    world.effects(0, effects);
+    let actions = world.membership(0).handle_marked_down(now, &name(2));
+    world.effects(0, actions);
     world.kill(2);
     world.start(2, 2, &[1]);
     assert!(world.run_until(ms(1000), World::converged).is_some(), "a newer run is not held down");
@@ -250,10 +250,10 @@ fn a_new_membership_of_the_same_boot_replaces_the_former_one() {
         assert_eq!(b.view().live_nodes().len(), 2);
     }
     let former = a.view().clone();
-    let (mut a, effects) =
+    let (mut a, actions) =
         Membership::new(Config::default(), info(0, 1), Some(&former), 3, at(4000)).unwrap();
     assert_eq!(a.view().live_nodes(), former.live_nodes(), "who was there is there still");
-    assert!(a.view().number > former.number && effects.contains(&Effect::ViewChanged(a.view().clone())));
+    assert!(a.view().number > former.number && actions.contains(&Action::ViewChanged(a.view().clone())));
     connect(at(4001), &mut a, &mut b);
     run_timers(&mut a, 4001, 4500);
     assert_eq!(
@@ -312,8 +312,8 @@ fn the_dead_are_forgotten_and_make_room() {
     assert_eq!(membership.view().nodes.len(), 3);
     membership.handle_session_down(at(3), &NodeBoot::new(name(1), Boot(1)));
     run_timers(&mut membership, 3, 600);
-    let effects = membership.handle_packet(at(601), &name(3), &hello[0]).unwrap();
-    assert!(effects.contains(&Effect::Forget { node: name(1) }), "the dead make room");
+    let actions = membership.handle_packet(at(601), &name(3), &hello[0]).unwrap();
+    assert!(actions.contains(&Action::Forget { node: name(1) }), "the dead make room");
     assert_eq!(membership.view().live_nodes(), [name(0), name(2), name(3)]);
 }
 
@@ -343,17 +343,17 @@ fn at(millis: u64) -> MonotonicTime {
     MonotonicTime::from_millis(3_600_000 + millis)
 }
 
-fn packets(effects: &[Effect]) -> Vec<Bytes> {
-    let packet = |effect: &Effect| match effect {
-        Effect::Send { packet, .. } => Some(packet.clone()),
+fn packets(actions: &[Action]) -> Vec<Bytes> {
+    let packet = |action: &Action| match action {
+        Action::Send { packet, .. } => Some(packet.clone()),
         _ => None,
     };
-    effects.iter().filter_map(packet).collect()
+    actions.iter().filter_map(packet).collect()
 }
 
-fn packets_to(node: &NodeName, effects: &[Effect]) -> Vec<Bytes> {
-    let is_for = |effect: &&Effect| matches!(effect, Effect::Send { to, .. } if to == node);
-    packets(&effects.iter().filter(is_for).cloned().collect::<Vec<_>>())
+fn packets_to(node: &NodeName, actions: &[Action]) -> Vec<Bytes> {
+    let is_for = |action: &&Action| matches!(action, Action::Send { to, .. } if to == node);
+    packets(&actions.iter().filter(is_for).cloned().collect::<Vec<_>>())
 }
 
 fn run_timers(membership: &mut Membership, from: u64, until: u64) {

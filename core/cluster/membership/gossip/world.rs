@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Config, Effect, Membership, State, View};
+use super::{Config, Action, Membership, State, View};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_DEFAULT};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::random::SeededRng;
@@ -92,13 +92,13 @@ impl World {
     /// Starts a process, which dials its seeds forever.
     pub(super) fn start(&mut self, at: usize, boot: u64, seeds: &[usize]) {
         let seed = self.rng.draw();
-        let (membership, effects) =
+        let (membership, actions) =
             Membership::new(self.config.clone(), info(at, boot), None, seed, self.now).unwrap();
         let view = membership.view().clone();
         assert_eq!(view.live_nodes(), [name(at)], "alone, and never empty");
         let node = Node { membership, boot, dialled: BTreeSet::new(), frozen_until: MonotonicTime::ZERO, view };
         self.nodes.insert(at, node);
-        self.run_effects(at, effects);
+        self.run_actions(at, actions);
         seeds.iter().for_each(|seed| self.dial(at, *seed));
     }
 
@@ -124,8 +124,8 @@ impl World {
     }
 
     pub(super) fn leave(&mut self, at: usize) {
-        let effects = self.nodes.get_mut(&at).unwrap().membership.handle_leave(self.now);
-        self.run_effects(at, effects);
+        let actions = self.nodes.get_mut(&at).unwrap().membership.handle_leave(self.now);
+        self.run_actions(at, actions);
     }
 
     /// `SIGSTOP`, and `SIGCONT` later.
@@ -147,8 +147,8 @@ impl World {
         &mut self.nodes.get_mut(&at).unwrap().membership
     }
 
-    pub(super) fn effects(&mut self, at: usize, effects: Vec<Effect>) {
-        self.run_effects(at, effects);
+    pub(super) fn effects(&mut self, at: usize, actions: Vec<Action>) {
+        self.run_actions(at, actions);
     }
 
     pub(super) fn view(&self, at: usize) -> &View {
@@ -244,23 +244,23 @@ impl World {
         &mut self,
         at: usize,
         boot: u64,
-        handler: impl FnOnce(&mut Membership, MonotonicTime) -> Vec<Effect>,
+        handler: impl FnOnce(&mut Membership, MonotonicTime) -> Vec<Action>,
     ) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&at).filter(|node| node.boot == boot) else { return };
-        let effects = handler(&mut node.membership, now);
-        self.run_effects(at, effects);
+        let actions = handler(&mut node.membership, now);
+        self.run_actions(at, actions);
     }
 
-    fn run_effects(&mut self, at: usize, effects: Vec<Effect>) {
+    fn run_actions(&mut self, at: usize, actions: Vec<Action>) {
         let boot = self.boot(at);
-        for effect in effects {
-            match effect {
-                Effect::Send { to, packet } => self.send(at, &to, packet),
-                Effect::WakeAt(moment) => self.push(moment.max(self.now), Event::Wake { node: at, boot }),
-                Effect::ViewChanged(view) => self.check_view(at, view),
-                Effect::Dial { node, .. } => self.dial(at, number(&node)),
-                Effect::Forget { node } => {
+        for action in actions {
+            match action {
+                Action::Send { to, packet } => self.send(at, &to, packet),
+                Action::WakeAt(moment) => self.push(moment.max(self.now), Event::Wake { node: at, boot }),
+                Action::ViewChanged(view) => self.check_view(at, view),
+                Action::Dial { node, .. } => self.dial(at, number(&node)),
+                Action::Forget { node } => {
                     self.nodes.get_mut(&at).unwrap().dialled.remove(&number(&node));
                 }
             }

@@ -12,7 +12,7 @@ use super::members::{
 };
 use super::moves::pending_draft::{PendingDraft, released_partitions, still_serving};
 use super::replicas::replica_placement::replace_replicas;
-use super::{Coordinator, Effect, Now, PLANNING_PAUSE};
+use super::{Coordinator, Action, Now, PLANNING_PAUSE};
 use crate::cluster::consensus::control::{Command, Founding};
 use crate::cluster::consensus::lease::{Setting, SnapshotId};
 use crate::cluster::deploys::requirements::Requirement;
@@ -32,14 +32,14 @@ const UNKNOWN_KINDS_PAUSE: Duration = Duration::from_millis(500);
 
 impl Coordinator {
     /// The only function that starts planning. Every event handler calls it.
-    pub(super) fn decide(&mut self, now: Now) -> Vec<Effect> {
+    pub(super) fn decide(&mut self, now: Now) -> Vec<Action> {
         let Some(term) = self.leadership.ready_term() else { return Vec::new() };
         self.primaries.advance(now.moment, &self.config, &mut self.follow_up);
         self.first_move.advance(now.moment, &mut self.follow_up);
         self.retry_late_releases(now.moment);
 
         let members = self.control.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.members);
-        let mut effects =
+        let mut actions =
             self.probes.dial_silent(now.moment, members, self.me.name(), &self.known_nodes, &self.config);
 
         if let Some(snapshot) = self.control.snapshot.clone()
@@ -47,17 +47,17 @@ impl Coordinator {
         {
             self.departures.schedule_removals(now.moment, &self.config, &snapshot, &self.known_nodes);
             let obsolete = obsolete_weights(&self.known_nodes, &self.weights);
-            effects.extend(self.departures.propose(now.moment, term, &self.control.configuration, obsolete));
+            actions.extend(self.departures.propose(now.moment, term, &self.control.configuration, obsolete));
         }
 
         if !self.proposals.awaits_snapshot() && now.moment >= self.proposals.paused_until() {
             match self.control.snapshot.clone() {
-                None => effects.extend(self.create_partitions(now, term)),
+                None => actions.extend(self.create_partitions(now, term)),
                 // A leader without a majority cannot commit. It must not mark members as lost, because the leader
                 // itself may be the isolated node.
                 Some(_) if !self.leadership.has_quorum(now.moment, self.patience()) => {}
                 Some(snapshot) => {
-                    effects.extend(self.losses.propose(
+                    actions.extend(self.losses.propose(
                         now,
                         term,
                         self.me.name(),
@@ -66,15 +66,15 @@ impl Coordinator {
                         &mut self.proposals,
                     ));
                     if !self.proposals.awaits_snapshot() {
-                        effects.extend(self.draft_next(now, term, &snapshot));
+                        actions.extend(self.draft_next(now, term, &snapshot));
                     }
                 }
             }
         }
 
-        effects.extend(self.proposals.propose_in_sync_updates());
-        effects.extend(self.next_wake(now.moment).map(Effect::WakeAt));
-        effects
+        actions.extend(self.proposals.propose_in_sync_updates());
+        actions.extend(self.next_wake(now.moment).map(Action::WakeAt));
+        actions
     }
 
     /// How long a confirmation or a request counts as recent. This exceeds a short automatic lease, so that a leader
@@ -92,7 +92,7 @@ impl Coordinator {
         self.late_releases.repeat_if_due(now, &mut self.follow_up);
     }
 
-    fn create_partitions(&mut self, now: Now, term: Term) -> Vec<Effect> {
+    fn create_partitions(&mut self, now: Now, term: Term) -> Vec<Action> {
         let Some(founding) = self.control.founding.clone() else { return Vec::new() };
         let wanted = self.config.create == CreatePolicy::Auto || self.creation_requested;
         let present = self.known_nodes.present_members();
@@ -105,7 +105,7 @@ impl Coordinator {
             Err(error) => return self.pause_planning(now.moment, &error),
         };
         let outline = self.proposals.begin_first(snapshot);
-        vec![Effect::Propose(Command::Publish { based_on: self.control.version(), outline })]
+        vec![Action::Propose(Command::Publish { based_on: self.control.version(), outline })]
     }
 
     pub(super) fn first_snapshot(
@@ -138,14 +138,14 @@ impl Coordinator {
         Ok(snapshot.sealed())
     }
 
-    fn pause_planning(&mut self, now: MonotonicTime, error: &AskError) -> Vec<Effect> {
+    fn pause_planning(&mut self, now: MonotonicTime, error: &AskError) -> Vec<Action> {
         self.proposals.record_error(error.to_string());
         self.strategy_failure = Some(error.clone());
         self.planning_paused_until = now + PLANNING_PAUSE;
         Vec::new()
     }
 
-    fn draft_next(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
+    fn draft_next(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Action> {
         let changed = with_changed_presence(snapshot, &self.departures, |member| {
             self.presence_of(now.moment, snapshot, member)
         });
@@ -172,17 +172,17 @@ impl Coordinator {
             return self.advance_draft(now, term, snapshot);
         }
 
-        let effects = self.draft_change(now, term, snapshot);
-        if !effects.is_empty() || self.pending_draft.is_some() {
-            return effects;
+        let actions = self.draft_change(now, term, snapshot);
+        if !actions.is_empty() || self.pending_draft.is_some() {
+            return actions;
         }
 
         if now.moment >= self.planning_paused_until
             && let Some(draft) = self.primaries.replace_impaired(snapshot)
         {
-            let effects = self.await_releases(now, term, snapshot, draft);
-            if !effects.is_empty() || self.pending_draft.is_some() {
-                return effects;
+            let actions = self.await_releases(now, term, snapshot, draft);
+            if !actions.is_empty() || self.pending_draft.is_some() {
+                return actions;
             }
         }
 
@@ -253,7 +253,7 @@ impl Coordinator {
     }
 
     /// Plans a snapshot for joins, returns, departures, expired members and balance, if any of them needs one.
-    fn draft_change(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
+    fn draft_change(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Action> {
         if self.config.rebalance == RebalancePolicy::Manual
             && !self.rebalance_requested
             && !self.first_move.holds_others()
@@ -359,12 +359,12 @@ impl Coordinator {
     }
 
     /// Requests the releases that a draft needs. A draft that needs none is proposed immediately.
-    fn await_releases(&mut self, now: Now, term: Term, snapshot: &Snapshot, draft: Draft) -> Vec<Effect> {
+    fn await_releases(&mut self, now: Now, term: Term, snapshot: &Snapshot, draft: Draft) -> Vec<Action> {
         let within = self.config.release_within;
         let pending = PendingDraft::new(now.moment, draft, snapshot, &self.grantor, &self.primaries, within);
-        let mut effects = self.pending_draft.insert(pending).request_releases();
-        effects.extend(self.advance_draft(now, term, snapshot));
-        effects
+        let mut actions = self.pending_draft.insert(pending).request_releases();
+        actions.extend(self.advance_draft(now, term, snapshot));
+        actions
     }
 
     /// Returns the draft that the strategies compute for these members.
@@ -378,7 +378,7 @@ impl Coordinator {
     }
 
     /// Commits the waiting draft once the releases have arrived, or will not arrive.
-    fn advance_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Effect> {
+    fn advance_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot) -> Vec<Action> {
         let Some(mut pending) = self.pending_draft.take() else { return Vec::new() };
         pending.collect_releases(now.moment, &self.grantor);
         let is_any_stopping =
@@ -433,7 +433,7 @@ impl Coordinator {
         term: Term,
         snapshot: &Snapshot,
         members: Vec<Member>,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let mut draft = Draft::new(snapshot, members);
         self.late_releases.add_moves(
             &mut draft,
@@ -452,7 +452,7 @@ impl Coordinator {
         self.propose_draft(now, term, snapshot, draft)
     }
 
-    fn propose_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot, mut draft: Draft) -> Vec<Effect> {
+    fn propose_draft(&mut self, now: Now, term: Term, snapshot: &Snapshot, mut draft: Draft) -> Vec<Action> {
         // A lost member, or a partition that was left in place, must not delay the extra replicas that a stopping node
         // waits for.
         add_further_replicas(
@@ -496,7 +496,7 @@ impl Coordinator {
         else {
             return Vec::new();
         };
-        vec![Effect::Propose(Command::Publish { based_on: self.control.version(), outline })]
+        vec![Action::Propose(Command::Publish { based_on: self.control.version(), outline })]
     }
 
     fn next_wake(&self, now: MonotonicTime) -> Option<MonotonicTime> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Effect;
+use super::Action;
 use crate::SortedMap;
 use crate::cluster::consensus::control::{Command, InSyncUpdate, Outcome};
 use crate::cluster::consensus::lease::{Grantor, ProposalId, SnapshotId};
@@ -136,14 +136,14 @@ impl Proposals {
         self.in_sync_updates.extend(updates.into_iter().map(|update| (update.partition, update)));
     }
 
-    pub(super) fn propose_in_sync_updates(&mut self) -> Option<Effect> {
+    pub(super) fn propose_in_sync_updates(&mut self) -> Option<Action> {
         // In-sync updates wait for the outcome of a proposed snapshot, because it may end their epochs.
         if self.awaits_snapshot() || self.in_sync_updates_proposed || self.in_sync_updates.is_empty() {
             return None;
         }
         self.in_sync_updates_proposed = true;
         let first = std::iter::from_fn(|| self.in_sync_updates.pop_first()).take(IN_SYNC_UPDATES_MAX);
-        Some(Effect::Propose(Command::UpdateInSync(first.map(|(_, update)| update).collect())))
+        Some(Action::Propose(Command::UpdateInSync(first.map(|(_, update)| update).collect())))
     }
 
     pub(super) const fn handle_in_sync_outcome(&mut self) {

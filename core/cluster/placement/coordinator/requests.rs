@@ -7,7 +7,7 @@ use super::ask_error::AskError;
 use super::members::known_nodes::Departure;
 use super::changes::losses::LossOutcome;
 use super::replicas::strategies::Preview;
-use super::{Coordinator, Effect, Now};
+use super::{Coordinator, Action, Now};
 use crate::cluster::configuration::settings::ClusterSetting;
 use crate::cluster::consensus::control::InSyncUpdate;
 use crate::cluster::health::margin::{Exit, Facts};
@@ -22,7 +22,7 @@ impl Coordinator {
         now: Now,
         node: &NodeName,
         departure: Departure,
-    ) -> Result<Vec<Effect>, AskError> {
+    ) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let member = self.control.snapshot.as_ref().and_then(|s| s.member(node.as_str()));
         let Some(id) = member.map(|member| member.id().clone()) else {
@@ -61,7 +61,7 @@ impl Coordinator {
 
     /// Creates the partitions on request. If they exist already, nothing changes. Also returns whether this request is the
     /// one that creates them: no earlier request did, and they were not being created.
-    pub fn handle_create_request(&mut self, now: Now) -> Result<(Vec<Effect>, bool), AskError> {
+    pub fn handle_create_request(&mut self, now: Now) -> Result<(Vec<Action>, bool), AskError> {
         self.leadership.check_is_leader()?;
         let first =
             self.control.snapshot.is_none() && !self.creation_requested && !self.proposals.awaits_snapshot();
@@ -82,7 +82,7 @@ impl Coordinator {
     }
 
     /// Balances the partitions on request.
-    pub fn handle_rebalance_request(&mut self, now: Now) -> Result<Vec<Effect>, AskError> {
+    pub fn handle_rebalance_request(&mut self, now: Now) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
         // Tried once here, so that the requester receives the error of a failing strategy.
@@ -105,7 +105,7 @@ impl Coordinator {
         &mut self,
         now: Now,
         updates: Vec<InSyncUpdate>,
-    ) -> Result<Vec<Effect>, AskError> {
+    ) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         self.proposals.queue_in_sync_updates(updates);
         Ok(self.decide(now))
@@ -120,7 +120,7 @@ impl Coordinator {
         &mut self,
         now: Now,
         setting: ClusterSetting,
-    ) -> Result<Vec<Effect>, AskError> {
+    ) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
         if !self.setting_change.begin(setting, &snapshot)? {
@@ -139,7 +139,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// The request was rejected. Nothing changed.
-    pub fn handle_set_lease(&mut self, now: Now, length: Option<Duration>) -> Result<Vec<Effect>, AskError> {
+    pub fn handle_set_lease(&mut self, now: Now, length: Option<Duration>) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
         self.lease_change.request(length, snapshot, &self.known_nodes)?;
@@ -166,7 +166,7 @@ impl Coordinator {
     }
 
     /// An operator accepts that a partition is lost. [`Self::take_loss_outcomes`] returns the outcome.
-    pub fn handle_loss_request(&mut self, now: Now, partition: PartitionId) -> Result<Vec<Effect>, AskError> {
+    pub fn handle_loss_request(&mut self, now: Now, partition: PartitionId) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.clone().ok_or(AskError::NoPlan)?;
         self.losses.begin(now.moment, &snapshot, partition)
@@ -180,7 +180,7 @@ impl Coordinator {
         partition: PartitionId,
         epoch: Epoch,
         answer: Option<Result<SealProgress, LossNotAccepted>>,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         // A snapshot that is being made may have caused the primary to release its epoch just before.
         let changing = self.pending_draft.is_some() || self.proposals.awaits_snapshot();
         if !self.losses.contains(partition, epoch) {
@@ -200,7 +200,7 @@ impl Coordinator {
     ///
     /// # Errors
     /// A member, or a node that is about to become one, can't read that format. Nothing changed.
-    pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Effect>, AskError> {
+    pub fn handle_upgrade_request(&mut self, now: Now) -> Result<Vec<Action>, AskError> {
         self.leadership.check_is_leader()?;
         let snapshot = self.control.snapshot.as_ref().ok_or(AskError::NoPlan)?;
         self.format_switch.request(snapshot, &self.known_nodes)?;

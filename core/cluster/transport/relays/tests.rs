@@ -59,25 +59,25 @@ impl World {
 
     fn connect(&mut self, a: &str, b: &str) {
         for (at, peer) in [(name(a), name(b)), (name(b), name(a))] {
-            let effects = self.nodes.get_mut(&at).unwrap().handle_direct_up(self.now, &greeting(&peer).info);
-            self.run(&at, effects);
+            let actions = self.nodes.get_mut(&at).unwrap().handle_direct_up(self.now, &greeting(&peer).info);
+            self.run(&at, actions);
         }
     }
 
-    fn run(&mut self, at: &NodeName, effects: Vec<Effect>) {
-        let mut queue: VecDeque<_> = effects.into_iter().map(|effect| (at.clone(), effect)).collect();
-        while let Some((at, effect)) = queue.pop_front() {
-            match effect {
-                Effect::Send { to, frame } => {
+    fn run(&mut self, at: &NodeName, actions: Vec<Action>) {
+        let mut queue: VecDeque<_> = actions.into_iter().map(|action| (at.clone(), action)).collect();
+        while let Some((at, action)) = queue.pop_front() {
+            match action {
+                Action::Send { to, frame } => {
                     assert!(self.nodes[&at].relay_for(&to).is_some(), "{at} sends {frame:?} to {to}");
                     let from = greeting(&at).info.id;
                     let ours = frame.needs_greeting().then(|| greeting(&to));
-                    let effects = self.nodes.get_mut(&to).unwrap().handle_frame(self.now, &from, frame, ours);
-                    queue.extend(effects.into_iter().map(|effect| (to.clone(), effect)));
+                    let actions = self.nodes.get_mut(&to).unwrap().handle_frame(self.now, &from, frame, ours);
+                    queue.extend(actions.into_iter().map(|action| (to.clone(), action)));
                 }
-                Effect::Up(route, _) => self.log.push(format!("{at}: {} via {}", route.peer.node, route.via)),
-                Effect::Down(route, why) => self.log.push(format!("{at}: {} {why:?}", route.peer.node)),
-                Effect::Receive { from, body, .. } => self.log.push(format!("{at}: {} from {from}", body[0])),
+                Action::Up(route, _) => self.log.push(format!("{at}: {} via {}", route.peer.node, route.via)),
+                Action::Down(route, why) => self.log.push(format!("{at}: {} {why:?}", route.peer.node)),
+                Action::Receive { from, body, .. } => self.log.push(format!("{at}: {} from {from}", body[0])),
             }
         }
     }
@@ -89,23 +89,23 @@ impl World {
             for node in
                 self.nodes.keys().filter(|it| !it.as_str().starts_with("old")).cloned().collect::<Vec<_>>()
             {
-                let effects = self.nodes.get_mut(&node).unwrap().handle_tick(self.now);
-                self.run(&node, effects);
+                let actions = self.nodes.get_mut(&node).unwrap().handle_tick(self.now);
+                self.run(&node, actions);
             }
         }
         std::mem::take(&mut self.log)
     }
 
     /// Returns the effect that sends one byte from `a` to `b`.
-    fn cast(&mut self, byte: u8) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    fn cast(&mut self, byte: u8) -> Vec<Action> {
+        let mut actions = Vec::new();
         let send = |to: &NodeName, frame: &Frame| {
-            effects.push(Effect::Send { to: to.clone(), frame: frame.clone() });
+            actions.push(Action::Send { to: to.clone(), frame: frame.clone() });
             Ok::<(), ()>(())
         };
         let sent = self.nodes.get_mut(&name("a")).unwrap().cast(&name("b"), 1, vec![byte].into(), send);
         assert_eq!(sent, Some(Ok(())));
-        effects
+        actions
     }
 }
 

@@ -9,7 +9,7 @@
 //!                           └▶ a fault ─▶ first start: refused immediately; a later start uses the placement by name
 //! ```
 
-use super::{Effect, MemberFacts, StartCommands, Task};
+use super::{Action, MemberFacts, StartCommands, Task};
 use crate::ids::{Kind, NodeBoot};
 use crate::names::children::placement::{Candidate, PlacementRequest, PlacementStrategy};
 use crate::names::children::placement_registry::PlacementError;
@@ -83,7 +83,7 @@ impl StartCommands {
         directory: &Directory,
         name: &Name,
         task: Task,
-        effects: &mut Vec<Effect>,
+        actions: &mut Vec<Action>,
     ) -> Result<Change, MonotonicTime> {
         let Some((number, child)) =
             directory.get(name).and_then(|claim| Some((claim.number, claim.child()?)))
@@ -105,7 +105,7 @@ impl StartCommands {
             Selection::PlacementFailed(fault) => {
                 let selection = self.pick_node(directory, name, child, &PlacementStrategy::Uniform);
                 let Selection::Node(node) = selection else { return Err(MonotonicTime::MAX) };
-                effects.push(Effect::DefaultPlacementUsed { name: name.clone(), why: fault });
+                actions.push(Action::DefaultPlacementUsed { name: name.clone(), why: fault });
                 Ok(assigned(node))
             }
             // A node with the labels may join at any time, so even a first start waits.
@@ -129,7 +129,7 @@ impl StartCommands {
         &self,
         directory: &Directory,
         name: &Name,
-    ) -> (Option<NodeBoot>, Vec<Effect>) {
+    ) -> (Option<NodeBoot>, Vec<Action>) {
         let Some(child) = directory.get(name).and_then(|claim| claim.child()) else {
             return (None, Vec::new());
         };
@@ -140,7 +140,7 @@ impl StartCommands {
             Selection::PlacementFailed(why) => {
                 match self.pick_node(directory, name, child, &PlacementStrategy::Uniform) {
                     Selection::Node(node) => {
-                        (Some(node), vec![Effect::DefaultPlacementUsed { name: name.clone(), why }])
+                        (Some(node), vec![Action::DefaultPlacementUsed { name: name.clone(), why }])
                     }
                     Selection::NoNode(_) | Selection::PlacementFailed(_) => (None, Vec::new()),
                 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::history::Failure;
-use super::{Effect, StartCommands};
+use super::{Action, StartCommands};
 use crate::ids::NodeBoot;
 use crate::names::children::running_children::{ChildCommand, ChildStartError, NodeReport};
 use crate::names::children::tree::Phase;
@@ -24,7 +24,7 @@ impl StartCommands {
         directory: &Directory,
         from: &NodeBoot,
         report: NodeReport,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         match report {
             NodeReport::Started { name, number, actor } => {
                 self.handle_started(directory, from, name, number, actor)
@@ -55,7 +55,7 @@ impl StartCommands {
             NodeReport::HolderGone { name, actor } => {
                 let holder = ActorAddress { node: from.clone(), actor };
                 let crashed = Reason::Crashed("its actor no longer exists".into());
-                directory.validate_release(&name, &holder, &crashed).map(Effect::Commit).into_iter().collect()
+                directory.validate_release(&name, &holder, &crashed).map(Action::Commit).into_iter().collect()
             }
             NodeReport::Audited => {
                 self.handle_audited(now, directory, from);
@@ -71,7 +71,7 @@ impl StartCommands {
         name: Name,
         number: FencingToken,
         actor: u64,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let Some(child) = self.current_child(directory, from, &name, number) else {
             // The start is outdated. The command refers to this fencing token only, and leaves later starts on the node
             // alone.
@@ -101,12 +101,12 @@ impl StartCommands {
         claim.child()
     }
 
-    fn acknowledge(&mut self, from: &NodeBoot, number: FencingToken) -> Vec<Effect> {
+    fn acknowledge(&mut self, from: &NodeBoot, number: FencingToken) -> Vec<Action> {
         self.send_batches([(from.clone(), vec![ChildCommand::Acknowledge { number }])].into())
     }
 
     /// Logs a change, at most one at a time for each claim.
-    pub(super) fn commit_change(&mut self, name: Name, number: FencingToken, change: Change) -> Vec<Effect> {
+    pub(super) fn commit_change(&mut self, name: Name, number: FencingToken, change: Change) -> Vec<Action> {
         if self.pending_changes.get(&name) == Some(&number) {
             return Vec::new();
         }
@@ -114,7 +114,7 @@ impl StartCommands {
             self.put_task(&name, super::Task { has_pending_change: true, ..task });
         }
         self.pending_changes.insert(name, number);
-        vec![Effect::Commit(change)]
+        vec![Action::Commit(change)]
     }
 
     /// Decides what follows an instance that no longer runs.
@@ -126,7 +126,7 @@ impl StartCommands {
         name: Name,
         number: FencingToken,
         end: End,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let Some(child) = self.current_child(directory, from, &name, number) else {
             return self.acknowledge(from, number);
         };
@@ -220,7 +220,7 @@ impl StartCommands {
         };
 
         // The record comes first, so that no failover leaves a permanently failed child without a record.
-        let record = self.record_permanent_failure(directory, &change).map(Effect::Commit);
+        let record = self.record_permanent_failure(directory, &change).map(Action::Commit);
         record.into_iter().chain(self.commit_change(name, number, change)).collect()
     }
 }

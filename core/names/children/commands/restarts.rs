@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::history::Failure;
-use super::{Effect, StartCommands, missing_labels};
+use super::{Action, StartCommands, missing_labels};
 use crate::names::children::permanently_failed::PermanentlyFailed;
 use crate::names::children::shards;
 use crate::names::children::specification::{RestartLimit, Specification};
@@ -46,11 +46,11 @@ pub struct ChildTrouble {
 
 impl StartCommands {
     /// An operator requests the immediate start of a child that is in its backoff or has failed permanently.
-    pub fn handle_restart(&mut self, now: MonotonicTime, directory: &Directory, name: &Name) -> Vec<Effect> {
+    pub fn handle_restart(&mut self, now: MonotonicTime, directory: &Directory, name: &Name) -> Vec<Action> {
         let Some(claim) = directory.get(name) else {
             let record = self.given_up.get(name).filter(|record| record.is_complete);
             let change = record.and_then(|it| directory.validate_start(name, &it.spec, &it.value).ok()?);
-            return change.map(Effect::Commit).into_iter().collect();
+            return change.map(Action::Commit).into_iter().collect();
         };
 
         if claim.child().is_some_and(|child| child.status == ChildStatus::Waiting)

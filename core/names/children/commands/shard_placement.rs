@@ -10,7 +10,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Effect, StartCommands, Task, fitting_hosts};
+use super::{Action, StartCommands, Task, fitting_hosts};
 use crate::SortedMap;
 use crate::ids::NodeBoot;
 use crate::names::children::planner::spread;
@@ -121,21 +121,21 @@ impl StartCommands {
     }
 
     /// Starts the shards of the sets whose check is due.
-    pub(super) fn check_sets(&mut self, now: MonotonicTime, directory: &Directory) -> Vec<Effect> {
+    pub(super) fn check_sets(&mut self, now: MonotonicTime, directory: &Directory) -> Vec<Action> {
         let due = self.sets.iter().filter(|(_, set)| set.check_at.is_some_and(|at| at <= now));
         let due: Vec<Name> = due.map(|(name, _)| name.clone()).collect();
 
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for name in due {
             let Some(mut set) = self.sets.remove(&name) else { continue };
             let Some(record) = Record::read(directory, &name) else { continue };
             set.check_at = None;
             if !record.is_resizing() {
-                effects.extend(self.check_set(now, directory, &record, &mut set));
+                actions.extend(self.check_set(now, directory, &record, &mut set));
             }
             self.sets.insert(name, set);
         }
-        effects
+        actions
     }
 
     fn check_set(
@@ -144,7 +144,7 @@ impl StartCommands {
         directory: &Directory,
         record: &Record,
         set: &mut SetState,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         let mut all = shards::shards_in(directory, &record.name);
         let is_barred =
             |index: u32, claim: &Claim| claim.child().is_some_and(|it| record.bars(index, &it.spec));
@@ -188,7 +188,7 @@ impl StartCommands {
         // gets the lowest.
         let staying = (0..all.len()).filter(|at| present[*at] == Some(targets[*at]));
         let moving = (0..all.len()).rev().filter(|at| present[*at] != Some(targets[*at]));
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         for at in staying.chain(moving) {
             let (_, name, claim) = &all[at];
             if self.task_left_to_set(name).is_none() {
@@ -204,9 +204,9 @@ impl StartCommands {
 
             set.nodes.insert(name.clone(), node.clone());
             let change = Change::Assigned { name: name.clone(), number: claim.number, node };
-            effects.extend(self.commit_change(name.clone(), claim.number, change));
+            actions.extend(self.commit_change(name.clone(), claim.number, change));
         }
-        effects
+        actions
     }
 
     /// Returns the nodes for a set with their weights, the youngest first.

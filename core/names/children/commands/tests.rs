@@ -60,16 +60,16 @@ impl TestPrimary {
         Self { commands: orders, directory, snapshot_version: 0, faults: Vec::new(), events: Vec::new() }
     }
 
-    fn perform(&mut self, now: MonotonicTime, effects: Vec<Effect>) {
-        let mut effects = VecDeque::from(effects);
-        while let Some(effect) = effects.pop_front() {
-            match effect {
-                Effect::Commit(change) => {
+    fn perform(&mut self, now: MonotonicTime, actions: Vec<Action>) {
+        let mut actions = VecDeque::from(actions);
+        while let Some(action) = actions.pop_front() {
+            match action {
+                Action::Commit(change) => {
                     self.events.extend(self.directory.apply(&change));
-                    effects.extend(self.commands.handle_applied(now, &self.directory, &change));
+                    actions.extend(self.commands.handle_applied(now, &self.directory, &change));
                 }
-                Effect::DefaultPlacementUsed { why, .. } => self.faults.push(why),
-                Effect::Send { .. } | Effect::WakeAt(_) => {}
+                Action::DefaultPlacementUsed { why, .. } => self.faults.push(why),
+                Action::Send { .. } | Action::WakeAt(_) => {}
             }
         }
     }
@@ -88,13 +88,13 @@ impl TestPrimary {
             accepts_children: number <= available.min(accepting),
         });
         self.snapshot_version += 1;
-        let effects = self.commands.handle_members(
+        let actions = self.commands.handle_members(
             now,
             &self.directory,
             Version(self.snapshot_version),
             facts.collect(),
         );
-        self.perform(now, effects);
+        self.perform(now, actions);
     }
 
     fn start(&mut self, now: MonotonicTime, placing: &str) {
@@ -102,15 +102,15 @@ impl TestPrimary {
             .placed(Default::default(), placing.parse().unwrap())
             .unwrap();
         let change = self.directory.validate_start(&name(), &Arc::new(spec), &Bytes::new()).unwrap().unwrap();
-        self.perform(now, vec![Effect::Commit(change)]);
+        self.perform(now, vec![Action::Commit(change)]);
     }
 
     fn report_started(&mut self, now: MonotonicTime) -> NodeBoot {
         let claim = self.claim().expect("it is there").clone();
         let runs_on = claim.node().expect("a node is told to start it").clone();
         let answer = NodeReport::Started { name: name(), number: claim.number, actor: 7 };
-        let effects = self.commands.handle_report(now, &self.directory, &runs_on, answer);
-        self.perform(now, effects);
+        let actions = self.commands.handle_report(now, &self.directory, &runs_on, answer);
+        self.perform(now, actions);
         assert_eq!(self.claim().unwrap().holder(), Some(&ActorAddress { node: runs_on.clone(), actor: 7 }));
         runs_on
     }
@@ -120,13 +120,13 @@ impl TestPrimary {
         let runs_on = claim.node().unwrap().clone();
         let number = claim.number;
         let answer = NodeReport::Ended { name: name(), number, exit: Some(exit), handed: None };
-        let effects = self.commands.handle_report(now, &self.directory, &runs_on, answer);
-        self.perform(now, effects);
+        let actions = self.commands.handle_report(now, &self.directory, &runs_on, answer);
+        self.perform(now, actions);
     }
 
     fn tick(&mut self, now: MonotonicTime) {
-        let effects = self.commands.handle_tick(now, &self.directory);
-        self.perform(now, effects);
+        let actions = self.commands.handle_tick(now, &self.directory);
+        self.perform(now, actions);
     }
 
     fn claim(&self) -> Option<&Claim> {

@@ -1,17 +1,17 @@
 //! The instances from before a [loss of their directory](crate::names::registry::era). They stop without a report,
 //! because the directory may assign their fencing tokens again.
 
-use super::{BatchPosition, Effect, InstanceId, RunningChildren, State};
+use super::{BatchPosition, Action, InstanceId, RunningChildren, State};
 use crate::ids::{Epoch, PartitionId};
 use crate::names::registry::era::Era;
 
 impl RunningChildren {
     /// A snapshot has this era and epoch for a directory.
-    pub fn handle_era(&mut self, directory: PartitionId, era: Era, epoch: Epoch) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    pub fn handle_era(&mut self, directory: PartitionId, era: Era, epoch: Epoch) -> Vec<Action> {
+        let mut actions = Vec::new();
         let known = self.eras.entry(directory).or_insert(era);
         if era <= *known {
-            return effects;
+            return actions;
         }
         *known = era;
 
@@ -21,10 +21,10 @@ impl RunningChildren {
         for (id, instance) in &mut self.instances {
             if id.directory == directory {
                 self.outdated.insert(*id);
-                instance.stop(*id, false, &mut effects);
+                instance.stop(*id, false, &mut actions);
             }
         }
-        effects
+        actions
     }
 
     /// The primary of this epoch checks whether the node is free of its directory's instances. Returns `None` if some

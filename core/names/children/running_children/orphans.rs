@@ -7,7 +7,7 @@
 //!                                                              └─ ends by itself
 //! ```
 
-use super::{Effect, Instance, InstanceId, RunningChildren, State};
+use super::{Action, Instance, InstanceId, RunningChildren, State};
 use crate::ids::{GroupId, PartitionId};
 use crate::names::name::Name;
 use crate::names::registry::claim::FencingToken;
@@ -27,33 +27,33 @@ pub(super) struct Orphan {
 impl RunningChildren {
     /// The node changes from one side of its cluster to another. Its running instances keep running, and the node
     /// transfers their claims: see [`Self::running_instances`].
-    pub fn handle_side_changed(&mut self) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    pub fn handle_side_changed(&mut self) -> Vec<Action> {
+        let mut actions = Vec::new();
         if self.member_since.is_some() {
             let runs = |instance: &Instance| matches!(instance.state, State::Running { .. });
             let running: Vec<InstanceId> =
                 self.instances.iter().filter(|(_, it)| runs(it)).map(|(id, _)| *id).collect();
-            effects.extend(running.into_iter().filter_map(|id| self.make_orphan(id)));
+            actions.extend(running.into_iter().filter_map(|id| self.make_orphan(id)));
         }
-        effects.extend(self.handle_cluster_left());
-        effects
+        actions.extend(self.handle_cluster_left());
+        actions
     }
 
     /// A directory starts again with less data than it had. Its instances on this node keep running, and the node
     /// transfers their claims.
-    pub fn handle_directory_lost(&mut self, directory: PartitionId) -> Vec<Effect> {
+    pub fn handle_directory_lost(&mut self, directory: PartitionId) -> Vec<Action> {
         let belongs_to_it = |id: &&InstanceId| id.directory == directory;
         let ids: Vec<InstanceId> = self.instances.keys().filter(belongs_to_it).copied().collect();
         ids.into_iter().filter_map(|id| self.make_orphan(id)).collect()
     }
 
-    fn make_orphan(&mut self, from: InstanceId) -> Option<Effect> {
+    fn make_orphan(&mut self, from: InstanceId) -> Option<Action> {
         let State::Running { actor } = self.instances.get(&from)?.state else { return None };
         let Instance { name, restart, .. } = self.instances.remove(&from)?;
         self.last_orphan += 1;
         let to = InstanceId { directory: ORPHANED, number: FencingToken(self.last_orphan) };
         self.orphans.insert(name, Orphan { id: to, restart, actor });
-        Some(Effect::Renumber { from, to })
+        Some(Action::Renumber { from, to })
     }
 
     /// Number of the actor that keeps running under a name without a directory.
@@ -72,19 +72,19 @@ impl RunningChildren {
         name: &Name,
         directory: PartitionId,
         number: FencingToken,
-    ) -> Option<Effect> {
+    ) -> Option<Action> {
         self.member_since?;
         let Orphan { id: from, restart, actor } = self.orphans.remove(name)?;
         let to = InstanceId { directory, number };
         let state = State::Running { actor };
         self.instances.insert(to, Instance { name: name.clone(), restart, state });
-        Some(Effect::Renumber { from, to })
+        Some(Action::Renumber { from, to })
     }
 
     /// Another claim has the name of a kept instance here, so the instance stops.
-    pub fn handle_orphan_rejected(&mut self, name: &Name) -> Option<Effect> {
+    pub fn handle_orphan_rejected(&mut self, name: &Name) -> Option<Action> {
         let Orphan { id: instance, actor, .. } = self.orphans.remove(name)?;
-        Some(Effect::Stop { instance, actor, moves: false })
+        Some(Action::Stop { instance, actor, moves: false })
     }
 
     /// Instances that run here for a directory, with their names and actors.
@@ -96,11 +96,11 @@ impl RunningChildren {
     }
 
     /// The directory has a later start under this name, so this instance stops.
-    pub fn handle_superseded(&mut self, id: InstanceId) -> Vec<Effect> {
-        let mut effects = Vec::new();
+    pub fn handle_superseded(&mut self, id: InstanceId) -> Vec<Action> {
+        let mut actions = Vec::new();
         if let Some(instance) = self.instances.get_mut(&id) {
-            instance.stop(id, false, &mut effects);
+            instance.stop(id, false, &mut actions);
         }
-        effects
+        actions
     }
 }

@@ -26,12 +26,12 @@ fn stop(number: u64) -> ChildCommand {
     ChildCommand::Stop { name: name(), number: FencingToken(number), moves: true }
 }
 
-fn send(children: &mut RunningChildren, batch: CommandBatch) -> Vec<Effect> {
+fn send(children: &mut RunningChildren, batch: CommandBatch) -> Vec<Action> {
     children.handle_commands(batch, |_, actor| actor == 7)
 }
 
-fn report(report: NodeReport) -> Effect {
-    Effect::Report { directory: DIRECTORY, report }
+fn report(report: NodeReport) -> Action {
+    Action::Report { directory: DIRECTORY, report }
 }
 
 fn member() -> RunningChildren {
@@ -40,8 +40,8 @@ fn member() -> RunningChildren {
     children
 }
 
-fn spawns(effects: &[Effect], number: u64) -> bool {
-    matches!(effects, [Effect::Spawn { instance, .. }] if *instance == id(number))
+fn spawns(actions: &[Action], number: u64) -> bool {
+    matches!(actions, [Action::Spawn { instance, .. }] if *instance == id(number))
 }
 
 #[test]
@@ -70,9 +70,9 @@ fn a_start_from_before_the_node_was_removed_and_came_back_is_ignored() {
     let mut children = member();
     assert!(spawns(&send(&mut children, batch(1, 1, 1, vec![start(1)])), 1));
     children.handle_started(id(1), 7);
-    let kill = Effect::Stop { instance: id(1), actor: 7, moves: false };
+    let kill = Action::Stop { instance: id(1), actor: 7, moves: false };
     assert_eq!(children.handle_membership(Version(2), false), [kill]);
-    assert_eq!(children.handle_ended(id(1), Exit::Normal, None), [Effect::AllStopped]);
+    assert_eq!(children.handle_ended(id(1), Exit::Normal, None), [Action::AllStopped]);
     assert_eq!(children.handle_membership(Version(4), true), []);
     // The same primary sent this command while the node was frozen. Since then another node received the command to run the
     // child.
@@ -85,7 +85,7 @@ fn an_instance_that_is_stopped_while_it_starts_ends_as_soon_as_it_runs() {
     let mut children = member();
     send(&mut children, batch(1, 1, 1, vec![start(1)]));
     assert_eq!(send(&mut children, batch(1, 2, 1, vec![stop(1)])), []);
-    let kill = Effect::Stop { instance: id(1), actor: 7, moves: true };
+    let kill = Action::Stop { instance: id(1), actor: 7, moves: true };
     assert_eq!(children.handle_started(id(1), 7), [kill]);
     let handed = Some(Bytes::from_static(b"state"));
     let exit = Some(Exit::Normal);
@@ -111,11 +111,11 @@ fn an_audit_reports_missing_instances_and_ended_holders() {
     children.handle_started(id(1), 7);
     let running = vec![(name(), FencingToken(1)), (name(), FencingToken(2))];
     let held = vec![(name(), 7), (name(), 8)];
-    let effects =
+    let actions =
         send(&mut children, batch(1, 2, 1, vec![ChildCommand::Audit { running, registered: held }]));
     let ended = NodeReport::Ended { name: name(), number: FencingToken(2), exit: None, handed: None };
     let holder_gone = NodeReport::HolderGone { name: name(), actor: 8 };
-    assert_eq!(effects, [report(ended), report(holder_gone), report(NodeReport::Audited)]);
+    assert_eq!(actions, [report(ended), report(holder_gone), report(NodeReport::Audited)]);
 }
 
 #[test]
@@ -123,12 +123,12 @@ fn a_returning_member_starts_nothing_before_its_former_instances_ended() {
     let mut children = member();
     send(&mut children, batch(1, 1, 1, vec![start(1)]));
     children.handle_started(id(1), 7);
-    let kill = Effect::Stop { instance: id(1), actor: 7, moves: false };
+    let kill = Action::Stop { instance: id(1), actor: 7, moves: false };
     assert_eq!(children.handle_membership(Version(2), false), [kill]);
     assert_eq!(children.handle_membership(Version(3), true), []);
     assert!(children.is_stopping_all(), "the plan is not acted on yet");
     assert_eq!(send(&mut children, batch(1, 2, 3, vec![start(2)])), [], "it is sent again");
-    assert_eq!(children.handle_ended(id(1), Exit::Normal, None), [Effect::AllStopped]);
+    assert_eq!(children.handle_ended(id(1), Exit::Normal, None), [Action::AllStopped]);
     assert!(!children.is_stopping_all());
     assert_eq!(send(&mut children, batch(1, 3, 2, vec![start(2)])), [], "sent by a plan before that");
     assert!(spawns(&send(&mut children, batch(1, 4, 3, vec![start(2)])), 2));
@@ -141,19 +141,19 @@ fn numbers_of_a_former_cluster_have_no_effect_in_the_next() {
     children.handle_started(id(1), 7);
     send(&mut children, batch(4, 10, 1, vec![start(2)]));
     children.handle_not_started(id(2), ChildStartError::Ignored);
-    let kill = Effect::Stop { instance: id(1), actor: 7, moves: false };
+    let kill = Action::Stop { instance: id(1), actor: 7, moves: false };
     assert_eq!(children.handle_cluster_left(), [kill]);
     assert_eq!(
         (children.handle_cluster_left(), children.handle_membership(Version(1), true)),
         (vec![], vec![])
     );
     assert!(children.is_stopping_all());
-    assert_eq!(children.handle_ended(id(1), Exit::Normal, None), [Effect::AllStopped]);
+    assert_eq!(children.handle_ended(id(1), Exit::Normal, None), [Action::AllStopped]);
     // Another directory uses the same numbers.
     assert!(spawns(&send(&mut children, batch(1, 1, 1, vec![start(1)])), 1));
     assert!(spawns(&send(&mut children, batch(1, 2, 1, vec![start(2)])), 2));
     let mut idle = member();
-    assert_eq!(idle.handle_cluster_left(), [Effect::AllStopped]);
+    assert_eq!(idle.handle_cluster_left(), [Action::AllStopped]);
 }
 
 #[test]
@@ -163,8 +163,8 @@ fn instances_run_on_when_their_node_changes_sides_until_they_are_adopted_or_end(
         assert!(children.handle_membership(Version(1), true).is_empty());
         children.handle_commands(batch(1, 1, 1, vec![start(1)]), |_, _| true);
         children.handle_started(id(1), 7);
-        let effects = children.handle_side_changed();
-        let [Effect::Renumber { from, to }, Effect::AllStopped] = &effects[..] else { panic!("{effects:?}") };
+        let actions = children.handle_side_changed();
+        let [Action::Renumber { from, to }, Action::AllStopped] = &actions[..] else { panic!("{actions:?}") };
         assert_eq!((*from, children.orphaned_actor(&name())), (id(1), Some(7)));
         assert!(!children.is_stopping_all(), "what runs on is not waited for");
         assert_eq!(children.handle_adopted(&name(), DIRECTORY, FencingToken(9)), None, "no member yet");
@@ -174,15 +174,15 @@ fn instances_run_on_when_their_node_changes_sides_until_they_are_adopted_or_end(
             // response.
             let audit =
                 ChildCommand::Audit { running: vec![(name(), FencingToken(9))], registered: Vec::new() };
-            let effects = children.handle_commands(batch(1, 1, 1, vec![audit]), |_, _| true);
-            assert_eq!(effects[0], Effect::Renumber { from: *to, to: id(9) });
-            assert_eq!(effects.len(), 2, "it runs: {effects:?}");
+            let actions = children.handle_commands(batch(1, 1, 1, vec![audit]), |_, _| true);
+            assert_eq!(actions[0], Action::Renumber { from: *to, to: id(9) });
+            assert_eq!(actions.len(), 2, "it runs: {actions:?}");
             assert_eq!(children.handle_adopted(&name(), DIRECTORY, FencingToken(9)), None, "once");
             assert_eq!(children.running_counts(), (1, 1));
-            let kill = Effect::Stop { instance: id(9), actor: 7, moves: false };
+            let kill = Action::Stop { instance: id(9), actor: 7, moves: false };
             assert_eq!(children.handle_superseded(id(9)), [kill]);
         } else {
-            let kill = Effect::Stop { instance: *to, actor: 7, moves: false };
+            let kill = Action::Stop { instance: *to, actor: 7, moves: false };
             assert_eq!(children.handle_orphan_rejected(&name()), Some(kill));
             assert!(children.handle_ended(*to, Exit::Normal, None).is_empty(), "no directory waits for it");
         }
@@ -197,15 +197,15 @@ fn a_start_command_adopts_an_orphan_and_an_ended_orphan_is_forgotten() {
     children.handle_commands(batch(1, 1, 1, vec![start(1)]), |_, _| true);
     children.handle_started(id(1), 7);
     let lost = children.handle_directory_lost(DIRECTORY);
-    let [Effect::Renumber { to, .. }] = lost[..] else { panic!("{lost:?}") };
+    let [Action::Renumber { to, .. }] = lost[..] else { panic!("{lost:?}") };
     let started = children.handle_commands(batch(2, 1, 1, vec![start(3)]), |_, _| true);
-    assert_eq!(started[0], Effect::Renumber { from: to, to: id(3) });
+    assert_eq!(started[0], Action::Renumber { from: to, to: id(3) });
     assert!(
-        matches!(&started[1], Effect::Report { report: NodeReport::Started { actor: 7, .. }, .. }),
+        matches!(&started[1], Action::Report { report: NodeReport::Started { actor: 7, .. }, .. }),
         "{started:?}"
     );
     let lost = children.handle_directory_lost(DIRECTORY);
-    let [Effect::Renumber { to, .. }] = lost[..] else { panic!("{lost:?}") };
+    let [Action::Renumber { to, .. }] = lost[..] else { panic!("{lost:?}") };
     children.handle_ended(to, Exit::Normal, None);
     assert_eq!(children.orphaned_actor(&name()), None);
 }

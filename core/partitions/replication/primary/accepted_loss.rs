@@ -5,7 +5,7 @@
 //!  stalled   fewer than W members are left for a write       continues with the primary's log, which has every write
 //! ```
 
-use super::{Effect, Phase, Primary};
+use super::{Action, Phase, Primary};
 use crate::cluster::replication::replica_set::{LossNotAccepted, SealProgress};
 use crate::ids::{StoreId, NodeName};
 use crate::mark;
@@ -16,14 +16,14 @@ use crate::time::MonotonicTime;
 impl<E: Payload> Primary<E> {
     /// These nodes may have a replica, even if it is neither wanted nor a member. A primary that is still sealing seals them
     /// too, so that an accepted loss can continue from them.
-    pub fn handle_holders(&mut self, now: MonotonicTime, holders: Vec<NodeName>) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    pub fn handle_holders(&mut self, now: MonotonicTime, holders: Vec<NodeName>) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         if self.phase == Phase::Sealing {
             self.holders = holders;
             self.update_peers();
-            self.send_seal_requests(now, &mut effects);
+            self.send_seal_requests(now, &mut actions);
         }
-        effects
+        actions
     }
 
     /// An operator accepts the loss of the partition. From the next epoch on, the replica set consists of the best
@@ -34,7 +34,7 @@ impl<E: Payload> Primary<E> {
     pub fn handle_loss_accepted(
         &mut self,
         alive: impl Fn(&NodeName) -> bool,
-    ) -> Result<(SealProgress, Vec<Effect<E>>), LossNotAccepted> {
+    ) -> Result<(SealProgress, Vec<Action<E>>), LossNotAccepted> {
         let remains = self.check_loss(alive)?;
         mark!("primary: an operator accepted a loss");
         Ok((remains, self.release_now()))

@@ -9,7 +9,7 @@
 //! last node of a cluster can still write. A node that restarts stays a member as long as the others can form a write
 //! quorum without it. No change takes the write quorum below its [floor](crate::cluster::replication::quorum_floor).
 
-use super::{Effect, PendingChange, Phase, Primary};
+use super::{Action, PendingChange, Phase, Primary};
 use crate::ids::NodeName;
 use crate::partitions::replication::log::Payload;
 use crate::partitions::replication::peer::{Peer, Stage};
@@ -17,7 +17,7 @@ use crate::partitions::replication::{Change, ReplicaId};
 use crate::time::MonotonicTime;
 
 impl<E: Payload> Primary<E> {
-    pub(super) fn change_members(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn change_members(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         // Before the opening entry is in the log, this node may be missing acknowledged entries.
         if self.opening_sequence == 0 || self.has_ended() || self.phase == Phase::Releasing {
             return;
@@ -46,7 +46,7 @@ impl<E: Payload> Primary<E> {
         let epoch = self.record.epoch;
         let revision = self.record.revision;
         let change = pending.change.clone();
-        effects.push(Effect::RequestInSyncUpdate { epoch, revision, change });
+        actions.push(Action::RequestInSyncUpdate { epoch, revision, change });
         if let Some(pending) = &mut self.pending {
             pending.requested_at = Some(now);
         }

@@ -1,6 +1,6 @@
 //! Normal operation of a primary: appends, batches, acknowledgements, the commit index, and the release.
 
-use super::{Effect, Phase, Primary, StateSnapshotRejected};
+use super::{Action, Phase, Primary, StateSnapshotRejected};
 use crate::cluster::placement::snapshot::Mode;
 use crate::ids::NodeName;
 use crate::mark;
@@ -53,10 +53,10 @@ impl<E: Payload> Primary<E> {
     }
 
     /// A series of appends is complete. If no other replica is needed, the commit index follows immediately.
-    pub fn handle_appended(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
-        self.advance(now, &mut effects);
-        effects
+    pub fn handle_appended(&mut self, now: MonotonicTime) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
+        self.advance(now, &mut actions);
+        actions
     }
 
     /// Pauses commits for a backup: in any mode, no entry after the current end of the log commits. Returns that end.
@@ -73,7 +73,7 @@ impl<E: Payload> Primary<E> {
     }
 
     /// Resumes commits after a [pause](Self::hold).
-    pub fn handle_hold_ended(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
+    pub fn handle_hold_ended(&mut self, now: MonotonicTime) -> Vec<Action<E>> {
         self.held_at = None;
         self.handle_appended(now)
     }
@@ -146,7 +146,7 @@ impl<E: Payload> Primary<E> {
         &mut self,
         now: MonotonicTime,
         position: LogPosition,
-    ) -> Result<Vec<Effect<E>>, StateSnapshotRejected> {
+    ) -> Result<Vec<Action<E>>, StateSnapshotRejected> {
         let mut keep = self.config.keep_entries;
         // A replica without a disk has all entries that it acknowledged, or none. So it never needs them again.
         if self.own.acks() == AckPolicy::WithoutDisk {
@@ -163,7 +163,7 @@ impl<E: Payload> Primary<E> {
 
     /// Drops the entries that were kept when the log was last trimmed, except the last `kept_len` bytes and those that
     /// a replica is about to receive.
-    pub fn drop_saved_entries(&mut self, now: MonotonicTime, kept_len: usize) -> Vec<Effect<E>> {
+    pub fn drop_saved_entries(&mut self, now: MonotonicTime, kept_len: usize) -> Vec<Action<E>> {
         let start = self.own.log.start().sequence;
         let following =
             self.progress().filter(|(node, acked)| *acked >= start && !self.gone_nodes.contains(node));
@@ -184,8 +184,8 @@ impl<E: Payload> Primary<E> {
 
     /// A state snapshot could not be sent to `node`, or got no response. The primary determines again what the replica
     /// needs.
-    pub fn handle_state_snapshot_failed(&mut self, now: MonotonicTime, node: &NodeName) -> Vec<Effect<E>> {
-        let mut effects = Vec::new();
+    pub fn handle_state_snapshot_failed(&mut self, now: MonotonicTime, node: &NodeName) -> Vec<Action<E>> {
+        let mut actions = Vec::new();
         let has_ended = self.has_ended();
         let is_target =
             |peer: &&mut Peer| peer.node == *node && matches!(peer.stage, Stage::StateSnapshot(_));
@@ -194,32 +194,32 @@ impl<E: Payload> Primary<E> {
             peer.stage = Stage::Probing;
             // The state may have arrived although the response did not, so the replica reports its log again.
             peer.sealed = false;
-            self.send_seal_requests(now, &mut effects);
+            self.send_seal_requests(now, &mut actions);
         }
-        effects
+        actions
     }
 
     /// The coordinator requests the release of the epoch. The primary accepts no more appends, and emits
-    /// [`Effect::Released`] once all earlier ones are committed. An epoch that was never open is released immediately.
-    pub fn handle_release_requested(&mut self, now: MonotonicTime) -> Vec<Effect<E>> {
+    /// [`Action::Released`] once all earlier ones are committed. An epoch that was never open is released immediately.
+    pub fn handle_release_requested(&mut self, now: MonotonicTime) -> Vec<Action<E>> {
         if self.phase < Phase::Serving {
             return self.release_now();
         }
-        let mut effects = Vec::new();
+        let mut actions = Vec::new();
         if self.phase == Phase::Serving {
             self.phase = Phase::Releasing;
-            self.advance(now, &mut effects);
+            self.advance(now, &mut actions);
         }
-        effects
+        actions
     }
 
     /// Releases the epoch immediately. The outcome of waiting entries is unknown to their callers.
-    pub fn release_now(&mut self) -> Vec<Effect<E>> {
+    pub fn release_now(&mut self) -> Vec<Action<E>> {
         if self.has_ended() {
             return Vec::new();
         }
         self.phase = Phase::Released;
-        vec![Effect::Released { last: self.own.last() }]
+        vec![Action::Released { last: self.own.last() }]
     }
 
     /// Returns this node's replica, which continues under another primary or the next epoch.
@@ -230,7 +230,7 @@ impl<E: Payload> Primary<E> {
     /// Raises the commit index to the last entry that W members have. While a change of the replica set is undecided,
     /// this applies to both sets. The index rises only once it includes the opening entry of this epoch, because only
     /// that entry commits the entries of older epochs.
-    pub(super) fn advance_commit_index(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn advance_commit_index(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         if !self.is_replicating() {
             return;
         }
@@ -250,13 +250,13 @@ impl<E: Payload> Primary<E> {
         if self.phase == Phase::Opening && self.quorum_index >= self.opening_sequence {
             self.phase = Phase::Serving;
             let opening = LogPosition::new(self.fence.epoch, self.opening_sequence);
-            effects.push(Effect::Opened { opening });
+            actions.push(Action::Opened { opening });
         }
     }
 
-    pub(super) fn release_if_drained(&mut self, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn release_if_drained(&mut self, actions: &mut Vec<Action<E>>) {
         if self.phase == Phase::Releasing && self.quorum_index >= self.own.log.end() {
-            effects.extend(self.release_now());
+            actions.extend(self.release_now());
         }
     }
 

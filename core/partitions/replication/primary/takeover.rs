@@ -1,6 +1,6 @@
 //! Takeover by a new primary, from its nomination until it holds all acknowledged entries.
 
-use super::{Effect, LogSource, Phase, Primary};
+use super::{Action, LogSource, Phase, Primary};
 use crate::ids::NodeName;
 use crate::mark;
 use crate::partitions::replication::log::{Body, Entry, Payload};
@@ -38,7 +38,7 @@ impl<E: Payload> Primary<E> {
     /// The best log is the one with the newest *last entry*, even if it is shorter. The entries of a newer epoch's
     /// primary follow all entries that were acknowledged before, while a longer log may only have more entries of an
     /// older epoch.
-    pub(super) fn adopt_if_sealed(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn adopt_if_sealed(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         if self.phase != Phase::Sealing {
             return;
         }
@@ -50,7 +50,7 @@ impl<E: Payload> Primary<E> {
                     self.own.truncate_uncommitted_after(0);
                     self.phase = Phase::Adopting;
                 }
-                false => self.discard(effects),
+                false => self.discard(actions),
             }
             return;
         }
@@ -68,7 +68,7 @@ impl<E: Payload> Primary<E> {
             let lost = members.iter().filter(|member| !self.has_sealed(member)).cloned().collect();
             mark!("primary: too few stores are left, and it opens from all disks");
             self.renewing = true;
-            effects.push(Effect::Renewing { lost });
+            actions.push(Action::Renewing { lost });
         }
 
         let Some((last, id)) = reports.into_iter().max() else { return };
@@ -77,7 +77,7 @@ impl<E: Payload> Primary<E> {
         // entries.
         let has_newer = self.own.commit_position() > last;
         if has_newer && !self.renewing {
-            return self.discard(effects);
+            return self.discard(actions);
         }
 
         self.phase = Phase::Adopting;
@@ -92,11 +92,11 @@ impl<E: Payload> Primary<E> {
 
         mark!("primary: a takeover fetches a better log");
         self.source = Some(LogSource { id, last, requested_at: now, retries: 0, installed: 0 });
-        self.fetch(now, effects);
+        self.fetch(now, actions);
     }
 
     /// This node has the best log. An opening entry of the present epoch makes it the log of this epoch.
-    pub(super) fn open_if_adopted(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn open_if_adopted(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         // This node's own seal counts like any other, so it must survive a restart before the epoch opens (R3).
         if self.phase != Phase::Adopting || self.source.is_some() || !self.own.is_written(self.own_seal_write)
         {
@@ -110,13 +110,13 @@ impl<E: Payload> Primary<E> {
         self.quorum_index = self.own.commit_position().sequence;
         for at in 0..self.peers.len() {
             if self.peers[at].sealed {
-                self.catch_up(now, at, effects);
+                self.catch_up(now, at, actions);
             }
         }
     }
 
     /// Requests the next entries from the source.
-    pub(super) fn fetch(&mut self, now: MonotonicTime, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn fetch(&mut self, now: MonotonicTime, actions: &mut Vec<Action<E>>) {
         let Some(source) = &mut self.source else { return };
         if self.own.contains(source.last) {
             self.source = None;
@@ -130,7 +130,7 @@ impl<E: Payload> Primary<E> {
             last: self.own.last(),
             shared: self.own.shared_position(),
         };
-        effects.push(Effect::Send { to: source.id.node.clone(), request });
+        actions.push(Action::Send { to: source.id.node.clone(), request });
     }
 
     /// Adds a part of the best log.
@@ -140,7 +140,7 @@ impl<E: Payload> Primary<E> {
         replica: &ReplicaId,
         prev: LogPosition,
         entries: Vec<Entry<E>>,
-        effects: &mut Vec<Effect<E>>,
+        actions: &mut Vec<Action<E>>,
     ) {
         let Some(source) = self.source.as_mut().filter(|source| source.id == *replica) else { return };
         if source.is_outdated(prev) {
@@ -153,24 +153,24 @@ impl<E: Payload> Primary<E> {
                 // A duplicate response must not lead to a duplicate request.
                 if (self.own.last(), self.own.matched()) != before || self.own.contains(source.last) {
                     source.retries = 0;
-                    self.fetch(now, effects);
+                    self.fetch(now, actions);
                 }
             }
             // The logs differ after a common entry, or the source has its log from the beginning but is missing entries
             // that are committed here.
-            Err(_) if self.own.contains(prev) || prev == LogPosition::ZERO => self.discard(effects),
+            Err(_) if self.own.contains(prev) || prev == LogPosition::ZERO => self.discard(actions),
             Err(_) => {}
         }
     }
 
     /// This node's replica contains entries that the members have abandoned. It is not a member and can never follow
     /// them. Its data is quarantined, and the epoch is released before anything was written in it.
-    pub(super) fn discard(&mut self, effects: &mut Vec<Effect<E>>) {
+    pub(super) fn discard(&mut self, actions: &mut Vec<Action<E>>) {
         if !self.has_ended() {
             mark!("primary: its replica has entries that were given up");
             self.source = None;
             self.phase = Phase::Released;
-            effects.push(Effect::DiscardReplica);
+            actions.push(Action::DiscardReplica);
         }
     }
 
@@ -179,7 +179,7 @@ impl<E: Payload> Primary<E> {
         &mut self,
         now: MonotonicTime,
         can_arrive: impl Fn(&NodeName) -> bool,
-        effects: &mut Vec<Effect<E>>,
+        actions: &mut Vec<Action<E>>,
     ) {
         let Some(source) = &mut self.source else { return };
         let changed = |peer: &Peer| peer.node == source.id.node && peer.id.as_ref() != Some(&source.id);
@@ -192,7 +192,7 @@ impl<E: Payload> Primary<E> {
 
         source.retries += 1;
         if !changed && source.retries < FETCH_RETRIES_MAX {
-            self.fetch(now, effects);
+            self.fetch(now, actions);
             return;
         }
 

@@ -15,7 +15,7 @@ use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_core::cluster::membership::member::{NodeInfo, Zone};
 use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::{
-    Config, Coordinator, Effect, LaggingReplicas, Now, UnreadableReplicas,
+    Config, Coordinator, Action, LaggingReplicas, Now, UnreadableReplicas,
 };
 use tumen_core::cluster::placement::snapshot::{GroupSpec, Mode, Snapshot};
 use tumen_core::ids::*;
@@ -280,40 +280,40 @@ impl World {
         for id in self.alive().collect::<Vec<_>>() {
             let leader = Some(winner.node.clone());
             let node = self.nodes.get_mut(&id).unwrap();
-            let mut effects = node.coordinator.handle_control(now, &control);
-            effects.extend(node.coordinator.handle_leadership(now, leader, term, true));
-            let lease_effects = node.holder.handle_leader(now.moment, winner.node.clone());
-            self.run(&id, effects);
-            self.run_lease(&id, lease_effects);
+            let mut actions = node.coordinator.handle_control(now, &control);
+            actions.extend(node.coordinator.handle_leadership(now, leader, term, true));
+            let lease_actions = node.holder.handle_leader(now.moment, winner.node.clone());
+            self.run(&id, actions);
+            self.run_lease(&id, lease_actions);
         }
         self.post_in(winner, Duration::from_millis(1), Event::Ack(term, now.moment));
     }
 
-    fn run(&mut self, me: &NodeBoot, effects: Vec<Effect>) {
+    fn run(&mut self, me: &NodeBoot, actions: Vec<Action>) {
         check!(self.nodes[me].coordinator);
-        for effect in effects {
-            match effect {
-                Effect::SendLeaseReply(reply) => {
+        for action in actions {
+            match action {
+                Action::SendLeaseReply(reply) => {
                     let to = reply.to.clone();
                     self.send(&to, Event::Reply(reply));
                 }
-                Effect::RequestRelease { .. } if self.loses_release_requests => {}
-                Effect::RequestRelease { to, partitions, .. } => {
+                Action::RequestRelease { .. } if self.loses_release_requests => {}
+                Action::RequestRelease { to, partitions, .. } => {
                     self.send(&to, Event::ReleaseRequested(partitions));
                 }
-                Effect::RequestLostRelease { to, partition, epoch } => {
+                Action::RequestLostRelease { to, partition, epoch } => {
                     self.send(&to, Event::LostReleaseRequested(me.clone(), partition, epoch));
                 }
-                Effect::Probe { node, .. } => {
+                Action::Probe { node, .. } => {
                     let refused =
                         self.refusing.contains(&node.node) || !self.alive().any(|id| id.node == node.node);
                     self.send(me, Event::Probed(node, refused));
                 }
-                Effect::WakeAt(at) => {
+                Action::WakeAt(at) => {
                     let wait = at.since(self.now);
                     self.post_in(me, wait + Duration::from_micros(1), Event::Tick);
                 }
-                Effect::Propose(command) => self.commit(me, &command),
+                Action::Propose(command) => self.commit(me, &command),
             }
         }
     }
@@ -353,10 +353,10 @@ impl World {
         self.send(me, Event::SnapshotOutcome(if lost { None } else { Some(outcome) }));
     }
 
-    fn run_lease(&mut self, me: &NodeBoot, effects: Vec<lease::Effect>) {
+    fn run_lease(&mut self, me: &NodeBoot, actions: Vec<lease::Action>) {
         check!(self.nodes[me].holder);
-        for effect in effects {
-            if let lease::Effect::SendRequest { to, request } = effect {
+        for action in actions {
+            if let lease::Action::SendRequest { to, request } = action {
                 let to = to.and_then(|to| self.boot_of(&to)).or_else(|| self.leader.clone());
                 if let Some(to) = to {
                     self.send(&to, Event::Request(request));
@@ -368,17 +368,17 @@ impl World {
         self.post_in(me, wait, Event::Wake);
     }
 
-    fn run_reconcile(&mut self, me: &NodeBoot, effects: Vec<reconcile::Effect>) {
+    fn run_reconcile(&mut self, me: &NodeBoot, actions: Vec<reconcile::Action>) {
         let now = self.now;
         let mut released = Vec::new();
-        for effect in effects {
-            match effect {
-                reconcile::Effect::Stop { partition, epoch } => match self.stop_takes {
+        for action in actions {
+            match action {
+                reconcile::Action::Stop { partition, epoch } => match self.stop_takes {
                     Some(wait) => self.post_in(me, wait, Event::Stopped(partition, epoch)),
                     None => self.send(me, Event::Stopped(partition, epoch)),
                 },
-                reconcile::Effect::Start { .. } => {}
-                reconcile::Effect::Release { partition, epoch } => {
+                reconcile::Action::Start { .. } => {}
+                reconcile::Action::Release { partition, epoch } => {
                     released.push(Release { partition, epoch });
                 }
             }
@@ -386,8 +386,8 @@ impl World {
         if !released.is_empty() {
             let holder = &mut self.nodes.get_mut(me).unwrap().holder;
             holder.record_releases(now, released);
-            let lease_effects = holder.handle_wake(now);
-            self.run_lease(me, lease_effects);
+            let lease_actions = holder.handle_wake(now);
+            self.run_lease(me, lease_actions);
         }
     }
 
@@ -407,96 +407,96 @@ impl World {
         let node = self.nodes.get_mut(to).unwrap();
         match event {
             Event::Request(request) => {
-                let effects = node.coordinator.handle_lease_request(now, &request);
-                self.run(to, effects);
+                let actions = node.coordinator.handle_lease_request(now, &request);
+                self.run(to, actions);
             }
             Event::Reply(reply) => {
-                let effects = node.holder.handle_reply(moment, reply);
-                self.run_lease(to, effects);
+                let actions = node.holder.handle_reply(moment, reply);
+                self.run_lease(to, actions);
             }
             Event::Snapshot(snapshot) => {
                 let control = ControlState { snapshot: Some(snapshot.clone()), ..self.control.clone() };
                 let stops = node.reconcile.handle_snapshot(&snapshot);
-                let lease_effects = if node.reconcile.version() == snapshot.version {
+                let lease_actions = if node.reconcile.version() == snapshot.version {
                     node.holder.handle_snapshot_applied(moment, &snapshot)
                 } else {
                     Vec::new()
                 };
-                let effects = node.coordinator.handle_control(now, &control);
+                let actions = node.coordinator.handle_control(now, &control);
                 self.run_reconcile(to, stops);
-                self.run_lease(to, lease_effects);
-                self.run(to, effects);
+                self.run_lease(to, lease_actions);
+                self.run(to, actions);
             }
             Event::ReleaseRequested(releases) => {
                 for Release { partition, epoch } in releases {
-                    let effects =
+                    let actions =
                         self.nodes.get_mut(to).unwrap().reconcile.handle_release_requested(partition, epoch);
-                    self.run_reconcile(to, effects);
+                    self.run_reconcile(to, actions);
                 }
             }
             Event::LostReleaseRequested(leader, partition, epoch) => {
                 self.release_lost(to, &leader, partition, epoch);
             }
             Event::LostReleased(partition, epoch, answer) => {
-                let effects = node.coordinator.handle_lost_release(now, partition, epoch, Some(answer));
-                self.run(to, effects);
+                let actions = node.coordinator.handle_lost_release(now, partition, epoch, Some(answer));
+                self.run(to, actions);
             }
             Event::Stopped(partition, epoch) => {
-                let effects = node.reconcile.handle_stopped(partition, epoch);
-                self.run_reconcile(to, effects);
+                let actions = node.reconcile.handle_stopped(partition, epoch);
+                self.run_reconcile(to, actions);
             }
             Event::Wake => {
-                let effects = node.holder.handle_wake(moment);
-                if !effects.is_empty() {
-                    self.run_lease(to, effects);
+                let actions = node.holder.handle_wake(moment);
+                if !actions.is_empty() {
+                    self.run_lease(to, actions);
                 }
             }
             Event::Tick => {
-                let effects = node.coordinator.handle_tick(now);
-                self.run(to, effects);
+                let actions = node.coordinator.handle_tick(now);
+                self.run(to, actions);
             }
             Event::Probed(id, refused) => {
-                let effects = node.coordinator.handle_probed(now, &id, refused);
-                self.run(to, effects);
+                let actions = node.coordinator.handle_probed(now, &id, refused);
+                self.run(to, actions);
             }
             Event::SnapshotOutcome(outcome) => {
-                let effects = node.coordinator.handle_snapshot_outcome(now, outcome.as_ref());
-                self.run(to, effects);
+                let actions = node.coordinator.handle_snapshot_outcome(now, outcome.as_ref());
+                self.run(to, actions);
             }
             Event::ConfigureOutcome(key, outcome) => {
-                let effects = node.coordinator.handle_configure_outcome(now, &key, outcome.as_ref());
-                self.run(to, effects);
+                let actions = node.coordinator.handle_configure_outcome(now, &key, outcome.as_ref());
+                self.run(to, actions);
             }
             Event::InSyncOutcome => {
-                let effects = node.coordinator.handle_in_sync_outcome(now);
-                self.run(to, effects);
+                let actions = node.coordinator.handle_in_sync_outcome(now);
+                self.run(to, actions);
             }
             Event::Control(control) => {
-                let effects = node.coordinator.handle_control(now, &control);
-                self.run(to, effects);
+                let actions = node.coordinator.handle_control(now, &control);
+                self.run(to, actions);
             }
             Event::InSyncUpdatesRequested(updates) => {
-                let effects = node.coordinator.handle_in_sync_updates(now, updates);
-                self.run(to, effects.unwrap_or_default());
+                let actions = node.coordinator.handle_in_sync_updates(now, updates);
+                self.run(to, actions.unwrap_or_default());
             }
             Event::CheckReplicas => self.check_replicas(to),
             Event::Ack(term, stamp) => {
                 if self.leader.as_ref() == Some(to) && term == self.term {
                     if self.most_nodes_answer() {
                         let node = self.nodes.get_mut(to).expect("a node that leads");
-                        let effects = node.coordinator.handle_quorum_ack(now, term, stamp);
-                        self.run(to, effects);
+                        let actions = node.coordinator.handle_quorum_ack(now, term, stamp);
+                        self.run(to, actions);
                     }
                     self.post_in(to, Duration::from_millis(150), Event::Ack(term, moment));
                 }
             }
             Event::PeerUp(info) => {
-                let effects = node.coordinator.handle_peer_up(now, &info);
-                self.run(to, effects);
+                let actions = node.coordinator.handle_peer_up(now, &info);
+                self.run(to, actions);
             }
             Event::PeerDown(id) => {
-                let effects = node.coordinator.handle_peer_down(now, &id);
-                self.run(to, effects);
+                let actions = node.coordinator.handle_peer_down(now, &id);
+                self.run(to, actions);
             }
         }
     }
@@ -545,9 +545,9 @@ impl World {
     pub(crate) fn report_unreadable(&mut self, unreadable: &UnreadableReplicas) {
         let now = self.clock();
         for id in self.alive().collect::<Vec<_>>() {
-            let effects =
+            let actions =
                 self.nodes.get_mut(&id).unwrap().coordinator.handle_unreadable(now, unreadable.clone());
-            self.run(&id, effects);
+            self.run(&id, actions);
         }
     }
 
@@ -563,8 +563,8 @@ impl World {
     pub(crate) fn report_lagging(&mut self, reports: &LaggingReplicas) {
         let now = self.clock();
         for id in self.alive().collect::<Vec<_>>() {
-            let effects = self.nodes.get_mut(&id).unwrap().coordinator.handle_lagging(now, reports.clone());
-            self.run(&id, effects);
+            let actions = self.nodes.get_mut(&id).unwrap().coordinator.handle_lagging(now, reports.clone());
+            self.run(&id, actions);
         }
     }
 

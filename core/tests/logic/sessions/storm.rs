@@ -11,7 +11,7 @@ use tumen_core::ids::Epoch;
 use tumen_core::partitions::identity::{Keyed, RequestIdentity, SessionId};
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::partitions::session::client::{
-    Attempt, AttemptFailure, Effect, RequestTicket, SessionClient,
+    Attempt, AttemptFailure, Action, RequestTicket, SessionClient,
 };
 use tumen_core::partitions::session::resting::seed_for_casts;
 use tumen_core::partitions::session::{RequestVerdict, SessionLimits};
@@ -192,8 +192,8 @@ impl Storm {
         let job = self.next_job();
         let client = self.rng.random_range(0..self.clients.len());
         self.open_tickets[client].insert(job.id);
-        let effects = self.clients[client].handle_request(self.now, RequestTicket(job.id));
-        self.carry_out(client, effects);
+        let actions = self.clients[client].handle_request(self.now, RequestTicket(job.id));
+        self.carry_out(client, actions);
     }
 
     fn new_keyed_job(&mut self) {
@@ -259,8 +259,8 @@ impl Storm {
     fn give_up(&mut self) {
         let client = self.rng.random_range(0..self.clients.len());
         if let Some(ticket) = self.open_tickets[client].first().copied() {
-            let effects = self.clients[client].handle_timeout(self.now, RequestTicket(ticket));
-            self.carry_out(client, effects);
+            let actions = self.clients[client].handle_timeout(self.now, RequestTicket(ticket));
+            self.carry_out(client, actions);
         }
     }
 
@@ -268,8 +268,8 @@ impl Storm {
         let now = self.now;
         self.primary().tick(now);
         for client in 0..self.clients.len() {
-            let effects = self.clients[client].handle_tick(now);
-            self.carry_out(client, effects);
+            let actions = self.clients[client].handle_tick(now);
+            self.carry_out(client, actions);
         }
     }
 
@@ -281,11 +281,11 @@ impl Storm {
         self.uncommitted_opens.clear();
     }
 
-    fn carry_out(&mut self, client: usize, effects: Vec<Effect>) {
-        for effect in effects {
-            match effect {
-                Effect::Open { nonce } => self.send(Message::Open { from: client, nonce }),
-                Effect::Send { ticket, numbered } => {
+    fn carry_out(&mut self, client: usize, actions: Vec<Action>) {
+        for action in actions {
+            match action {
+                Action::Open { nonce } => self.send(Message::Open { from: client, nonce }),
+                Action::Send { ticket, numbered } => {
                     let job = self.jobs[&ticket.0];
                     let identity = RequestIdentity::Numbered(numbered);
                     let attempt = Attempt(1);
@@ -299,14 +299,14 @@ impl Storm {
                     };
                     self.send(Message::Request(request));
                 }
-                Effect::Fail { ticket, failure } => {
+                Action::Fail { ticket, failure } => {
                     assert!(self.open_tickets[client].remove(&ticket.0), "a request ends once");
                     self.received.entry(ticket.0).or_default().push(Err(failure));
                 }
-                Effect::Acknowledge { session, lowest } => {
+                Action::Acknowledge { session, lowest } => {
                     self.send(Message::Acknowledge { session, lowest });
                 }
-                Effect::End { session } => self.send(Message::End(session)),
+                Action::End { session } => self.send(Message::End(session)),
             }
         }
     }
@@ -317,8 +317,8 @@ impl Storm {
             (0, Message::Open { from, nonce }) => {
                 let from = *from;
                 let nonce = *nonce;
-                let effects = self.clients[from].handle_open_lost(nonce);
-                self.carry_out(from, effects);
+                let actions = self.clients[from].handle_open_lost(nonce);
+                self.carry_out(from, actions);
                 return;
             }
             (0, _) => return,
@@ -352,11 +352,11 @@ impl Storm {
                 None => self.send(Message::Opened { to: from, nonce, session: None }),
             },
             Message::Opened { to, nonce, session } => {
-                let effects = match session {
+                let actions = match session {
                     Some(session) => self.clients[to].handle_opened(now, nonce, session),
                     None => self.clients[to].handle_open_refused(nonce, &CallError::Overloaded),
                 };
-                self.carry_out(to, effects);
+                self.carry_out(to, actions);
             }
             Message::Acknowledge { session, lowest } => self.primary().acknowledge(now, session, lowest),
             Message::End(session) => self.primary().end_session(session),
@@ -413,17 +413,17 @@ impl Storm {
                 // other requests.
                 let expired = matches!(reply, Err(CallError::Timeout { .. }))
                     && !self.primary().sessions().is_open(numbered.session);
-                let effects = if expired {
+                let actions = if expired {
                     self.clients[client].handle_expired(self.now, numbered.session)
                 } else {
                     let ticket = RequestTicket(job);
                     let accepted = self.clients[client].handle_reply(self.now, ticket, request.attempt);
-                    let Some(effects) = accepted else { return };
+                    let Some(actions) = accepted else { return };
                     assert!(self.open_tickets[client].remove(&job), "a request is answered once");
                     self.received.entry(job).or_default().push(reply);
-                    effects
+                    actions
                 };
-                self.carry_out(client, effects);
+                self.carry_out(client, actions);
             }
         }
     }
@@ -444,8 +444,8 @@ impl Storm {
             self.now += Duration::from_millis(10);
         }
         for client in 0..self.clients.len() {
-            let effects = self.clients[client].handle_end();
-            self.carry_out(client, effects);
+            let actions = self.clients[client].handle_end();
+            self.carry_out(client, actions);
             assert!(self.open_tickets[client].is_empty(), "every request ends");
         }
         self.primary().advance_commit_index(usize::MAX);

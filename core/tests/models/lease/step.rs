@@ -1,6 +1,6 @@
 //! Actions that the adversary can take in a state, and their results. The real state machines take all decisions.
 
-use tumen_core::cluster::consensus::lease::{Decision, Effect, Release, Request};
+use tumen_core::cluster::consensus::lease::{Decision, Action as HolderAction, Release, Request};
 use tumen_core::{Epoch, Term};
 
 use super::mutant::Mutant;
@@ -113,8 +113,8 @@ impl World {
                     // would prove nothing.
                     node.holder.record_releases(node.now(), []);
                 }
-                let effects = node.holder.handle_wake(node.now());
-                self.send(state, *at, effects)?;
+                let actions = node.holder.handle_wake(node.now());
+                self.send(state, *at, actions)?;
             }
             Action::Deliver(Message::Request(request), at) => self.answer(state, request, *at)?,
             Action::Deliver(Message::Reply(reply), at) => {
@@ -195,10 +195,10 @@ impl World {
                 let release = Release { partition: partition(*at_partition), epoch };
                 let released = node.workers.release(release);
                 node.holder.record_releases(node.now(), released);
-                let effects = node.holder.handle_wake(node.now());
+                let actions = node.holder.handle_wake(node.now());
                 state.left.releases -= 1;
                 state.left.lease_requests = state.left.lease_requests.max(1);
-                self.send(state, *at, effects)?;
+                self.send(state, *at, actions)?;
             }
             Action::Unrelease(at, at_partition) => {
                 let node = state.node(*at);
@@ -216,10 +216,10 @@ impl World {
                 let node = state.node(*at);
                 node.stopped = true;
                 node.workers.serving.fill(None);
-                let effects = node.holder.handle_stopping(node.now());
+                let actions = node.holder.handle_stopping(node.now());
                 state.left.stops -= 1;
                 state.left.lease_requests = state.left.lease_requests.max(1);
-                self.send(state, *at, effects)?;
+                self.send(state, *at, actions)?;
             }
             Action::Proof(at, (node, run)) => {
                 let boot = self.boot(*node, *run);
@@ -253,10 +253,10 @@ impl World {
         Some(())
     }
 
-    fn send(&self, state: &mut State, from: u8, effects: Vec<Effect>) -> Option<()> {
-        let request = effects.into_iter().find_map(|effect| match effect {
-            Effect::SendRequest { request, .. } => Some(request),
-            Effect::PublishLeaseEnd { .. } | Effect::Pause | Effect::Resume => None,
+    fn send(&self, state: &mut State, from: u8, actions: Vec<HolderAction>) -> Option<()> {
+        let request = actions.into_iter().find_map(|action| match action {
+            HolderAction::SendRequest { request, .. } => Some(request),
+            HolderAction::PublishLeaseEnd { .. } | HolderAction::Pause | HolderAction::Resume => None,
         })?;
         state.left.lease_requests -= 1;
         if self.mutant == Mutant::CountsFromReceipt {

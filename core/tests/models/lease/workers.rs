@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use tumen_core::NodeBoot;
 use tumen_core::cluster::consensus::lease::Release;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::partitions::reconcile::{Effect, Reconciler};
+use tumen_core::partitions::reconcile::{Action, Reconciler};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Workers {
@@ -21,27 +21,27 @@ impl Workers {
     }
 
     pub fn apply(&mut self, snapshot: &Snapshot) {
-        let effects = self.reconciler.handle_snapshot(snapshot);
-        assert_eq!(self.run(effects), [], "only a request leads to a release");
+        let actions = self.reconciler.handle_snapshot(snapshot);
+        assert_eq!(self.run(actions), [], "only a request leads to a release");
     }
 
     /// The leader requests a release. Returns the releases for the lease's holder.
     pub fn release(&mut self, requested: Release) -> Vec<Release> {
-        let effects = self.reconciler.handle_release_requested(requested.partition, requested.epoch);
-        self.run(effects)
+        let actions = self.reconciler.handle_release_requested(requested.partition, requested.epoch);
+        self.run(actions)
     }
 
-    fn run(&mut self, effects: Vec<Effect>) -> Vec<Release> {
-        let mut effects = VecDeque::from(effects);
+    fn run(&mut self, actions: Vec<Action>) -> Vec<Release> {
+        let mut actions = VecDeque::from(actions);
         let mut releases = Vec::new();
-        while let Some(effect) = effects.pop_front() {
-            match effect {
-                Effect::Start { partition, epoch } => self.serving[partition.index as usize] = Some(epoch.0),
-                Effect::Stop { partition, epoch } => {
+        while let Some(action) = actions.pop_front() {
+            match action {
+                Action::Start { partition, epoch } => self.serving[partition.index as usize] = Some(epoch.0),
+                Action::Stop { partition, epoch } => {
                     self.serving[partition.index as usize] = None;
-                    effects.extend(self.reconciler.handle_stopped(partition, epoch));
+                    actions.extend(self.reconciler.handle_stopped(partition, epoch));
                 }
-                Effect::Release { partition, epoch } => releases.push(Release { partition, epoch }),
+                Action::Release { partition, epoch } => releases.push(Release { partition, epoch }),
             }
         }
         releases

@@ -2,7 +2,7 @@
 
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, DeferredReply, DiskWrite, Effect, Entry, Phase, Primary, ReplicaLog, SavedReplica,
+    AckPolicy, DeferredReply, DiskWrite, Action as PrimaryAction, Entry, Phase, Primary, ReplicaLog, SavedReplica,
 };
 
 use super::keeping::check_kept;
@@ -122,10 +122,10 @@ impl World {
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
                 let fence = *primary.fence();
                 primary.append(&fence, value).ok()?;
-                let effects = primary.handle_appended(now);
+                let actions = primary.handle_appended(now);
                 state.next_value += 1;
                 state.left.appends -= 1;
-                self.run(state, *at, effects);
+                self.run(state, *at, actions);
             }
             Action::Written(at) => self.written(state, *at)?,
             Action::Crash(at) => {
@@ -175,13 +175,13 @@ impl World {
                 state.left.releases -= 1;
                 let now = state.now;
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
-                let effects = primary.handle_release_requested(now);
-                self.run(state, *at, effects);
+                let actions = primary.handle_release_requested(now);
+                self.run(state, *at, actions);
             }
             Action::GiveUp(at) => {
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
-                let effects = primary.release_now();
-                self.run(state, *at, effects);
+                let actions = primary.release_now();
+                self.run(state, *at, actions);
             }
             Action::ChangeWanted => {
                 state.left.wanted_sets -= 1;
@@ -216,18 +216,18 @@ impl World {
                 let now = state.now;
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
                 let was_quiet = primary.is_quiet();
-                let effects = primary.handle_timer(now);
+                let actions = primary.handle_timer(now);
                 if was_quiet {
-                    check_only_heartbeats(primary, &effects);
+                    check_only_heartbeats(primary, &actions);
                 }
-                self.run(state, *at, effects);
+                self.run(state, *at, actions);
             }
             Action::SnapshotFails(at, to) => {
                 let now = state.now;
                 let Role::Primary(primary) = &mut state.nodes[*at as usize].role else { return None };
-                let effects = primary.handle_state_snapshot_failed(now, &name(*to));
-                (!effects.is_empty()).then_some(())?;
-                self.run(state, *at, effects);
+                let actions = primary.handle_state_snapshot_failed(now, &name(*to));
+                (!actions.is_empty()).then_some(())?;
+                self.run(state, *at, actions);
             }
             Action::AcceptLoss(successor) => {
                 state.left.losses -= 1;
@@ -255,32 +255,32 @@ impl World {
             Message::Request { to, from, request } => {
                 let node = &mut state.nodes[to as usize];
                 let request = self.mutant.bend_request(node, request);
-                let (answer, effects) = match &mut node.role {
+                let (answer, actions) = match &mut node.role {
                     Role::Replica(replica) => {
                         (replica.handle_request(now, &self.config(), request), Vec::new())
                     }
                     Role::Primary(primary) => primary.handle_request(now, request),
                 };
-                self.run(state, to, effects);
+                self.run(state, to, actions);
                 self.answer(state, to, from, answer, late);
             }
             Message::Reply { to, reply } => self.receive_reply(state, to, reply)?,
             Message::Snapshot { to, from, header, contents } => {
                 let node = &mut state.nodes[to as usize];
-                let (installed, effects, answer) = match &mut node.role {
+                let (installed, actions, answer) = match &mut node.role {
                     Role::Replica(replica) => {
                         let (installed, answer) = replica.handle_state_snapshot(header);
                         (installed, Vec::new(), Some(answer))
                     }
                     Role::Primary(primary) => {
-                        let (installed, effects) = primary.handle_state_snapshot(now, header);
-                        (installed, effects, None)
+                        let (installed, actions) = primary.handle_state_snapshot(now, header);
+                        (installed, actions, None)
                     }
                 };
                 if installed {
                     node.snapshot = contents;
                 }
-                self.run(state, to, effects);
+                self.run(state, to, actions);
                 if let Some(answer) = answer {
                     self.answer(state, to, from, answer, late);
                 }
@@ -304,8 +304,8 @@ impl World {
         let now = state.now;
         let Role::Primary(primary) = &mut state.nodes[at as usize].role else { return None };
         let reply = self.mutant.bend_reply(primary, reply);
-        let effects = primary.handle_reply(now, reply);
-        self.run(state, at, effects);
+        let actions = primary.handle_reply(now, reply);
+        self.run(state, at, actions);
         Some(())
     }
 
@@ -325,11 +325,11 @@ impl World {
         let Role::Primary(primary) = &mut state.nodes[at as usize].role else { return None };
         let is_stalled = primary.phase() > Phase::Sealing;
         let accepted = primary.handle_loss_accepted(|node| !gone.contains(&index_of(node)));
-        let (mut standing, effects) = accepted.ok()?;
+        let (mut standing, actions) = accepted.ok()?;
         if self.mutant == Mutant::IgnoresUncounted {
             standing.survivors.retain(|(replica, _)| state.register.record.contains(replica));
         }
-        self.run(state, at, effects);
+        self.run(state, at, actions);
         let survivors = standing.best_survivors();
         // The remaining acknowledged entries are those in the best of the remaining logs.
         let best = survivors.first().map(|replica| state.nodes[index_of(&replica.node) as usize].clone());
@@ -382,11 +382,11 @@ impl World {
         let node = &mut state.nodes[at as usize];
         (node.known, node.known_epoch, node.lease) = (register.version, epoch, true);
         if let Role::Primary(primary) = &mut node.role {
-            let mut effects = primary.handle_record(now, register.record.clone());
-            effects.extend(primary.handle_assignment(now, wanted.clone(), gone()));
-            effects.extend(primary.handle_leaving(now, leaving()));
-            effects.extend(primary.handle_replication(now, replication));
-            self.run(state, at, effects);
+            let mut actions = primary.handle_record(now, register.record.clone());
+            actions.extend(primary.handle_assignment(now, wanted.clone(), gone()));
+            actions.extend(primary.handle_leaving(now, leaving()));
+            actions.extend(primary.handle_replication(now, replication));
+            self.run(state, at, actions);
         }
         let node = &mut state.nodes[at as usize];
         let any_run = self.mutant == Mutant::ServesUnderItsOldEpoch;
@@ -394,58 +394,58 @@ impl World {
         if named && node.named < epoch {
             node.named = epoch;
             let Role::Replica(replica) = node.role.clone() else { return };
-            let (mut primary, mut effects) =
+            let (mut primary, mut actions) =
                 Primary::new(now, self.config(), fence(epoch), *replica, record, wanted, gone());
-            effects.extend(primary.handle_leaving(now, leaving()));
-            effects.extend(primary.handle_replication(now, replication));
+            actions.extend(primary.handle_leaving(now, leaving()));
+            actions.extend(primary.handle_replication(now, replication));
             if self.budget.losses > 0 {
-                effects.extend(primary.handle_holders(now, (0..self.nodes).map(name).collect()));
+                actions.extend(primary.handle_holders(now, (0..self.nodes).map(name).collect()));
             }
             node.role = Role::Primary(Box::new(primary));
-            self.run(state, at, effects);
+            self.run(state, at, actions);
         }
     }
 
     /// Carries out a primary's effects, and sends its messages.
-    fn run(&self, state: &mut State, at: u8, effects: Vec<Effect<Value>>) {
-        for effect in effects {
-            match effect {
-                Effect::Send { to, request } => {
+    fn run(&self, state: &mut State, at: u8, actions: Vec<PrimaryAction<Value>>) {
+        for action in actions {
+            match action {
+                PrimaryAction::Send { to, request } => {
                     let to = index_of(&to);
                     state.net.insert(Message::Request { to, from: at, request });
                 }
-                Effect::SendStateSnapshot { to, header } => {
+                PrimaryAction::SendStateSnapshot { to, header } => {
                     self.send_snapshot(state, at, index_of(&to), header);
                 }
-                Effect::SaveStateSnapshot => self.save_snapshot(state, at),
-                Effect::RequestInSyncUpdate { epoch, revision, change } => {
+                PrimaryAction::SaveStateSnapshot => self.save_snapshot(state, at),
+                PrimaryAction::RequestInSyncUpdate { epoch, revision, change } => {
                     if self.mutant == Mutant::TakesTheChangeForGranted {
                         let now = state.now;
                         let Role::Primary(primary) = &mut state.nodes[at as usize].role else { continue };
                         let next = primary.record().changed(&change).unwrap();
-                        let effects = primary.handle_record(now, next);
-                        self.run(state, at, effects);
+                        let actions = primary.handle_record(now, next);
+                        self.run(state, at, actions);
                     }
                     if state.left.changes > 0 {
                         state.net.insert(Message::RequestInSyncUpdate { epoch, revision, change });
                     }
                 }
-                Effect::Released { .. } => {
+                PrimaryAction::Released { .. } => {
                     let node = &mut state.nodes[at as usize];
                     node.released = Some(node.named);
                     self.demote(node);
                 }
-                Effect::Deposed => self.demote(&mut state.nodes[at as usize]),
+                PrimaryAction::Deposed => self.demote(&mut state.nodes[at as usize]),
                 // Entries that were on no disk may be lost. The primary reports this, and they are no longer
                 // guaranteed.
-                Effect::Renewing { .. } => state.renewed = true,
+                PrimaryAction::Renewing { .. } => state.renewed = true,
                 // The replica starts again. In this model a new process without the disk takes its place.
-                Effect::DiscardReplica => {
+                PrimaryAction::DiscardReplica => {
                     let run = state.nodes[at as usize].run + 1;
                     state.nodes[at as usize] = self.blank(at, run);
                     return;
                 }
-                Effect::Opened { .. } => {}
+                PrimaryAction::Opened { .. } => {}
             }
         }
         self.flush(state, at);
@@ -529,9 +529,9 @@ impl World {
             Role::Replica(replica) => replica.handle_state_snapshot_saved(position, 0).then(Vec::new),
             Role::Primary(primary) => primary.handle_state_snapshot_saved(now, position).ok(),
         };
-        if let Some(effects) = taken {
+        if let Some(actions) = taken {
             node.snapshot = contents;
-            self.run(state, at, effects);
+            self.run(state, at, actions);
         }
     }
 
@@ -542,7 +542,7 @@ impl World {
         let (write, contents) = node.writes.pop_front()?;
         let ticket = write.number;
         save(node, write, contents);
-        let effects = match &mut node.role {
+        let actions = match &mut node.role {
             Role::Replica(replica) => {
                 replica.handle_written(ticket);
                 Vec::new()
@@ -552,7 +552,7 @@ impl World {
         let (leave, wait) =
             node.waiting.drain(..).partition(|(_, answer)| answer.after.is_none_or(|after| after <= ticket));
         node.waiting = wait;
-        self.run(state, at, effects);
+        self.run(state, at, actions);
         let leave: Vec<(u8, DeferredReply<Value>)> = leave;
         for (to, answer) in leave {
             self.reply(state, at, to, answer.reply, false);
@@ -591,13 +591,13 @@ fn save(node: &mut Node, write: DiskWrite<Value>, contents: Contents) {
 }
 
 /// A node runs the timer of a quiet primary only when heartbeats are due, so the timer must have no other work.
-fn check_only_heartbeats(primary: &Primary<Value>, effects: &[Effect<Value>]) {
-    for effect in effects {
+fn check_only_heartbeats(primary: &Primary<Value>, actions: &[PrimaryAction<Value>]) {
+    for action in actions {
         let is_heartbeat = matches!(
-            effect,
-            Effect::Send { request: Request::Append { entries, .. }, .. } if entries.is_empty()
+            action,
+            PrimaryAction::Send { request: Request::Append { entries, .. }, .. } if entries.is_empty()
         );
-        assert!(is_heartbeat, "a quiet primary has work: {effect:?}");
+        assert!(is_heartbeat, "a quiet primary has work: {action:?}");
     }
     assert!(primary.is_quiet() && primary.ready_peers().next().is_none(), "{primary:?}");
 }

@@ -6,8 +6,8 @@ use super::*;
 fn a_lease_lasts_from_the_sending_of_its_request() {
     let mut holder = holder_with_snapshot();
     let request = sent_request(&holder.handle_wake(at(0)));
-    let effects = holder.handle_reply(at(900), grant_reply(&request, 1, ms(1000), 1));
-    assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: at(1000) }, Effect::Resume]);
+    let actions = holder.handle_reply(at(900), grant_reply(&request, 1, ms(1000), 1));
+    assert_eq!(actions, [Action::PublishLeaseEnd { lease_end: at(1000) }, Action::Resume]);
     assert!(holder.holds(at(999)));
     assert!(!holder.holds(at(1000)));
     assert_eq!(holder.lease_end(), at(1000));
@@ -24,21 +24,21 @@ fn a_grant_longer_than_a_lease_is_cut() {
 #[test]
 fn a_lease_that_runs_out_pauses_and_one_that_returns_resumes() {
     let mut holder = leased_holder();
-    let effects = holder.handle_wake(at(1500));
-    assert_eq!(effects[0], Effect::Pause);
-    let effects = holder.handle_reply(at(1510), grant_reply(&sent_request(&effects), 1, ms(1500), 1));
-    assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: at(3000) }, Effect::Resume]);
+    let actions = holder.handle_wake(at(1500));
+    assert_eq!(actions[0], Action::Pause);
+    let actions = holder.handle_reply(at(1510), grant_reply(&sent_request(&actions), 1, ms(1500), 1));
+    assert_eq!(actions, [Action::PublishLeaseEnd { lease_end: at(3000) }, Action::Resume]);
 }
 
 #[test]
 fn a_thawed_primary_regains_its_lease_only_after_it_applied_the_snapshot_that_deposed_it() {
     let mut holder = leased_holder();
     let woken = holder.handle_wake(at(9000));
-    assert_eq!(woken[0], Effect::Pause);
+    assert_eq!(woken[0], Action::Pause);
     assert_eq!(holder.handle_reply(at(9001), grant_reply(&sent_request(&woken), 1, ms(1500), 2)), []);
     let deposed = snapshot(2, [1, 1], "a", 2);
-    let effects = holder.handle_snapshot_applied(at(9002), &deposed);
-    assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: at(10_500) }, Effect::Resume]);
+    let actions = holder.handle_snapshot_applied(at(9002), &deposed);
+    assert_eq!(actions, [Action::PublishLeaseEnd { lease_end: at(10_500) }, Action::Resume]);
 }
 
 #[test]
@@ -48,8 +48,8 @@ fn a_holder_whose_clock_stood_still_believes_the_leader_that_its_lease_is_over()
     let late = sent_request(&holder.handle_wake(at(1000)));
     // Minutes have passed, but this clock counted none of them.
     let ended = LeaseDenial::Expired { after: Some(snapshot_id(2)) };
-    let effects = holder.handle_reply(at(1001), rejection_reply(&late, ended));
-    assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Effect::Pause]);
+    let actions = holder.handle_reply(at(1001), rejection_reply(&late, ended));
+    assert_eq!(actions, [Action::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Action::Pause]);
     assert_eq!(
         holder.handle_reply(at(1002), grant_reply(&early, 1, ms(1500), 1)),
         [],
@@ -107,9 +107,9 @@ fn an_older_snapshot_is_ignored() {
 fn a_returned_lease_is_never_granted_again() {
     let mut holder = leased_holder();
     let pending = sent_request(&holder.handle_wake(at(500)));
-    let effects = holder.handle_stopping(at(510));
-    assert_eq!(effects[..2], [Effect::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Effect::Pause]);
-    assert!(sent_request(&effects).returned);
+    let actions = holder.handle_stopping(at(510));
+    assert_eq!(actions[..2], [Action::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Action::Pause]);
+    assert!(sent_request(&actions).returned);
     assert_eq!(holder.handle_reply(at(520), grant_reply(&pending, 1, ms(1500), 1)), []);
     assert!(!holder.holds(at(520)));
     assert!(sent_request(&holder.handle_wake(at(600))).returned);
@@ -134,17 +134,17 @@ fn a_holder_renews_at_a_third_and_hurries_when_it_runs_short() {
 #[test]
 fn a_holder_turns_to_a_new_leader_at_once() {
     let mut holder = leased_holder();
-    let effects = holder.handle_leader(at(100), name("a"));
-    let [Effect::SendRequest { to, .. }] = &effects[..] else { panic!("it asks once: {effects:?}") };
+    let actions = holder.handle_leader(at(100), name("a"));
+    let [Action::SendRequest { to, .. }] = &actions[..] else { panic!("it asks once: {actions:?}") };
     assert_eq!(to.as_ref(), Some(&name("a")));
     assert_eq!(holder.handle_leader(at(101), name("a")), [], "the same again");
     let again = holder.handle_leader(at(160), name("a"));
-    let [Effect::SendRequest { request, .. }] = &again[..] else { panic!("it was met again: {again:?}") };
+    let [Action::SendRequest { request, .. }] = &again[..] else { panic!("it was met again: {again:?}") };
     holder.handle_reply(at(161), rejection_reply(request, LeaseDenial::NotLeader { leader: Some(name("b")) }));
-    let effects = holder.handle_wake(holder.wake_at());
+    let actions = holder.handle_wake(holder.wake_at());
     assert!(
-        matches!(&effects[..], [Effect::SendRequest { to: Some(to), .. }] if *to == name("b")),
-        "{effects:?}"
+        matches!(&actions[..], [Action::SendRequest { to: Some(to), .. }] if *to == name("b")),
+        "{actions:?}"
     );
 }
 
@@ -210,13 +210,13 @@ fn releases_recorded_while_a_request_is_in_flight_are_sent_after_its_reply() {
 fn a_late_grant_of_a_cluster_that_was_left_grants_nothing() {
     let mut holder = leased_holder();
     let late = sent_request(&holder.handle_wake(at(500)));
-    let effects = holder.handle_cluster_left(at(510));
-    assert_eq!(effects[..2], [Effect::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Effect::Pause]);
-    let first = sent_request(&effects);
+    let actions = holder.handle_cluster_left(at(510));
+    assert_eq!(actions[..2], [Action::PublishLeaseEnd { lease_end: MonotonicTime::ZERO }, Action::Pause]);
+    let first = sent_request(&actions);
     assert_eq!((first.number, first.applied_snapshot), (late.number + 1, SnapshotId::ZERO));
     assert_eq!(holder.handle_snapshot_applied(at(515), &snapshot(1, [1, 1], "a", 1)), []);
     assert_eq!(holder.handle_reply(at(520), grant_reply(&late, 9, ms(1500), 1)), []);
     // The other cluster's terms and versions can start anywhere.
-    let effects = holder.handle_reply(at(530), grant_reply(&first, 1, ms(1500), 1));
-    assert_eq!(effects, [Effect::PublishLeaseEnd { lease_end: at(2010) }, Effect::Resume]);
+    let actions = holder.handle_reply(at(530), grant_reply(&first, 1, ms(1500), 1));
+    assert_eq!(actions, [Action::PublishLeaseEnd { lease_end: at(2010) }, Action::Resume]);
 }

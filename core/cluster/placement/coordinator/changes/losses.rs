@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use crate::cluster::placement::coordinator::ask_error::AskError;
 use crate::cluster::placement::coordinator::proposals::Proposals;
-use crate::cluster::placement::coordinator::{Effect, Now};
+use crate::cluster::placement::coordinator::{Action, Now};
 use crate::SortedMap;
 use crate::cluster::consensus::control::{Command, Outcome};
 use crate::cluster::consensus::lease::Grantor;
@@ -103,7 +103,7 @@ impl PendingLosses {
         now: MonotonicTime,
         snapshot: &Snapshot,
         partition: PartitionId,
-    ) -> Result<Vec<Effect>, AskError> {
+    ) -> Result<Vec<Action>, AskError> {
         let group = snapshot.group(partition.group).ok_or(AskError::NoSuchPartition(partition))?;
         let assignment = snapshot.assignment(partition).ok_or(AskError::NoSuchPartition(partition))?;
         if !group.spec.replicated {
@@ -130,7 +130,7 @@ impl PendingLosses {
             remaining: None,
         };
         self.pending.insert(partition, loss);
-        Ok(vec![Effect::RequestLostRelease { to: from, partition, epoch }])
+        Ok(vec![Action::RequestLostRelease { to: from, partition, epoch }])
     }
 
     /// The primary has responded. `changing` is true while a snapshot is being made.
@@ -176,7 +176,7 @@ impl PendingLosses {
         snapshot: &Snapshot,
         grantor: &mut Grantor,
         proposals: &mut Proposals,
-    ) -> Option<Effect> {
+    ) -> Option<Action> {
         self.drop_old(now.moment, snapshot);
         let (partition, remaining) = self.next_released(now.moment, grantor)?;
         let survivors = remaining.best_survivors();
@@ -188,7 +188,7 @@ impl PendingLosses {
         let version = next.version;
         let outline = proposals.begin(now.moment, grantor, snapshot, next)?;
         self.proposed = Some(ProposedLoss { partition, version });
-        Some(Effect::Propose(Command::AcceptLoss {
+        Some(Action::Propose(Command::AcceptLoss {
             based_on: snapshot.version,
             outline,
             partition,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::Effect;
+use crate::cluster::placement::coordinator::Action;
 use crate::cluster::placement::coordinator::config::Config;
 use super::known_nodes::{Departure, KnownNodes};
 use crate::SortedMap;
@@ -115,7 +115,7 @@ impl DepartureTracker {
         term: Term,
         configuration: &Configuration,
         obsolete: Vec<Key>,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         if self.requested.is_empty() && self.remove_at.is_empty() && obsolete.is_empty() {
             return Vec::new();
         }
@@ -143,7 +143,7 @@ impl DepartureTracker {
         let writes: Vec<Write> =
             additions.chain(removals).filter(|write| !self.proposed.contains(&write.key)).collect();
         self.proposed.extend(writes.iter().map(|write| write.key.clone()));
-        writes.into_iter().map(|write| Effect::Propose(Command::Configure(write))).collect()
+        writes.into_iter().map(|write| Action::Propose(Command::Configure(write))).collect()
     }
 
     /// Records which departures are complete: a newer boot is a member, or the node has been gone for a while. The

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::Effect;
+use crate::cluster::placement::coordinator::Action;
 use crate::cluster::placement::coordinator::config::Config;
 use super::known_nodes::{KnownNode, KnownNodes};
 use crate::SortedMap;
@@ -45,7 +45,7 @@ impl Probes {
         me: &NodeName,
         nodes: &KnownNodes,
         config: &Config,
-    ) -> Vec<Effect> {
+    ) -> Vec<Action> {
         self.last.retain(|node, _| members.iter().any(|member| member.id() == node));
         let silent = members.iter().filter(|member| needs_probe(member, me, nodes, config));
         silent.filter_map(|member| self.dial(now, member, config.lease.length)).collect()
@@ -64,14 +64,14 @@ impl Probes {
     }
 
     /// Probes a silent member, if its probe is due.
-    fn dial(&mut self, now: MonotonicTime, member: &Member, lease: Duration) -> Option<Effect> {
+    fn dial(&mut self, now: MonotonicTime, member: &Member, lease: Duration) -> Option<Action> {
         if self.due_at(member.id()).is_some_and(|due| now < due) {
             return None;
         }
         let backoff = Backoff::new(PROBE_RETRY_DELAY, lease / 3);
         let wait = self.last.get(member.id()).map_or(backoff.after(1), |last| backoff.next(last.wait));
         self.last.insert(member.id().clone(), LastProbe { at: now, wait });
-        Some(Effect::Probe { node: member.id().clone(), address: member.info.address.clone() })
+        Some(Action::Probe { node: member.id().clone(), address: member.info.address.clone() })
     }
 
     /// Time of the next probe of a node that was probed before.

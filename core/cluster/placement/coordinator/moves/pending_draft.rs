@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::cluster::placement::coordinator::Effect;
+use crate::cluster::placement::coordinator::Action;
 use crate::cluster::placement::coordinator::changes::losses::PendingLosses;
 use crate::cluster::placement::coordinator::primaries::Primaries;
 use crate::cluster::placement::coordinator::changes::setting_change::SettingChange;
@@ -66,7 +66,7 @@ impl PendingDraft {
     }
 
     /// Returns one request for each primary and urgency that has partitions to release.
-    pub(crate) fn request_releases(&self) -> Vec<Effect> {
+    pub(crate) fn request_releases(&self) -> Vec<Action> {
         let mut requests: SortedMap<(&NodeBoot, Urgency), Vec<Release>> = SortedMap::new();
         for Handover { partition, from, epoch, .. } in &self.unreleased {
             let urgency = if self.optional.contains(partition) { Urgency::Optional } else { Urgency::Needed };
@@ -76,7 +76,7 @@ impl PendingDraft {
                 .push(Release { partition: *partition, epoch: *epoch });
         }
         (requests.into_iter())
-            .map(|((to, urgency), partitions)| Effect::RequestRelease { to: to.clone(), partitions, urgency })
+            .map(|((to, urgency), partitions)| Action::RequestRelease { to: to.clone(), partitions, urgency })
             .collect()
     }
 

@@ -29,18 +29,18 @@ fn at(millis: u64) -> MonotonicTime {
     MonotonicTime::ZERO + Duration::from_millis(millis)
 }
 
-fn commits(effects: &[Effect]) -> Vec<Change> {
-    let commit = |effect: &Effect| match effect {
-        Effect::Commit(change) => Some(change.clone()),
-        Effect::Send { .. } | Effect::WakeAt(_) | Effect::DefaultPlacementUsed { .. } => None,
+fn commits(actions: &[Action]) -> Vec<Change> {
+    let commit = |action: &Action| match action {
+        Action::Commit(change) => Some(change.clone()),
+        Action::Send { .. } | Action::WakeAt(_) | Action::DefaultPlacementUsed { .. } => None,
     };
-    effects.iter().filter_map(commit).collect()
+    actions.iter().filter_map(commit).collect()
 }
 
-fn wake(effects: &[Effect]) -> Option<MonotonicTime> {
-    effects.iter().find_map(|effect| match effect {
-        Effect::WakeAt(at) => Some(*at),
-        Effect::Commit(_) | Effect::Send { .. } | Effect::DefaultPlacementUsed { .. } => None,
+fn wake(actions: &[Action]) -> Option<MonotonicTime> {
+    actions.iter().find_map(|action| match action {
+        Action::WakeAt(at) => Some(*at),
+        Action::Commit(_) | Action::Send { .. } | Action::DefaultPlacementUsed { .. } => None,
     })
 }
 
@@ -58,12 +58,12 @@ fn a_change_that_was_not_logged_is_retried_after_a_pause() {
     directory.apply(&Change::Claimed { name, holder, value: Bytes::new() });
     let mut commands = commands(&directory);
     let gone = Change::NodeRemoved { node: node(2) };
-    let effects = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 3], None));
-    assert_eq!(commits(&effects), std::slice::from_ref(&gone));
+    let actions = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 3], None));
+    assert_eq!(commits(&actions), std::slice::from_ref(&gone));
 
     commands.handle_commit_failed(at(2), &gone);
-    let effects = commands.handle_tick(at(2), &directory);
-    assert_eq!((commits(&effects), wake(&effects)), (vec![], Some(at(22))));
+    let actions = commands.handle_tick(at(2), &directory);
+    assert_eq!((commits(&actions), wake(&actions)), (vec![], Some(at(22))));
     assert_eq!(commits(&commands.handle_tick(at(21), &directory)), []);
     assert_eq!(commits(&commands.handle_tick(at(22), &directory)), [gone]);
 }
@@ -79,10 +79,10 @@ fn a_move_away_from_a_leaving_node_that_was_not_logged_is_retried() {
     directory.apply(&Change::Started { name: name.clone(), number, actor: 1 });
     let mut commands = commands(&directory);
     let stopping = Change::Stopping { name, number, moves: true };
-    let effects = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 2], Some(2)));
-    assert_eq!(commits(&effects), std::slice::from_ref(&stopping));
+    let actions = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 2], Some(2)));
+    assert_eq!(commits(&actions), std::slice::from_ref(&stopping));
     commands.handle_commit_failed(at(2), &stopping);
-    let effects = commands.handle_tick(at(2), &directory);
-    assert_eq!((commits(&effects), wake(&effects)), (vec![], Some(at(22))));
+    let actions = commands.handle_tick(at(2), &directory);
+    assert_eq!((commits(&actions), wake(&actions)), (vec![], Some(at(22))));
     assert_eq!(commits(&commands.handle_tick(at(22), &directory)), [stopping]);
 }

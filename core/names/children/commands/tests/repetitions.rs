@@ -15,9 +15,9 @@ fn repetitions(primary: &mut TestPrimary, millis: std::ops::Range<u64>, answers:
     let mut starts = Vec::new();
     let mut audits = 0;
     for now in millis.step_by(100) {
-        let mut effects = primary.commands.handle_tick(at(now), &primary.directory);
-        while let Some(effect) = effects.pop() {
-            let Effect::Send { to, batch } = effect else { continue };
+        let mut actions = primary.commands.handle_tick(at(now), &primary.directory);
+        while let Some(action) = actions.pop() {
+            let Action::Send { to, batch } = action else { continue };
             for command in batch.commands {
                 if matches!(command, ChildCommand::Start { .. }) {
                     starts.push(now);
@@ -25,7 +25,7 @@ fn repetitions(primary: &mut TestPrimary, millis: std::ops::Range<u64>, answers:
                 }
                 audits += 1;
                 if answers {
-                    effects.extend(primary.commands.handle_report(
+                    actions.extend(primary.commands.handle_report(
                         at(now),
                         &primary.directory,
                         &to,

@@ -136,9 +136,9 @@ impl World {
             Err(why) => Err(why),
         };
         if answer.is_ok() {
-            let effects =
+            let actions =
                 self.nodes.get_mut(me).unwrap().reconcile.handle_release_requested(partition, epoch);
-            self.run_reconcile(me, effects);
+            self.run_reconcile(me, actions);
         }
         self.send(leader, Event::LostReleased(partition, epoch, answer));
     }

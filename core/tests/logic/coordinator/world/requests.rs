@@ -14,16 +14,16 @@ impl World {
     pub(crate) fn depart(&mut self, node: &NodeName, how: Departure) {
         let now = self.clock();
         let Some(leader) = self.leader.clone() else { return };
-        let effects = self.nodes.get_mut(&leader).unwrap().coordinator.handle_departure(now, node, how);
-        self.run(&leader, effects.unwrap_or_default());
+        let actions = self.nodes.get_mut(&leader).unwrap().coordinator.handle_departure(now, node, how);
+        self.run(&leader, actions.unwrap_or_default());
     }
 
     /// Requests that the leader accepts the loss of a partition.
     pub(crate) fn accept_loss(&mut self, partition: PartitionId) -> Result<(), AskError> {
         let now = self.clock();
         let leader = self.leader.clone().ok_or(AskError::NotLeader { leader: None })?;
-        let effects = self.nodes.get_mut(&leader).unwrap().coordinator.handle_loss_request(now, partition)?;
-        self.run(&leader, effects);
+        let actions = self.nodes.get_mut(&leader).unwrap().coordinator.handle_loss_request(now, partition)?;
+        self.run(&leader, actions);
         Ok(())
     }
 
@@ -37,8 +37,8 @@ impl World {
     pub(crate) fn create(&mut self) -> Result<bool, AskError> {
         let now = self.clock();
         let leader = self.leader.clone().ok_or(AskError::NotLeader { leader: None })?;
-        let (effects, first) = self.nodes.get_mut(&leader).unwrap().coordinator.handle_create_request(now)?;
-        self.run(&leader, effects);
+        let (actions, first) = self.nodes.get_mut(&leader).unwrap().coordinator.handle_create_request(now)?;
+        self.run(&leader, actions);
         Ok(first)
     }
 
@@ -46,8 +46,8 @@ impl World {
     pub(crate) fn rebalance(&mut self) -> Result<(), AskError> {
         let now = self.clock();
         let leader = self.leader.clone().ok_or(AskError::NotLeader { leader: None })?;
-        let effects = self.nodes.get_mut(&leader).unwrap().coordinator.handle_rebalance_request(now)?;
-        self.run(&leader, effects);
+        let actions = self.nodes.get_mut(&leader).unwrap().coordinator.handle_rebalance_request(now)?;
+        self.run(&leader, actions);
         Ok(())
     }
 
@@ -55,9 +55,9 @@ impl World {
     pub(crate) fn set(&mut self, setting: ClusterSetting) -> Result<(), AskError> {
         let now = self.clock();
         let leader = self.leader.clone().ok_or(AskError::NotLeader { leader: None })?;
-        let effects =
+        let actions =
             self.nodes.get_mut(&leader).unwrap().coordinator.handle_setting_request(now, setting)?;
-        self.run(&leader, effects);
+        self.run(&leader, actions);
         Ok(())
     }
 
@@ -72,8 +72,8 @@ impl World {
     pub(crate) fn upgrade(&mut self) -> Result<(), AskError> {
         let now = self.clock();
         let leader = self.leader.clone().ok_or(AskError::NotLeader { leader: None })?;
-        let effects = self.nodes.get_mut(&leader).unwrap().coordinator.handle_upgrade_request(now)?;
-        self.run(&leader, effects);
+        let actions = self.nodes.get_mut(&leader).unwrap().coordinator.handle_upgrade_request(now)?;
+        self.run(&leader, actions);
         Ok(())
     }
 

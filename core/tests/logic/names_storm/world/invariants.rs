@@ -39,7 +39,7 @@ impl World {
                 for id in ids {
                     let instance = self.nodes[at].instances[&id].clone();
                     let node = &mut self.nodes[at];
-                    let effects = match (instance.actor, instance.ending) {
+                    let actions = match (instance.actor, instance.ending) {
                         (None, _) => {
                             node.actors += 1;
                             let actor = node.actors;
@@ -52,7 +52,7 @@ impl World {
                         }
                         (Some(_), false) => Vec::new(),
                     };
-                    self.perform_node_effects(at, effects);
+                    self.perform_node_actions(at, actions);
                 }
                 let snapshot = self.snapshots.last().unwrap().clone();
                 let node = &mut self.nodes[at];
@@ -63,8 +63,8 @@ impl World {
                     snapshot.insert(node.id.clone(), true);
                     self.snapshots.push(snapshot);
                 }
-                let effects = self.nodes[at].children.handle_tick();
-                self.perform_node_effects(at, effects);
+                let actions = self.nodes[at].children.handle_tick();
+                self.perform_node_actions(at, actions);
             }
             for message in std::mem::take(&mut self.network) {
                 match message {
@@ -76,8 +76,8 @@ impl World {
                     Message::Report(from, answer) => {
                         let now = self.now;
                         let primary = self.primary.as_mut().unwrap();
-                        let effects = primary.commands.handle_report(now, &primary.committed, &from, answer);
-                        self.perform(effects, false);
+                        let actions = primary.commands.handle_report(now, &primary.committed, &from, answer);
+                        self.perform(actions, false);
                     }
                     Message::Claim(..) => {}
                 }
@@ -87,16 +87,16 @@ impl World {
             let now = self.now;
             let members = self.members(newest);
             let primary = self.primary.as_mut().unwrap();
-            let effects =
+            let actions =
                 primary.commands.handle_members(now, &primary.committed, Version(newest as u64), members);
-            self.perform(effects, false);
+            self.perform(actions, false);
             while self.commit_index < self.log.len() {
                 self.commit_index += 1;
                 self.apply_up_to(self.commit_index);
             }
             let primary = self.primary.as_mut().unwrap();
-            let effects = primary.commands.handle_tick(now, &primary.committed);
-            self.perform(effects, false);
+            let actions = primary.commands.handle_tick(now, &primary.committed);
+            self.perform(actions, false);
             self.check()?;
             if round % 40 == 39 && self.check_complete().is_ok() {
                 return Ok(());

@@ -37,8 +37,8 @@ impl World {
             Message::Report(from, answer) => {
                 let now = self.now;
                 let primary = self.primary.as_mut().unwrap();
-                let effects = primary.commands.handle_report(now, &primary.committed, &from, answer);
-                self.perform(effects, false);
+                let actions = primary.commands.handle_report(now, &primary.committed, &from, answer);
+                self.perform(actions, false);
             }
             Message::Claim(holder, name) => {
                 let snapshot = self.snapshots.last().unwrap();

@@ -44,28 +44,28 @@ impl World {
         }
         let node = &mut self.nodes[at];
         let held = node.held.clone();
-        let effects = node.children.handle_commands(batch, |name, actor| held.get(name) == Some(&actor));
-        self.perform_node_effects(at, effects);
+        let actions = node.children.handle_commands(batch, |name, actor| held.get(name) == Some(&actor));
+        self.perform_node_actions(at, actions);
     }
 
-    pub(super) fn perform_node_effects(&mut self, at: usize, effects: Vec<running_children::Effect>) {
-        for effect in effects {
+    pub(super) fn perform_node_actions(&mut self, at: usize, actions: Vec<running_children::Action>) {
+        for action in actions {
             let node = &mut self.nodes[at];
-            match effect {
-                running_children::Effect::Spawn { instance, name, .. } => {
+            match action {
+                running_children::Action::Spawn { instance, name, .. } => {
                     node.instances.insert(instance, Instance { name, actor: None, ending: false });
                 }
-                running_children::Effect::Stop { instance, .. } => {
+                running_children::Action::Stop { instance, .. } => {
                     if let Some(instance) = node.instances.get_mut(&instance) {
                         instance.ending = true;
                     }
                 }
-                running_children::Effect::Report { report: answer, .. } => {
+                running_children::Action::Report { report: answer, .. } => {
                     let from = node.id.clone();
                     self.network.push(Message::Report(from, answer));
                 }
-                running_children::Effect::Renumber { .. } => unreachable!("nobody goes to another side here"),
-                running_children::Effect::AllStopped => {}
+                running_children::Action::Renumber { .. } => unreachable!("nobody goes to another side here"),
+                running_children::Action::AllStopped => {}
             }
         }
     }
@@ -81,7 +81,7 @@ impl World {
             self.nodes[at].instances.iter().nth(nth).map(|(id, i)| (*id, i.clone())).unwrap();
         let fails = self.chance(8);
         let node = &mut self.nodes[at];
-        let effects = match (instance.actor, instance.ending) {
+        let actions = match (instance.actor, instance.ending) {
             (None, _) if fails => {
                 node.instances.remove(&id);
                 node.children.handle_not_started(id, ChildStartError::Failed("by chance".into()))
@@ -104,7 +104,7 @@ impl World {
             }
             (Some(_), false) => Vec::new(),
         };
-        self.perform_node_effects(at, effects);
+        self.perform_node_actions(at, actions);
     }
 
     pub(super) fn freeze_or_thaw(&mut self) {
@@ -168,8 +168,8 @@ impl World {
             node.held.clear();
         }
         if serves || !keeps {
-            let effects = node.children.handle_membership(Version(next as u64), serves);
-            self.perform_node_effects(at, effects);
+            let actions = node.children.handle_membership(Version(next as u64), serves);
+            self.perform_node_actions(at, actions);
         }
     }
 }

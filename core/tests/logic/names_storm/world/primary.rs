@@ -57,9 +57,9 @@ impl World {
         let members = self.members(snapshot);
         let now = self.now;
         let primary = self.primary.as_mut().unwrap();
-        let effects =
+        let actions =
             primary.commands.handle_members(now, &primary.committed, Version(snapshot as u64), members);
-        self.perform(effects, false);
+        self.perform(actions, false);
     }
 
     pub(super) fn advance_commit_index(&mut self) {
@@ -88,8 +88,8 @@ impl World {
                 primary.commands.record_applied(now, &primary.committed, &change);
                 continue;
             }
-            let effects = primary.commands.handle_applied(now, &primary.committed, &change);
-            self.perform(effects, false);
+            let actions = primary.commands.handle_applied(now, &primary.committed, &change);
+            self.perform(actions, false);
         }
     }
 
@@ -98,27 +98,27 @@ impl World {
         if self.chance(4) {
             // A previous primary continues with its old state.
             if let Some(mut former) = self.former.take() {
-                let effects = former.commands.handle_tick(now, &former.committed);
+                let actions = former.commands.handle_tick(now, &former.committed);
                 self.former = Some(former);
-                self.perform(effects, true);
+                self.perform(actions, true);
             }
             return;
         }
         let primary = self.primary.as_mut().unwrap();
-        let effects = primary.commands.handle_tick(now, &primary.committed);
-        self.perform(effects, false);
+        let actions = primary.commands.handle_tick(now, &primary.committed);
+        self.perform(actions, false);
         let at = self.pick();
         if !self.nodes[at].frozen {
-            let effects = self.nodes[at].children.handle_tick();
-            self.perform_node_effects(at, effects);
+            let actions = self.nodes[at].children.handle_tick();
+            self.perform_node_actions(at, actions);
         }
     }
 
-    pub(super) fn perform(&mut self, effects: Vec<commands::Effect>, former: bool) {
-        for effect in effects {
-            match effect {
-                commands::Effect::Commit(_) if former => {}
-                commands::Effect::Commit(change) => {
+    pub(super) fn perform(&mut self, actions: Vec<commands::Action>, former: bool) {
+        for action in actions {
+            match action {
+                commands::Action::Commit(_) if former => {}
+                commands::Action::Commit(change) => {
                     if self.chance(12) {
                         let now = self.now;
                         self.primary.as_mut().unwrap().commands.handle_commit_failed(now, &change);
@@ -126,8 +126,8 @@ impl World {
                         self.append(change);
                     }
                 }
-                commands::Effect::Send { to, batch } => self.network.push(Message::Commands(to, batch)),
-                commands::Effect::WakeAt(_) | commands::Effect::DefaultPlacementUsed { .. } => {}
+                commands::Action::Send { to, batch } => self.network.push(Message::Commands(to, batch)),
+                commands::Action::WakeAt(_) | commands::Action::DefaultPlacementUsed { .. } => {}
             }
         }
     }

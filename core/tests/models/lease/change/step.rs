@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::consensus::lease::{Config, Contacts, Effect, FORMER_DEFAULT, Grantor, Setting};
+use tumen_core::cluster::consensus::lease::{Config, Contacts, Action as HolderAction, FORMER_DEFAULT, Grantor, Setting};
 use tumen_core::{MonotonicTime, check};
 
 use super::action::{Action, SERVER_CLOCKS};
@@ -111,7 +111,7 @@ impl World {
                 // This makes a request due at any time.
                 server.holder.record_releases(server.now, []);
                 for effect in server.holder.handle_wake(server.now) {
-                    if let Effect::SendRequest { request, .. } = effect {
+                    if let HolderAction::SendRequest { request, .. } = effect {
                         server.request = Some(request);
                     }
                 }
