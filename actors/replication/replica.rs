@@ -73,7 +73,7 @@ pub(crate) use self::snapshots::{Checkpoint, CopiedRows, StateCopy};
 use self::standing::Standing;
 use super::leadership::in_sync_updates::RequestedUpdate;
 use super::leadership::kinds::ReplicatedKinds;
-use super::leadership::state::{State, StateError};
+use super::leadership::state::{ReplicatedState, StateError};
 use super::phases::{MODES, Phases, ReplicationStats};
 use super::state_parts::StateImage;
 use super::store::records::{StateRecord, StoredContents};
@@ -188,7 +188,7 @@ impl LocalReplica {
         kinds: ReplicatedKinds,
     ) -> Self {
         let disk_state = (acks != AckPolicy::WithoutDisk).then(DiskState::default);
-        let state = State::new(kinds.clone(), partition);
+        let state = ReplicatedState::new(kinds.clone(), partition);
         Self::build(partition, ReplicaLog::new(partition, id, acks), state, disk_state, config, kinds)
     }
 
@@ -196,7 +196,7 @@ impl LocalReplica {
     pub(crate) fn restored(
         partition: PartitionId,
         replica_log: ReplicaLog<Bytes>,
-        state: State,
+        state: ReplicatedState,
         contents: StoredContents,
         config: Config,
         kinds: ReplicatedKinds,
@@ -214,7 +214,7 @@ impl LocalReplica {
     fn build(
         partition: PartitionId,
         replica_log: ReplicaLog<Bytes>,
-        state: State,
+        state: ReplicatedState,
         disk_state: Option<DiskState>,
         config: Config,
         kinds: ReplicatedKinds,
@@ -436,14 +436,14 @@ impl LocalReplica {
     ) -> Result<Option<DeferredReply<Bytes>>, StateError> {
         let kinds = self.read().kinds.clone();
         // Reading a state takes long, so it happens outside the lock.
-        let (state, state_error) = match State::restore(kinds.clone(), self.partition, image.clone()) {
+        let (state, state_error) = match ReplicatedState::restore(kinds.clone(), self.partition, image.clone()) {
             Ok(state) if state.applied() != header.position => {
                 let why = format!("it is at position {}, expected {}", state.applied(), header.position);
                 return Err(StateError::Snapshot(why));
             }
             Ok(state) => (state, None),
             // Another version of the application wrote it. This replica keeps the bytes as safely as any other.
-            Err(why) => (State::unreadable(kinds, self.partition, header.position, image.clone()), Some(why)),
+            Err(why) => (ReplicatedState::unreadable(kinds, self.partition, header.position, image.clone()), Some(why)),
         };
 
         if image.rows.is_some_and(|rows| rows.stored().is_none()) && !state.has_kinds_of_all_rows() {

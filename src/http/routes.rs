@@ -11,7 +11,7 @@ use axum::routing::any;
 use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 use tumen_core::GroupId;
-use tumen_core::partitions::replication::State as PartitionState;
+use tumen_core::partitions::replication::PartitionState;
 
 use super::app::{AppState, no_member, no_snapshot, node_name};
 use super::backup::{self, restore, state};

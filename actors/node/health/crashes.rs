@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tumen_core::SortedMap;
 use tumen_core::cluster::configuration::ExpectedVersion;
-use tumen_core::cluster::membership::gossip::State;
+use tumen_core::cluster::membership::gossip::Liveness;
 use tumen_core::cluster::membership::member::Status;
 use tumen_core::crashes::{Finding, OwnedWork, Suspension, Verdicts, fingerprint};
 use tumen_core::ids::NodeBoot;
@@ -111,7 +111,7 @@ fn open(parts: &NodeParts, path: &Path, has_disk: bool) -> std::io::Result<()> {
 /// announces its departure, before its sessions close.
 fn may_have_crashed(parts: &NodeParts, peer: &NodeBoot) -> bool {
     let has_left =
-        parts.members.view().nodes.iter().any(|it| *it.name() == peer.node && it.state == State::Left);
+        parts.members.view().nodes.iter().any(|it| *it.name() == peer.node && it.state == Liveness::Left);
     let has_departed = parts.view.snapshots.newest().is_some_and(|snapshot| {
         snapshot
             .member(peer.node.as_str())

@@ -31,7 +31,7 @@ use tumen_core::cluster::placement::coordinator::UnreadableReplicas;
 use tumen_core::cluster::placement::pins::Pins;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
-use tumen_core::partitions::replication::State;
+use tumen_core::partitions::replication::PartitionState;
 use tumen_core::sorting::SharedSort;
 
 pub(crate) use self::directories::UnservedDirectories;
@@ -338,12 +338,12 @@ impl PartitionReports {
 }
 
 /// Rank of a state. Worse states have lower ranks.
-const fn rank(state: State) -> u8 {
+const fn rank(state: PartitionState) -> u8 {
     match state {
-        State::Lost => 0,
-        State::Stalled => 1,
-        State::Opening => 2,
-        State::Releasing | State::Serving => 3,
+        PartitionState::Lost => 0,
+        PartitionState::Stalled => 1,
+        PartitionState::Opening => 2,
+        PartitionState::Releasing | PartitionState::Serving => 3,
     }
 }
 

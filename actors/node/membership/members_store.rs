@@ -12,7 +12,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use tumen_core::cluster::membership::bootstrap::members_file::{KnownMember, MembersFile};
-use tumen_core::cluster::membership::gossip::{State, View};
+use tumen_core::cluster::membership::gossip::{Liveness, View};
 use tumen_core::cluster::membership::loopback::Loopback;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{ClusterName, NodeBoot, NodeName};
@@ -161,7 +161,7 @@ pub(crate) async fn follow(
 /// Returns the other members, without those that left gracefully and had no durable data: no node needs to ask them for any.
 fn others(snapshot: &Snapshot, view: &View, me: &NodeName, loopback: Option<Loopback>) -> Vec<KnownMember> {
     let left =
-        |name: &NodeName| view.nodes.iter().any(|seen| seen.name() == name && seen.state == State::Left);
+        |name: &NodeName| view.nodes.iter().any(|seen| seen.name() == name && seen.state == Liveness::Left);
     let others = snapshot
         .servers()
         .filter(|member| member.name() != me)

@@ -9,7 +9,7 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::membership::departures::Departures;
-use tumen_core::cluster::membership::gossip::State;
+use tumen_core::cluster::membership::gossip::Liveness;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::power_cuts;
 use tumen_core::cluster::replication::quorum_floor::Floor;
@@ -172,7 +172,7 @@ fn dial_members(parts: &NodeParts, snapshot: &Snapshot, dialled: &mut BTreeSet<N
     let view = parts.members.view();
     for member in snapshot.members.iter().filter(|member| *member.name() != parts.id.node) {
         let seen = view.node(member.name()).filter(|seen| seen.id() == member.id());
-        if seen.is_none_or(|seen| seen.state != State::Left) {
+        if seen.is_none_or(|seen| seen.state != Liveness::Left) {
             parts.transport.remember(member.name(), &member.info.address);
         }
     }

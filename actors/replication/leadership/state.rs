@@ -72,7 +72,7 @@ pub(crate) enum StateError {
 pub(crate) type SerialisedState = (Kind, Result<Bytes, MachineError>);
 
 /// The state at one position of the log.
-pub(crate) struct State {
+pub(crate) struct ReplicatedState {
     kinds: ReplicatedKinds,
     partition: PartitionId,
     /// The table of kind ids. `None` if this node didn't know it when it created the state, which therefore can't read
@@ -96,7 +96,7 @@ pub(crate) struct State {
     unread: Option<StateImage>,
 }
 
-impl State {
+impl ReplicatedState {
     /// Creates the state of a partition before its first entry.
     pub(crate) fn new(kinds: ReplicatedKinds, partition: PartitionId) -> Self {
         Self::with_rows(kinds, partition, Rows::default())

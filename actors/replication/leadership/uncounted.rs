@@ -14,7 +14,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::cluster::recovery::lost_majority::HeldReplica;
 use tumen_core::ids::PartitionId;
-use tumen_core::partitions::replication::{CopyState, Report, State};
+use tumen_core::partitions::replication::{CopyState, Report, PartitionState};
 
 use crate::replication::damage::Repairs;
 use crate::replication::driver::Driver;
@@ -82,7 +82,7 @@ impl UncountedReplicas {
         // A later epoch may follow an accepted loss that this node does not know yet.
         let is_replaced = report.record.epoch == assignment.epoch
             && report.record.revision >= assignment.revision
-            && report.state == State::Serving
+            && report.state == PartitionState::Serving
             && !self.repairs.has_damaged_member(partition)
             && report.record.life_on(&self.local.me).is_none()
             && present >= assignment.copies.len().min(REPLACEMENTS_MIN);

@@ -11,14 +11,14 @@ use tumen_core::partitions::replication::{Body, ReplicaLog};
 use tumen_core::time::MonotonicTime;
 
 use super::pending_batch::PendingBatch;
-use crate::replication::leadership::state::{State, StateError};
+use crate::replication::leadership::state::{ReplicatedState, StateError};
 use crate::table::Table;
 
 /// A replica's state, with copies of the values that must be readable without its lock.
 pub(super) struct AppliedState {
     /// Shared with the task that serialises the state. The log continues during that time, and the state catches up
     /// afterwards.
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<ReplicatedState>>,
     position: LogPosition,
     table: Table,
     error: Option<StateError>,
@@ -41,7 +41,7 @@ struct Hold {
 }
 
 impl AppliedState {
-    pub(super) fn new(state: State) -> Self {
+    pub(super) fn new(state: ReplicatedState) -> Self {
         Self {
             position: state.applied(),
             table: state.table().clone(),
@@ -55,7 +55,7 @@ impl AppliedState {
     }
 
     /// The state. Its lock comes after the replica's.
-    pub(super) const fn state(&self) -> &Arc<Mutex<State>> {
+    pub(super) const fn state(&self) -> &Arc<Mutex<ReplicatedState>> {
         &self.state
     }
 
@@ -84,7 +84,7 @@ impl AppliedState {
         self.is_partial
     }
 
-    /// See [`State::has_replay`].
+    /// See [`ReplicatedState::has_replay`].
     pub(super) const fn has_replay(&self) -> bool {
         self.has_replay
     }
@@ -96,7 +96,7 @@ impl AppliedState {
     }
 
     /// Continues with the state of another replica.
-    pub(super) fn replace(&mut self, state: State, error: Option<StateError>) {
+    pub(super) fn replace(&mut self, state: ReplicatedState, error: Option<StateError>) {
         self.position = state.applied();
         // Use a new lock, so that nothing waits for a task that is still serialising the previous state.
         self.state = Arc::new(Mutex::new(state));

@@ -14,7 +14,7 @@ use tumen_core::partitions::session::key_rows::{CopiedKey, ErasableReply, KeyClo
 use tumen_core::partitions::session::keys::owner_of;
 use tumen_core::table::{Part, Payload, Row};
 
-use crate::replication::leadership::state::{State, TableKinds};
+use crate::replication::leadership::state::{ReplicatedState, TableKinds};
 use crate::table::{OverlayWriter, Reader, Table};
 
 /// Maximum length of a partition's idempotency keys with their replies, in bytes.
@@ -41,7 +41,7 @@ pub(super) struct Keys<'a> {
 
 impl LoggedRows {
     /// Begins the overlay of an epoch with the entries that the state has not applied yet.
-    pub(super) fn begin(state: &State, entries: &[(LogPosition, Entry)]) -> Self {
+    pub(super) fn begin(state: &ReplicatedState, entries: &[(LogPosition, Entry)]) -> Self {
         let overlay = state.table().begin_overlay();
         let kinds = state.table_kinds().clone();
         entries.iter().for_each(|(position, entry)| overlay.log(*position, kinds.changes_in(entry)));

@@ -33,7 +33,7 @@ use crate::caller::changes::Outside;
 use crate::calls::delivery::{Answer, AttemptOutcome, Delivery};
 use crate::calls::state_machine::StateMachine;
 use crate::replication::leadership::kinds::ReplicatedKinds;
-use crate::replication::leadership::state::State;
+use crate::replication::leadership::state::ReplicatedState;
 use crate::replication::phases::{PhaseProgress, Phases};
 use crate::upkeep;
 
@@ -184,7 +184,7 @@ impl PrimaryState {
     }
 
     /// Called once the log is complete, and so all executed requests up to its end are known.
-    pub(super) fn handle_opened(&mut self, state: &State) {
+    pub(super) fn handle_opened(&mut self, state: &ReplicatedState) {
         let replica_log = self.logic.own_replica();
         let unapplied = (state.applied().sequence + 1..=replica_log.last().sequence).filter_map(|sequence| {
             let at = replica_log.entry(sequence)?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use tumen_core::partitions::identity::LogPosition;
 
 use super::{LocalReplica, ReplicaActions};
-use crate::replication::leadership::state::{SerialisedState, State, StateError, WithRows};
+use crate::replication::leadership::state::{SerialisedState, ReplicatedState, StateError, WithRows};
 use crate::replication::state_parts::StateParts;
 use crate::table::{Hold, Rows, Stored, TableFiles};
 
@@ -103,7 +103,7 @@ impl LocalReplica {
     fn serialise<T>(
         &self,
         out: &mut ReplicaActions,
-        write: impl FnOnce(&State) -> Result<T, StateError>,
+        write: impl FnOnce(&ReplicatedState) -> Result<T, StateError>,
     ) -> Result<T, StateError> {
         let mut inner = self.lock();
         inner.apply_committed();

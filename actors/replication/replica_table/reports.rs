@@ -12,7 +12,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::{HeldReplica, Lineage};
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::Record;
-use tumen_core::partitions::replication::{LossNotAccepted, Phase, Primary, Report, SealProgress, State};
+use tumen_core::partitions::replication::{LossNotAccepted, Phase, Primary, Report, SealProgress, PartitionState};
 use tumen_core::sorting::CollectOrdered;
 
 use super::ReplicaTable;
@@ -29,7 +29,7 @@ impl ReplicaTable {
             |replica: &&Arc<LocalReplica>| replica.primary_status().borrow().phase == Some(Phase::Sealing);
         let lost_epoch = |replica: &Arc<LocalReplica>| {
             let report = replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?;
-            (report.state == State::Lost).then_some((replica.partition, report.record.epoch))
+            (report.state == PartitionState::Lost).then_some((replica.partition, report.record.epoch))
         };
         self.all().iter().filter(is_sealing).filter_map(lost_epoch).collect()
     }
@@ -59,7 +59,7 @@ impl ReplicaTable {
         let unreadable = self.unreadable();
         let report = |replica: &Arc<LocalReplica>| {
             let told = Told::of(&replica.read_primary(|logic| logic.report(alive_nodes(snapshot)))?);
-            let is_unserved = told.state != State::Lost && unreadable.contains_key(&replica.partition);
+            let is_unserved = told.state != PartitionState::Lost && unreadable.contains_key(&replica.partition);
             Some((replica.partition, if is_unserved { told.unserved() } else { told }))
         };
         self.all().iter().filter_map(report).collect_map()

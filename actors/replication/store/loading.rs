@@ -32,7 +32,7 @@ use crate::calls::ClusterKinds;
 use crate::calls::worker::KindsByGroup;
 use crate::clock::{self, Clock};
 use crate::replication::leadership::kinds::{ReplicatedKinds, ReplicatedKindsByGroup};
-use crate::replication::leadership::state::{State, StateError};
+use crate::replication::leadership::state::{ReplicatedState, StateError};
 use crate::replication::replica::{LocalReplica, ReplicaActions};
 use crate::replication::state_parts::StateImage;
 use crate::store::{
@@ -656,7 +656,7 @@ fn restore_replica(
     let kinds = kinds.of(partition.group);
     let (state, state_error) = match state {
         Some(image) => read_state(kinds, partition, saved.snapshot_position, image),
-        None => (State::new(kinds.clone(), partition), None),
+        None => (ReplicatedState::new(kinds.clone(), partition), None),
     };
     // The rolled-back part may have had entries that this store id acknowledged.
     let replica_acks = if is_rolled_back && !is_whole { AckPolicy::BeforeDisk } else { acks };
@@ -679,13 +679,13 @@ fn read_state(
     partition: PartitionId,
     position: LogPosition,
     image: StateImage,
-) -> (State, Option<StateError>) {
-    let why = match State::restore(kinds.clone(), partition, image.clone()) {
+) -> (ReplicatedState, Option<StateError>) {
+    let why = match ReplicatedState::restore(kinds.clone(), partition, image.clone()) {
         Ok(state) if state.applied() == position => return (state, None),
         Ok(state) => {
             StateError::Snapshot(format!("it is at position {}, expected {position}", state.applied()))
         }
         Err(why) => why,
     };
-    (State::unreadable(kinds.clone(), partition, position, image), Some(why))
+    (ReplicatedState::unreadable(kinds.clone(), partition, position, image), Some(why))
 }

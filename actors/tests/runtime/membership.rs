@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_actors::cluster::membership::*;
 use tumen_actors::transport::Event;
-use tumen_core::cluster::membership::gossip::{Config, Source, State};
+use tumen_core::cluster::membership::gossip::{Config, Source, Liveness};
 
 use self::lab::{Lab, address, name, until};
 
@@ -34,7 +34,7 @@ async fn nodes_find_each_other_by_one_seed_and_notice_who_is_gone() {
     lab.agree(&["a", "b", "d"]).await;
     assert!(start.elapsed() < Duration::from_millis(600), "{:?}", start.elapsed());
     let view = lab.members("a").view();
-    assert_eq!(view.node(&name("c")).unwrap().state, State::Down);
+    assert_eq!(view.node(&name("c")).unwrap().state, Liveness::Down);
 
     lab.start("c", 2, seed("b")).await;
     lab.agree(&["a", "b", "c", "d"]).await;
@@ -112,7 +112,7 @@ async fn a_goodbye_removes_a_node_immediately() {
     assert!(start.elapsed() < Duration::from_millis(10));
     let view = lab.members("a").view();
     let left = view.node(&name("b")).unwrap();
-    assert_eq!((left.state, left.source), (State::Left, Source::Itself));
+    assert_eq!((left.state, left.source), (Liveness::Left, Source::Itself));
 }
 
 #[tokio::test(start_paused = true)]

@@ -9,7 +9,7 @@ use crate::cluster::membership::local_view::LocalView;
 use crate::cluster::membership::member::Status as Membership;
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, Mode, Snapshot};
 use crate::cluster::replication::quorum_floor;
-use crate::cluster::replication::replica_set::{CopyReport, CopyState, Report, State};
+use crate::cluster::replication::replica_set::{CopyReport, CopyState, Report, PartitionState};
 use crate::ids::{Epoch, GroupId, PartitionId};
 
 /// A primary's report about its partition.
@@ -18,7 +18,7 @@ pub struct Told {
     /// The primary's epoch.
     pub epoch: Epoch,
     /// State of the partition.
-    pub state: State,
+    pub state: PartitionState,
     /// Number of in-sync replicas on available nodes.
     pub here: u32,
     /// The lag of the slowest available replica, in log entries.
@@ -35,7 +35,7 @@ impl Told {
         sequences.sort_unstable_by(|a, b| b.cmp(a));
         let last = sequences.first().copied().unwrap_or(0);
         // A partition that is not open yet has no entries of its own in progress.
-        let open = matches!(report.state, State::Serving | State::Stalled);
+        let open = matches!(report.state, PartitionState::Serving | PartitionState::Stalled);
         let lag = |of: Option<&u64>| of.map_or(0, |sequence| last - sequence);
         let quorum = report.write_quorum.checked_sub(1).and_then(|at| sequences.get(at));
         Self {
@@ -52,11 +52,11 @@ impl Told {
     /// opening partition never has.
     #[must_use]
     pub const fn unserved(self) -> Self {
-        Self { state: State::Opening, here: 0, waiting: 1, ..self }
+        Self { state: PartitionState::Opening, here: 0, waiting: 1, ..self }
     }
 
     const fn is_unserved(&self) -> bool {
-        matches!(self.state, State::Opening) && self.waiting > 0
+        matches!(self.state, PartitionState::Opening) && self.waiting > 0
     }
 
     /// Returns whether other nodes would assume the same state without this report.
@@ -64,7 +64,7 @@ impl Told {
         let expected = snapshot
             .assignment(partition)
             .map_or(0, |assignment| expected_replicas(snapshot.into(), assignment));
-        self.state == State::Serving && self.here >= expected && self.behind < lag_limit / 4
+        self.state == PartitionState::Serving && self.here >= expected && self.behind < lag_limit / 4
     }
 }
 
@@ -172,12 +172,12 @@ pub(super) fn partition_health(seen: &Seen<'_>) -> Vec<PartitionHealth> {
         let standing = match told.map(|told| told.state) {
             _ if view.is_lost(id, assignment) => Standing::Lost,
             _ if view.primary(assignment).is_none() => Standing::Unserved,
-            Some(State::Lost) => Standing::Lost,
+            Some(PartitionState::Lost) => Standing::Lost,
             _ if told.is_some_and(Told::is_unserved) => Standing::Unserved,
-            Some(State::Opening) => Standing::Opening,
-            Some(State::Stalled) => Standing::Stalled,
-            Some(State::Releasing) => Standing::Releasing,
-            Some(State::Serving) | None => Standing::Serving,
+            Some(PartitionState::Opening) => Standing::Opening,
+            Some(PartitionState::Stalled) => Standing::Stalled,
+            Some(PartitionState::Releasing) => Standing::Releasing,
+            Some(PartitionState::Serving) | None => Standing::Serving,
         };
 
         PartitionHealth {

@@ -11,7 +11,7 @@ use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode
 use crate::ids::{Boot, ClusterName, Generation, StoreId, Revision, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::replica_set::{Record, ReplicaId};
-use crate::partitions::replication::{CopyReport, CopyState, Report, State};
+use crate::partitions::replication::{CopyReport, CopyState, Report, PartitionState};
 use crate::time::UnixMillis;
 
 const LIMIT: u64 = 1_000;
@@ -126,7 +126,7 @@ impl Scene {
     }
 }
 
-fn told(state: State, here: u32, behind: u64) -> Told {
+fn told(state: PartitionState, here: u32, behind: u64) -> Told {
     Told { epoch: Epoch(1), state, here, behind, waiting: 0 }
 }
 
@@ -252,9 +252,9 @@ fn lost_and_unserved_partitions_are_critical_at_once() {
 fn a_primarys_report_counts_under_its_epoch_only() {
     let mut scene = Scene::of(&[UP; 3]);
     scene.look(at(0));
-    scene.told.insert(PartitionId::user(1), told(State::Opening, 1, 0));
-    scene.told.insert(PartitionId::user(2), told(State::Stalled, 1, 0));
-    scene.told.insert(PartitionId::user(3), Told { epoch: Epoch(9), ..told(State::Stalled, 0, 0) });
+    scene.told.insert(PartitionId::user(1), told(PartitionState::Opening, 1, 0));
+    scene.told.insert(PartitionId::user(2), told(PartitionState::Stalled, 1, 0));
+    scene.told.insert(PartitionId::user(3), Told { epoch: Epoch(9), ..told(PartitionState::Stalled, 0, 0) });
     let (assessment, changes) = scene.look(at(1));
     assert_eq!((assessment.status, changes.len()), (Status::Healthy, 0), "it may pass");
     assert_eq!(assessment.tally(GroupId::Users), [10, 1, 1], "and is shown");
@@ -269,9 +269,9 @@ fn a_primarys_report_counts_under_its_epoch_only() {
 /// Reports of partitions that don't take all requests, with their codes.
 fn blockages() -> [(Told, &'static str); 3] {
     [
-        (told(State::Opening, 1, 0), "partitions_opening"),
-        (told(State::Stalled, 1, 0), "partitions_stalled"),
-        (Told { waiting: LIMIT, ..told(State::Serving, 3, 0) }, "writes_refused"),
+        (told(PartitionState::Opening, 1, 0), "partitions_opening"),
+        (told(PartitionState::Stalled, 1, 0), "partitions_stalled"),
+        (Told { waiting: LIMIT, ..told(PartitionState::Serving, 3, 0) }, "writes_refused"),
     ]
 }
 
@@ -318,7 +318,7 @@ fn blocked_requests_count_before_their_deadline() {
 fn lag_is_raised_at_half_of_the_limit_and_cleared_at_a_quarter() {
     let mut scene = Scene::of(&[UP; 3]);
     let mut lag = |now, behind| {
-        scene.told.insert(PartitionId::user(5), told(State::Serving, 3, behind));
+        scene.told.insert(PartitionId::user(5), told(PartitionState::Serving, 3, behind));
         scene.codes(at(now)).1
     };
     assert!(lag(0, 499).is_empty() && lag(10, 499).is_empty());
@@ -329,7 +329,7 @@ fn lag_is_raised_at_half_of_the_limit_and_cleared_at_a_quarter() {
     assert_eq!(lag(55, 249), ["copies_behind"], "for a moment");
     assert!(lag(59, 249).is_empty());
     assert!(lag(70, 300).is_empty() && lag(80, 300).is_empty());
-    scene.told.insert(PartitionId::user(5), Told { waiting: LIMIT, ..told(State::Serving, 3, 0) });
+    scene.told.insert(PartitionId::user(5), Told { waiting: LIMIT, ..told(PartitionState::Serving, 3, 0) });
     scene.look(at(90));
     assert_eq!(scene.codes(at(100)), (Status::Critical, vec!["writes_refused"]));
 }
@@ -438,7 +438,7 @@ fn a_report_is_sent_only_if_it_differs_from_the_snapshot() {
     let copy = |n, state, sequence| CopyReport { id: id(n), state, sequence };
     let members = vec![id(1), id(2), id(3)];
     let mut report = Report {
-        state: State::Serving,
+        state: PartitionState::Serving,
         record: Record { epoch: Epoch(1), revision: Revision::ZERO, members, high: 3 },
         write_quorum: 2,
         seal_quorum: 2,
@@ -477,7 +477,7 @@ fn looks() -> impl Strategy<Value = Look> {
         1 => Just(Membership::Away),
         1 => Just(Membership::Lost),
     ];
-    let state = prop_oneof![Just(State::Serving), Just(State::Opening), Just(State::Stalled)];
+    let state = prop_oneof![Just(PartitionState::Serving), Just(PartitionState::Opening), Just(PartitionState::Stalled)];
     let told = (0..12_u32, state, 0..4_u32, 0..2_000_u64)
         .prop_map(|(at, state, here, behind)| (at, told(state, here, behind)));
     (

@@ -47,7 +47,7 @@ use crate::time::MonotonicTime;
 
 pub use self::config::{Config, ConfigError, PACKET_LEN_MAX};
 pub use self::packet::{IDENTITY_LEN_MAX, PacketError};
-pub use self::view::{ObservedNode, Source, State, View};
+pub use self::view::{ObservedNode, Source, Liveness, View};
 
 /// Next action of the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub struct Membership {
 struct KnownNode {
     identity: Identity,
     incarnation: u16,
-    state: State,
+    state: Liveness,
     since: MonotonicTime,
     source: Source,
     dialled: bool,

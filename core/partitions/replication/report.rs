@@ -1,7 +1,7 @@
 //! How a primary describes its partition, for display.
 
 use super::log::Payload;
-use super::{CopyReport, CopyState, LogPosition, Phase, Primary, ReplicaId, Report, SealProgress, State};
+use super::{CopyReport, CopyState, LogPosition, Phase, Primary, ReplicaId, Report, SealProgress, PartitionState};
 use crate::ids::NodeName;
 
 impl<E: Payload> Primary<E> {
@@ -26,13 +26,13 @@ impl<E: Payload> Primary<E> {
         let seal_quorum = record.seal_quorum();
         let present = copies.iter().filter(|copy| alive(&copy.id.node)).count();
         let state = match self.phase() {
-            Phase::Sealing if progress.is_lost(&alive) => State::Lost,
+            Phase::Sealing if progress.is_lost(&alive) => PartitionState::Lost,
             // With enough members present, the primary drops the missing members and opens.
-            Phase::Opening if present < self.lowest_write_quorum() => State::Stalled,
-            Phase::Sealing | Phase::Adopting | Phase::Opening => State::Opening,
-            Phase::Serving if answered < write_quorum => State::Stalled,
-            Phase::Serving => State::Serving,
-            Phase::Releasing | Phase::Released | Phase::Deposed => State::Releasing,
+            Phase::Opening if present < self.lowest_write_quorum() => PartitionState::Stalled,
+            Phase::Sealing | Phase::Adopting | Phase::Opening => PartitionState::Opening,
+            Phase::Serving if answered < write_quorum => PartitionState::Stalled,
+            Phase::Serving => PartitionState::Serving,
+            Phase::Releasing | Phase::Released | Phase::Deposed => PartitionState::Releasing,
         };
         Report { state, record: record.clone(), write_quorum, seal_quorum, copies }
     }

@@ -14,7 +14,7 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::Preview;
 use tumen_core::cluster::placement::snapshot::{Assignment, Mode, Snapshot};
 use tumen_core::partitioner::Partitioner;
-use tumen_core::partitions::replication::{CopyReport, CopyState, LogPosition, ReplicaId, Report, State};
+use tumen_core::partitions::replication::{CopyReport, CopyState, LogPosition, ReplicaId, Report, PartitionState};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
 use tumen_core::wire::stable_hash;
 use tumen_core::{Epoch, NodeName, PartitionId, Term};
@@ -96,7 +96,7 @@ pub(crate) fn partition_detail(
 
     let state = match report {
         // This node is the primary, but may not answer clients without a lease.
-        Some(report) if view.is_cut_off() && report.state != State::Lost => "unserved",
+        Some(report) if view.is_cut_off() && report.state != PartitionState::Lost => "unserved",
         Some(report) => state_name(report.state),
         None if partition.primary_node.is_none() => "unserved",
         None if replicated => "unknown",
@@ -122,13 +122,13 @@ pub(crate) fn partition_detail(
     }
 }
 
-const fn state_name(state: State) -> &'static str {
+const fn state_name(state: PartitionState) -> &'static str {
     match state {
-        State::Opening => "opening",
-        State::Serving => "serving",
-        State::Stalled => "stalled",
-        State::Releasing => "releasing",
-        State::Lost => "lost",
+        PartitionState::Opening => "opening",
+        PartitionState::Serving => "serving",
+        PartitionState::Stalled => "stalled",
+        PartitionState::Releasing => "releasing",
+        PartitionState::Lost => "lost",
     }
 }
 

@@ -10,7 +10,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::damage::RowsNotAbandoned;
-use tumen_core::partitions::replication::{LogPosition, Report, SealProgress, State};
+use tumen_core::partitions::replication::{LogPosition, Report, SealProgress, PartitionState};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{GroupId, PartitionId};
 
@@ -173,7 +173,7 @@ impl Admin<'_> {
             .map(|partition| async move { (partition, self.node.cluster().report(partition).await) });
         let mut reports = reports.buffered(REPORTS_MAX);
         while let Some((partition, report)) = reports.next().await {
-            if report.is_none_or(|report| matches!(report.state, State::Lost | State::Stalled)) {
+            if report.is_none_or(|report| matches!(report.state, PartitionState::Lost | PartitionState::Stalled)) {
                 found.insert(partition);
             }
         }
@@ -207,7 +207,7 @@ fn rows_or_rejection(
 }
 
 fn add_replicas(preview: &mut LossPreview, snapshot: &Snapshot, report: &Report, remains: &SealProgress) {
-    preview.state = if report.state == State::Lost { LossState::Lost } else { LossState::Stalled };
+    preview.state = if report.state == PartitionState::Lost { LossState::Lost } else { LossState::Stalled };
     for (id, last) in remains.survivors.iter().collect_set() {
         let list =
             if *last == remains.newest_entry() { &mut preview.continues_from } else { &mut preview.behind };

@@ -14,7 +14,7 @@ use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::snapshot::{GroupPlan, Snapshot};
-use tumen_core::partitions::replication::State;
+use tumen_core::partitions::replication::PartitionState;
 use tumen_core::{GroupId, PartitionId, Version};
 
 use crate::config::Config;
@@ -174,7 +174,7 @@ impl ClusterSettings {
     async fn is_open(&self, partition: PartitionId) -> bool {
         let state = self.cluster.report(partition).await.map(|report| report.state);
         // A lost partition waits for an operator.
-        matches!(state, Some(State::Serving | State::Stalled | State::Lost))
+        matches!(state, Some(PartitionState::Serving | PartitionState::Stalled | PartitionState::Lost))
     }
 }
 

@@ -11,7 +11,7 @@ use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::deploys::release::Release;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::ids::{ClusterId, NodeName, PartitionId};
-use tumen_core::partitions::replication::{LossNotAccepted, SealProgress, State};
+use tumen_core::partitions::replication::{LossNotAccepted, SealProgress, PartitionState};
 
 use super::{LocalAnswers, send_request};
 use crate::task;
@@ -32,7 +32,7 @@ impl LocalAnswers {
             .replication
             .replicas()
             .report(&snapshot, partition)
-            .is_none_or(|report| report.state != State::Lost)
+            .is_none_or(|report| report.state != PartitionState::Lost)
         {
             return self.replication.replicas().check_loss(&snapshot, partition);
         }

@@ -12,7 +12,7 @@ use tumen_core::cluster::health::Told;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Epoch, NodeBoot, PartitionId};
 use tumen_core::names::directories;
-use tumen_core::partitions::replication::State;
+use tumen_core::partitions::replication::PartitionState;
 
 use crate::cluster::LeaseGuard;
 use crate::names::NameTable;
@@ -75,11 +75,11 @@ impl UnservedDirectories {
             // These states are critical too, and they tell an operator what to do.
             if reports
                 .get(&outage.directory)
-                .is_some_and(|it| matches!(it.state, State::Lost | State::Stalled))
+                .is_some_and(|it| matches!(it.state, PartitionState::Lost | PartitionState::Stalled))
             {
                 continue;
             }
-            let opening = Told { epoch: outage.epoch, state: State::Opening, here: 0, behind: 0, waiting: 0 };
+            let opening = Told { epoch: outage.epoch, state: PartitionState::Opening, here: 0, behind: 0, waiting: 0 };
             reports.insert(outage.directory, opening.unserved());
         }
     }

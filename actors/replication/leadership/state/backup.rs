@@ -7,7 +7,7 @@ use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use tumen_core::table::Row;
 
-use super::State;
+use super::ReplicatedState;
 use crate::calls::MachineError;
 use crate::calls::state_machine::StateMachine;
 use crate::table::Table;
@@ -28,7 +28,7 @@ struct CopiedMachine {
     machine: Result<Box<dyn StateMachine>, MachineError>,
 }
 
-impl State {
+impl ReplicatedState {
     /// Copies the table, and the workers that can be backed up.
     pub(crate) fn copy_for_consistent_snapshot(&self) -> FrozenState {
         let table = self.table.copy();

@@ -9,7 +9,7 @@ use tumen_core::partitions::identity::LogPosition;
 use tumen_core::table::{Part, RUNTIME_KIND};
 
 use super::format::{self, KindData};
-use super::{State, StateError};
+use super::{ReplicatedState, StateError};
 use crate::calls::state_machine::{Completeness, StoredState};
 use crate::codec;
 use crate::replication::leadership::kinds::ReplicatedKinds;
@@ -32,7 +32,7 @@ pub(crate) enum WithRows {
     Resident,
 }
 
-impl State {
+impl ReplicatedState {
     /// Serialises everything: position, sessions, and each worker's state.
     pub(crate) fn snapshot(&self, rows: WithRows) -> Result<StateParts, StateError> {
         self.serialise(WithData::All, rows)

@@ -32,7 +32,7 @@ use foca::Member;
 
 use super::identity::Identity;
 use super::packet::{self, Gossip, Hello, PacketError, RawIdentity, Update};
-use super::{Cause, Action, Membership, Source, State, Timer};
+use super::{Cause, Action, Membership, Source, Liveness, Timer};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::time::MonotonicTime;
 
@@ -82,7 +82,7 @@ impl Membership {
 
         let entry = self.known_nodes.get(from);
         if entry
-            .is_some_and(|known| known.state != State::Alive && known.identity.boot() == hello.identity.boot)
+            .is_some_and(|known| known.state != Liveness::Alive && known.identity.boot() == hello.identity.boot)
         {
             // The node does not know its state in this node's list, and only the node itself can refute that state.
             self.send_members(from, false, std::slice::from_ref(from));
@@ -184,7 +184,7 @@ impl Membership {
         self.swim.apply(vec![gone], true)?;
         self.apply_swim_changes(now, Cause::Packet { from: from.as_str() });
         if let Some(known) = self.known_nodes.get_mut(from) {
-            known.state = State::Left;
+            known.state = Liveness::Left;
             known.source = Source::Itself;
             known.dialled = false;
         }
@@ -241,10 +241,10 @@ impl Membership {
             return (update.identity.boot, update.identity.revival) > known_identity;
         }
         match (known.state, update.state) {
-            (State::Down | State::Left, _) => false,
+            (Liveness::Down | Liveness::Left, _) => false,
             (_, Down) => true,
-            (State::Alive, Suspect) => update.incarnation >= known.incarnation,
-            (State::Alive | State::Suspected, Alive | Suspect) => update.incarnation > known.incarnation,
+            (Liveness::Alive, Suspect) => update.incarnation >= known.incarnation,
+            (Liveness::Alive | Liveness::Suspected, Alive | Suspect) => update.incarnation > known.incarnation,
         }
     }
 

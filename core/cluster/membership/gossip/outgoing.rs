@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    Cause, Digest, Action, KnownNode, Membership, MonotonicTime, NodeName, ObservedNode, Source, State, Timer, View,
+    Cause, Digest, Action, KnownNode, Membership, MonotonicTime, NodeName, ObservedNode, Source, Liveness, Timer, View,
     packet,
 };
 use crate::cluster::membership::gossip::identity::Identity;
@@ -50,7 +50,7 @@ impl Membership {
     pub(super) fn handle_session_timeout(&mut self, now: MonotonicTime, identity: Identity, incarnation: u16) {
         let Some(known) = self.known_nodes.get(identity.name()) else { return };
         let unchanged = known.identity == identity && known.incarnation == incarnation;
-        if unchanged && known.state == State::Suspected && !self.sessions.contains_key(identity.name()) {
+        if unchanged && known.state == Liveness::Suspected && !self.sessions.contains_key(identity.name()) {
             let name = identity.name().clone();
             let _ = self.swim.apply(vec![Member::new(identity, incarnation, foca::State::Down)], true);
             self.apply_swim_changes(now, Cause::Session);
@@ -198,16 +198,16 @@ impl Membership {
         let incarnation = member.incarnation();
         let name = identity.name().clone();
         let state = match member.state() {
-            foca::State::Alive => State::Alive,
-            foca::State::Suspect => State::Suspected,
-            foca::State::Down => State::Down,
+            foca::State::Alive => Liveness::Alive,
+            foca::State::Suspect => Liveness::Suspected,
+            foca::State::Down => Liveness::Down,
         };
 
         let before = self.known_nodes.get(&name).cloned();
         let known = match &before {
             Some(before) if before.identity == identity => {
                 // foca has no state for a node that left, and marks it as down.
-                let same = before.state == state || before.state == State::Left && state == State::Down;
+                let same = before.state == state || before.state == Liveness::Left && state == Liveness::Down;
                 let updated = KnownNode { state, since: now, source, ..before.clone() };
                 KnownNode { incarnation, ..if same { before.clone() } else { updated } }
             }
@@ -263,7 +263,7 @@ impl Membership {
         let info = known.identity.info().clone();
         let marked_down = self.marked_down.contains_key(name);
         let (state, source) =
-            if marked_down { (State::Down, Source::Operator) } else { (known.state, known.source) };
+            if marked_down { (Liveness::Down, Source::Operator) } else { (known.state, known.source) };
         ObservedNode { info, state, since: known.since, source }
     }
 
@@ -313,9 +313,9 @@ impl KnownNode {
     /// Its state, as it is sent to others.
     fn as_update(&self) -> (&Identity, u16, foca::State) {
         let state = match self.state {
-            State::Alive => foca::State::Alive,
-            State::Suspected => foca::State::Suspect,
-            State::Down | State::Left => foca::State::Down,
+            Liveness::Alive => foca::State::Alive,
+            Liveness::Suspected => foca::State::Suspect,
+            Liveness::Down | Liveness::Left => foca::State::Down,
         };
         (&self.identity, self.incarnation, state)
     }

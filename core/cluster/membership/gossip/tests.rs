@@ -20,7 +20,7 @@ fn settled(seed: u64, count: usize) -> World {
     world
 }
 
-fn state(world: &World, of: usize, at: usize) -> (State, Source) {
+fn state(world: &World, of: usize, at: usize) -> (Liveness, Source) {
     let node = world.view(at).node(&name(of)).expect("known");
     (node.state, node.source)
 }
@@ -66,7 +66,7 @@ fn a_killed_node_is_down_everywhere_once_the_suspicion_has_run_out() {
         let mut world = settled(11, count);
         world.kill(1);
         world.run_for(ms(10));
-        assert_eq!(state(&world, 1, 0), (State::Suspected, Source::Session));
+        assert_eq!(state(&world, 1, 0), (Liveness::Suspected, Source::Session));
         let took = world.run_until(ms(5000), World::converged).expect("noticed");
         assert!(took < world.config.suspicion + ms(50), "{count} nodes: {took:?}");
         assert!(world.alarms.iter().all(|(.., who)| who.node == name(1)), "{:?}", world.alarms);
@@ -123,7 +123,7 @@ fn five_percent_of_loss_raise_no_false_alarm() {
         assert!(world.alarms.is_empty(), "{count} nodes: {:?}", world.alarms);
         world.loss = 0;
         world.run_for(ms(3000));
-        let calm = |node: &ObservedNode| node.state == State::Alive;
+        let calm = |node: &ObservedNode| node.state == Liveness::Alive;
         assert!((0..count).all(|at| world.view(at).nodes.iter().all(calm)), "all suspicions are refuted");
     }
 }
@@ -183,7 +183,7 @@ fn a_leaving_node_is_marked_as_left_at_once() {
     let mut world = settled(71, 5);
     world.leave(2);
     world.run_for(ms(20));
-    assert!([0, 1, 3, 4].iter().all(|at| state(&world, 2, *at) == (State::Left, Source::Itself)));
+    assert!([0, 1, 3, 4].iter().all(|at| state(&world, 2, *at) == (Liveness::Left, Source::Itself)));
     assert!(world.alarms.is_empty(), "{:?}", world.alarms);
     world.kill(2);
     world.run_for(ms(2000));
@@ -292,7 +292,7 @@ fn the_dead_are_forgotten_and_make_room() {
     world.run_for(ms(1000));
     world.kill(2);
     world.run_for(ms(10_000));
-    assert_eq!(state(&world, 2, 0).0, State::Down);
+    assert_eq!(state(&world, 2, 0).0, Liveness::Down);
     world.run_for(ms(15_000));
     assert_eq!((world.view(0).nodes.len(), world.view(1).nodes.len()), (2, 2));
 

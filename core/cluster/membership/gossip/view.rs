@@ -12,7 +12,7 @@ use crate::time::MonotonicTime;
 /// Liveness of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum State {
+pub enum Liveness {
     /// The node responds.
     Alive,
     /// The node did not respond, or its session was closed. It counts as alive until the suspicion expires.
@@ -24,14 +24,14 @@ pub enum State {
     Left,
 }
 
-impl State {
+impl Liveness {
     /// Returns whether a node in this state counts as alive.
     pub const fn is_alive(self) -> bool {
         matches!(self, Self::Alive | Self::Suspected)
     }
 }
 
-impl fmt::Display for State {
+impl fmt::Display for Liveness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {
             Self::Alive => "alive",
@@ -64,7 +64,7 @@ pub struct ObservedNode {
     /// The node's description of itself.
     pub info: Arc<NodeInfo>,
     /// Its liveness.
-    pub state: State,
+    pub state: Liveness,
     /// Time at which that was learned, on the observing node's clock.
     pub since: MonotonicTime,
     /// Source of the state.
@@ -100,7 +100,7 @@ impl View {
     /// The view of a node that knows no other node.
     pub fn alone(info: Arc<NodeInfo>, now: MonotonicTime) -> Self {
         let this = info.id.clone();
-        let me = ObservedNode { info, state: State::Alive, since: now, source: Source::Itself };
+        let me = ObservedNode { info, state: Liveness::Alive, since: now, source: Source::Itself };
         Self { this, number: 0, nodes: vec![me], superseded_by: None }
     }
 

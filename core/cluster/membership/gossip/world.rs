@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Config, Action, Membership, State, View};
+use super::{Config, Action, Membership, Liveness, View};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_DEFAULT};
 use crate::ids::{Boot, NodeBoot, NodeName};
 use crate::random::SeededRng;
@@ -272,7 +272,7 @@ impl World {
         assert!(view.nodes.is_sorted_by(|a, b| a.name() < b.name()), "sorted and unique");
         assert!(view.is_alive(&NodeBoot::new(name(at), Boot(node.boot))), "always with itself");
         assert!(view.number > node.view.number);
-        for observed in view.nodes.iter().filter(|observed| observed.state == State::Down) {
+        for observed in view.nodes.iter().filter(|observed| observed.state == Liveness::Down) {
             if node.view.is_alive(observed.id()) {
                 self.alarms.push((self.now, at, observed.id().clone()));
             }

@@ -8,7 +8,7 @@ use super::{Record, ReplicaId};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// State of the partition.
-    pub state: State,
+    pub state: PartitionState,
     /// Replica set, as far as the primary knows.
     pub record: Record,
     /// Write quorum W: number of members that must hold a write.
@@ -21,7 +21,7 @@ pub struct Report {
 
 /// State of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum State {
+pub enum PartitionState {
     /// The primary waits for other replicas before it serves, and enough of them may still respond.
     Opening,
     /// The partition is served.
