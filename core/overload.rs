@@ -19,7 +19,7 @@ mod slices;
 
 use std::time::Duration;
 
-pub use self::begun::{Begun, Progress};
+pub use self::begun::{Begun, HandlerProgress};
 pub use self::cast_pace::CastPace;
 pub use self::durations::Durations;
 pub use self::last_resort::LastResort;

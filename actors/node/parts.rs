@@ -28,7 +28,7 @@ use crate::cluster::pubsub::Hub;
 use crate::entities::EntityKinds;
 use crate::names::Names;
 use crate::partitions::manager_messages::PartitionManagerMsg;
-use crate::partitions::partition_manager::Progress;
+use crate::partitions::partition_manager::SnapshotProgress;
 use crate::partitions::router::RouterMsg;
 use crate::partitions::{ReplicaReads, Router, WorkerTable};
 use crate::replication::Replication;
@@ -68,7 +68,7 @@ pub(crate) struct LocalRuntime {
     pub(crate) names: Names,
     pub(crate) exchange: Exchange,
     pub(crate) entities: EntityKinds,
-    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) progress: watch::Sender<SnapshotProgress>,
     pub(crate) ports: Ports,
     /// Held while components receive a snapshot, and while they receive the message that this node has left its cluster. All
     /// of them thereby receive both in the same order.

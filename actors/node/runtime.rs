@@ -57,7 +57,7 @@ use crate::histogram::HistogramCounts;
 use crate::names::Names;
 use crate::node_supervisor::SupervisorExit;
 use crate::opaque::Opaque;
-use crate::partitions::partition_manager::Progress;
+use crate::partitions::partition_manager::SnapshotProgress;
 use crate::partitions::{ReplicaReads, Router, WorkerTable};
 use crate::replication::Replication;
 use crate::topics::Exchange;
@@ -164,7 +164,7 @@ impl Runtime {
     }
 
     /// Returns the progress of the partitions that this node should serve.
-    pub fn progress(&self) -> watch::Receiver<Progress> {
+    pub fn progress(&self) -> watch::Receiver<SnapshotProgress> {
         self.parts.runtime.progress.subscribe()
     }
 

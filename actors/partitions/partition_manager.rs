@@ -28,7 +28,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::reconcile::{Action, Reconciler};
 use tumen_core::supervision::{ActorName, Role, Supervision};
 
-pub use self::progress::Progress;
+pub use self::progress::SnapshotProgress;
 use super::held_worker::HeldWorker;
 use super::manager_messages::PartitionManagerMsg;
 use super::partition_worker::PartitionWorker;
@@ -90,7 +90,7 @@ pub struct PartitionManager {
     pub(crate) worker_table: WorkerTable,
     pub(crate) lease_guard: LeaseGuard,
     pub(crate) listener: Arc<dyn ManagerListener>,
-    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) progress: watch::Sender<SnapshotProgress>,
     pub(crate) replication: Replication,
     pub(crate) spawn_entity_worker: SpawnEntityWorker,
 }
@@ -602,7 +602,7 @@ impl Actor for PartitionManager {
     async fn pre_start(&self, _: ActorRef<Self::Msg>, (): ()) -> Result<Self::State, ActorProcessingErr> {
         // Workers that a previous instance of this actor left behind have lost their supervisor.
         self.worker_table.close_all();
-        self.progress.send_replace(Progress::default());
+        self.progress.send_replace(SnapshotProgress::default());
         let mut reconciler = Reconciler::new(self.me.clone());
         for Release { partition, epoch } in self.listener.unanswered_releases() {
             reconciler.handle_release_requested(partition, epoch);

@@ -14,7 +14,7 @@ use tumen_core::SortedMap;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::transport::Connection;
-use tumen_core::cluster::transport::progress::Progress;
+use tumen_core::cluster::transport::progress::ConnectionProgress;
 
 use super::connections::{Connections, Report};
 use super::data_lane::DataLane;
@@ -79,7 +79,7 @@ pub(super) struct Link {
     pub(super) lane: OnceLock<Arc<DataLane>>,
     pub(super) connections: Mutex<Connections>,
     /// Locked before `connections`.
-    pub(super) progress: Mutex<Progress>,
+    pub(super) progress: Mutex<ConnectionProgress>,
     /// True if the peer sends and reads [`SystemMessage::Written`].
     pub(super) has_reports: bool,
     /// Set when a heartbeat of the peer arrives, and cleared at each of this node.
@@ -130,7 +130,7 @@ impl Link {
             session,
             outbox: OutgoingBatches::new(agreement.connection.id, settings.control_window),
             connections: Mutex::new(Connections::new(agreement.socket.clone())),
-            progress: Mutex::new(Progress::new(settings.heartbeat_every)),
+            progress: Mutex::new(ConnectionProgress::new(settings.heartbeat_every)),
             has_reports: agreement.greeting.info.has(Feature::TaggedFields),
             has_heartbeat: AtomicBool::new(true),
             agreement,

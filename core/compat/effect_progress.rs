@@ -15,7 +15,7 @@ const DETACHED: char = '+';
 
 /// The attempts of an effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct EffectProgress {
     /// Whether there may have been further attempts.
     pub history: History,
     /// Number of attempts that have begun.
@@ -42,7 +42,7 @@ pub enum History {
     Unknown,
 }
 
-impl Progress {
+impl EffectProgress {
     /// Writes it as a text.
     pub fn encode(&self) -> String {
         let history = match self.history {

@@ -3,7 +3,7 @@
 //! | Collection | Key | Value |
 //! |---|---|---|
 //! | one for each index | a value, then its entity's key | length of the value (u16) |
-//! | [`MARKS`] | `index:`, then that collection | [`Progress`] |
+//! | [`MARKS`] | `index:`, then that collection | [`IndexProgress`] |
 //! | [`MARKS`] | [`STAMP`] | [`Stamp`] |
 //! | [`MARKS`] | [`UNSAMPLED`] | nothing |
 
@@ -56,7 +56,7 @@ pub struct IndexInfo {
 
 /// How far one partition has built an index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum IndexProgress {
     /// Some entities may not have their rows yet.
     Building {
         /// The id up to which all entities have them.
@@ -89,7 +89,7 @@ impl IndexInfo {
     }
 }
 
-impl Progress {
+impl IndexProgress {
     /// The progress of an index without rows.
     pub const NONE: Self = Self::Building { after: String::new(), indexed: 0 };
 

@@ -32,7 +32,7 @@ pub struct Begun {
 
 /// What one of those handlers has needed since its first step.
 #[derive(Debug, Default)]
-pub struct Progress {
+pub struct HandlerProgress {
     since: MonotonicTime,
     /// The time that its call had left.
     within: Option<Duration>,
@@ -105,13 +105,13 @@ impl Begun {
     }
 
     /// A handler begins. If it has a caller, that waits for `within`.
-    pub fn begin(&mut self, now: MonotonicTime, within: Option<Duration>) -> Progress {
+    pub fn begin(&mut self, now: MonotonicTime, within: Option<Duration>) -> HandlerProgress {
         self.handlers += 1;
-        Progress { since: now, within, ..Progress::default() }
+        HandlerProgress { since: now, within, ..HandlerProgress::default() }
     }
 
     /// A later step of the handler waits, or still waits.
-    pub fn wait(&mut self, now: MonotonicTime, handler: &mut Progress) {
+    pub fn wait(&mut self, now: MonotonicTime, handler: &mut HandlerProgress) {
         if handler.waits_since.is_some() {
             return;
         }
@@ -127,7 +127,7 @@ impl Begun {
     }
 
     /// A later step of the handler has done this work, after a wait or without one.
-    pub fn step(&mut self, now: MonotonicTime, handler: &mut Progress, work: Duration) {
+    pub fn step(&mut self, now: MonotonicTime, handler: &mut HandlerProgress, work: Duration) {
         handler.steps = handler.steps.saturating_add(1);
         handler.work += work;
         self.work += work;
@@ -147,7 +147,7 @@ impl Begun {
     }
 
     /// The handler has returned, or was interrupted.
-    pub fn end(&mut self, now: MonotonicTime, handler: &Progress) {
+    pub fn end(&mut self, now: MonotonicTime, handler: &HandlerProgress) {
         self.handlers -= 1;
         self.waiting -= u32::from(handler.waits_since.is_some());
         self.work -= handler.work;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tumen_core::UnixMillis;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, Progress, id_of};
+use tumen_core::entities::effects::{Effect, EffectPolicy, PREFIX, EffectProgress, id_of};
 use tumen_core::entities::messages::RESULT_SUFFIX;
 use tumen_core::entities::messages::{DurableMessage, Moves, Number, MessageLocation};
 use tumen_core::entities::projections::{Delivered, is_projection, short_name};
@@ -53,8 +53,8 @@ impl Step {
         Self { number, plan: Plan::Moves(Box::new(moves)), resume_at: None }
     }
 
-    fn pausing(effect: &Effect, progress: &Progress, until: UnixMillis) -> Self {
-        let progress = Progress { detached_on: None, ..progress.clone() };
+    fn pausing(effect: &Effect, progress: &EffectProgress, until: UnixMillis) -> Self {
+        let progress = EffectProgress { detached_on: None, ..progress.clone() };
         Self { resume_at: Some(until), ..Self::ending(effect.number, rewriting(effect, &progress)) }
     }
 }
@@ -123,7 +123,7 @@ fn advancing_together(
     (all, count)
 }
 
-fn rewriting(effect: &Effect, progress: &Progress) -> Moves {
+fn rewriting(effect: &Effect, progress: &EffectProgress) -> Moves {
     let message = DurableMessage { cause: &progress.encode(), ..effect.letter() }.encode();
     Moves { rewritten: vec![(MessageLocation::Inbox, effect.number, message)], ..Moves::default() }
 }
@@ -133,7 +133,7 @@ pub(super) fn of_beginning(partition: &Partition, kind: &EffectKind, effect: &Ef
     let attempts = effect.progress.attempts + 1;
     let pause = kind.policy.pause(attempts, Duration::ZERO, None, random_u64()).unwrap_or_default();
     let not_before = after(partition.unix(), pause);
-    rewriting(effect, &Progress { attempts, not_before, ..effect.progress.clone() })
+    rewriting(effect, &EffectProgress { attempts, not_before, ..effect.progress.clone() })
 }
 
 /// Undoes the count for an attempt that has not run.
@@ -144,7 +144,7 @@ pub(super) fn of_false_start(partition: &Partition, before: &Effect) -> Step {
 /// Tells later primaries that the attempt continues.
 pub(super) fn of_detachment(partition: &Partition, effect: &Effect) -> Moves {
     let detached_on = Some(partition.router.own_node().to_string());
-    rewriting(effect, &Progress { detached_on, ..effect.progress.clone() })
+    rewriting(effect, &EffectProgress { detached_on, ..effect.progress.clone() })
 }
 
 pub(super) fn of_interruption(effect: &Effect) -> Step {
@@ -240,7 +240,7 @@ fn of_failure(
     let not_before = after(now, pause);
     Step::pausing(
         effect,
-        &Progress { failing_since: Some(since), not_before, error, ..effect.progress.clone() },
+        &EffectProgress { failing_since: Some(since), not_before, error, ..effect.progress.clone() },
         not_before,
     )
 }
@@ -300,7 +300,7 @@ fn of_rejection(partition: &Partition, messages: &MessageStore, effect: &Effect,
     tracing::warn!(?entity, effect = name, error, "effect cannot run, it waits for a deploy");
     // This delay is not stored, because the next primary may already run the new version.
     let pause = waited.clamp(EffectPolicy::DEFAULT.first_pause, EffectPolicy::DEFAULT.longest_pause);
-    Step::pausing(effect, &Progress { error, ..effect.progress.clone() }, after(now, pause))
+    Step::pausing(effect, &EffectProgress { error, ..effect.progress.clone() }, after(now, pause))
 }
 
 fn giving_up(
@@ -355,7 +355,7 @@ fn burying(partition: &Partition, effect: &Effect, error: String) -> Step {
     let now = partition.unix();
     let failing_since = effect.progress.failing_since.or(Some(now));
     let until = after(now, EffectPolicy::DEFAULT.longest_pause);
-    Step::pausing(effect, &Progress { failing_since, error, ..effect.progress.clone() }, until)
+    Step::pausing(effect, &EffectProgress { failing_since, error, ..effect.progress.clone() }, until)
 }
 
 const fn between(earlier: UnixMillis, later: UnixMillis) -> Duration {

@@ -1,7 +1,7 @@
 //! Derives the changes to a kind's indexes from an entity's previous and new state, without reading any index rows.
 
 use tumen_core::entities::EntityRecord;
-use tumen_core::entities::indexes::{Progress, UNSAMPLED, row_of};
+use tumen_core::entities::indexes::{IndexProgress, UNSAMPLED, row_of};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::reject_reason::{invalid, refused};
 use tumen_core::partitions::request::CallError;
@@ -145,7 +145,7 @@ impl IndexChanges {
         }
         for index in self.rebuilt {
             entry.clear([index])?;
-            entry.write_items(ItemChanges::of(MARKS, [Progress::NONE.to_row(index)]).into(), 0)?;
+            entry.write_items(ItemChanges::of(MARKS, [IndexProgress::NONE.to_row(index)]).into(), 0)?;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tumen_core::entities::indexes::requests::{Find, Findings, PAGE_LEN_MAX, Wanted};
-use tumen_core::entities::indexes::{IndexInfo, Progress, STAMP, Stamp};
+use tumen_core::entities::indexes::{IndexInfo, IndexProgress, STAMP, Stamp};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::table::CollectionId;
@@ -79,16 +79,16 @@ impl Index {
     }
 
     /// Reads the stored progress. It is valid only if the table has the current epoch's stamp.
-    pub(crate) fn progress(&self, table: &Table) -> Option<Progress> {
-        Progress::decode(&table.item(MARKS, &Progress::key_of(self.collection())).ok()??)
+    pub(crate) fn progress(&self, table: &Table) -> Option<IndexProgress> {
+        IndexProgress::decode(&table.item(MARKS, &IndexProgress::key_of(self.collection())).ok()??)
     }
 
     pub(crate) fn is_ready(&self, table: &Table) -> bool {
-        matches!(self.progress(table), Some(Progress::Ready { .. }))
+        matches!(self.progress(table), Some(IndexProgress::Ready { .. }))
     }
 
     /// Runs a lookup that was admitted when the index had the progress `ready`. May wait for the disk.
-    pub(crate) fn find(&self, table: &Table, find: &Find, ready: &Progress) -> Reply {
+    pub(crate) fn find(&self, table: &Table, find: &Find, ready: &IndexProgress) -> Reply {
         let bounds = (Included(&find.range.start[..]), Excluded(&find.range.end[..]));
         let mut findings = Findings::default();
         match find.wanted {

@@ -5,7 +5,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use futures_util::future::BoxFuture;
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::indexes::requests::{CheckCursor, Checked, NAMED_MAX, RowRange};
-use tumen_core::entities::indexes::{Progress, row_of, split_row};
+use tumen_core::entities::indexes::{IndexProgress, row_of, split_row};
 use tumen_core::partitions::request::CallError;
 use tumen_core::table::Row;
 
@@ -184,8 +184,8 @@ impl IndexSource for Local<'_> {
     fn entities(&self, after: String, count: usize) -> BoxFuture<'_, Result<Vec<EntityRecord>, CallError>> {
         Box::pin(async move {
             let (mut records, _) = self.index.read_entities(self.table, after, count).await?;
-            if let Progress::Building { after: built, .. } =
-                self.index.progress(self.table).unwrap_or(Progress::NONE)
+            if let IndexProgress::Building { after: built, .. } =
+                self.index.progress(self.table).unwrap_or(IndexProgress::NONE)
             {
                 records.retain(|record| record.id() <= built.as_str());
             }

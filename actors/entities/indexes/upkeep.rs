@@ -19,7 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::OwnedMutexGuard;
 use tumen_core::entities::indexes::requests::{Check, Checked, Find, Findings, OTHER_PROGRAM, Wanted};
-use tumen_core::entities::indexes::{Progress, address_of};
+use tumen_core::entities::indexes::{IndexProgress, address_of};
 use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::transaction::Transaction;
@@ -216,7 +216,7 @@ impl Indexes {
         &mut self,
         partition: &Partition,
         address: u64,
-    ) -> Result<(usize, Progress), Result<Findings, CallError>> {
+    ) -> Result<(usize, IndexProgress), Result<Findings, CallError>> {
         if self.exist() && !opening::is_open(partition, &self.all) {
             self.plan(partition);
         }
@@ -227,14 +227,14 @@ impl Indexes {
 
         let Maintained { index, sample, failed, error, .. } = &self.all[place];
         let obstacle = error.as_ref().map(ToString::to_string);
-        match index.progress(partition.records.table()).unwrap_or(Progress::NONE) {
-            ready @ Progress::Ready { .. } => match sample {
+        match index.progress(partition.records.table()).unwrap_or(IndexProgress::NONE) {
+            ready @ IndexProgress::Ready { .. } => match sample {
                 Sample::Passed => Ok((place, ready)),
                 Sample::Due | Sample::Running => {
                     Err(obstacle.map(Findings::hindered).ok_or(CallError::NotReady))
                 }
             },
-            Progress::Building { indexed, .. } => Err(Ok(Findings {
+            IndexProgress::Building { indexed, .. } => Err(Ok(Findings {
                 unready: 1,
                 indexed,
                 entities: partition.records.stored_count(index.kind.name).max(indexed),
@@ -333,8 +333,8 @@ impl Indexes {
     }
 }
 
-fn ready(partition: &Partition) -> Progress {
-    Progress::Ready { sequence: partition.lock_log().next_position().sequence }
+fn ready(partition: &Partition) -> IndexProgress {
+    IndexProgress::Ready { sequence: partition.lock_log().next_position().sequence }
 }
 
 fn log(

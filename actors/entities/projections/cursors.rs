@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use tumen_core::encoding::Encoding;
-use tumen_core::entities::effects::{Effect, History, PREFIX, Progress, receiver};
+use tumen_core::entities::effects::{Effect, History, PREFIX, EffectProgress, receiver};
 use tumen_core::entities::messages::{DEAD_LEN_MAX, DurableMessage, MARKS, Moves, MessageLocation};
 use tumen_core::entities::projections::{
     CHANGES_LEN_MAX, Change, Cursor, Delivered, ProjectionInfo, Registration, Unread, is_projection,
@@ -206,7 +206,7 @@ impl<'a> Follower<'a> {
 }
 
 fn no_attempts() -> String {
-    Progress { history: History::Complete, ..Progress::default() }.encode()
+    EffectProgress { history: History::Complete, ..EffectProgress::default() }.encode()
 }
 
 fn ceiling_of(effect: &Effect) -> u64 {

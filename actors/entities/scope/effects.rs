@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use tumen_core::cluster::deploys::format::needs_upgrade;
-use tumen_core::entities::effects::{Cancellation, Emission, History, Progress, STARTER_DELETED, id_of};
+use tumen_core::entities::effects::{Cancellation, Emission, History, EffectProgress, STARTER_DELETED, id_of};
 use tumen_core::entities::messages::requests::Posted;
 use tumen_core::entities::messages::{DurableMessage, MessageLocation};
 use tumen_core::partitions::reject_reason::{BACKLOG_FULL, RejectReason, invalid, refused};
@@ -50,7 +50,7 @@ impl EntityScope {
     /// It exceeds a limit, or the entity's share. It was not added.
     pub fn start_effect(&mut self, posted: &Posted<'_>, history: History) -> Result<(), CallError> {
         self.check_format()?;
-        let progress = Progress { history, ..Progress::default() }.encode();
+        let progress = EffectProgress { history, ..EffectProgress::default() }.encode();
         let trace = call_chain::current_trace();
         let (_, message) = seal(posted, None, &self.id, self.clock.unix(), trace.as_ref(), &progress)?;
 

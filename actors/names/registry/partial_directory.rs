@@ -7,7 +7,7 @@ use tumen_core::names::registry::directory::DirectoryEvent;
 use tumen_core::names::{Claim, Directory, FencingToken, Meta, Name};
 use tumen_core::partitions::identity::LogPosition;
 
-use super::table::{Mark, Part, Progress, Step};
+use super::table::{Mark, Part, DirectoryProgress, Step};
 
 /// One step of a directory, for a node without a replica.
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,8 +66,8 @@ pub(crate) enum AssemblyResult {
 
 impl PartialDirectory {
     /// Position and mark for the next request.
-    pub(crate) const fn progress(&self) -> Progress<'_> {
-        Progress { have: self.position, mark: &self.upto }
+    pub(crate) const fn progress(&self) -> DirectoryProgress<'_> {
+        DirectoryProgress { have: self.position, mark: &self.upto }
     }
 
     /// Adds the next part. `None`: it doesn't continue the earlier ones, and the directory must be requested from the

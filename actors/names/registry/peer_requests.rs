@@ -33,7 +33,7 @@ use tumen_core::supervision::ActorName;
 use super::local_actors::LocalActors;
 use super::partial_directory::{EncodedPart, EncodedStep};
 use super::pending_reclaims::PendingReclaims;
-use super::table::{Mark, NameTable, Progress};
+use super::table::{Mark, NameTable, DirectoryProgress};
 use crate::cluster::snapshots::Snapshots;
 use crate::codec;
 use crate::names::children::supervision_link::{DistributedSupervisorMsg, SupervisionLink};
@@ -260,7 +260,7 @@ impl PeerRequests {
         match request {
             PeerRequest::Follow { directory, have, mark: None } => self.next_steps(directory, have).await,
             PeerRequest::Follow { directory, have, mark: Some(mark) } => {
-                let part = self.table.part(directory, Some(Progress { have, mark: &mark }));
+                let part = self.table.part(directory, Some(DirectoryProgress { have, mark: &mark }));
                 PeerReply::Part(Box::new(EncodedPart::of(part)))
             }
             PeerRequest::Reached { directory, at } => {

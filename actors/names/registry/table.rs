@@ -49,7 +49,7 @@ pub(crate) use self::watchers::NameWatch;
 use self::watchers::Watchers;
 use crate::names::delivery::queue::CloseReason;
 use crate::watch;
-pub use part::{Mark, Part, Progress};
+pub use part::{Mark, Part, DirectoryProgress};
 
 /// Number of events that are kept for a slow listener.
 const EVENTS_MAX: usize = 8192;

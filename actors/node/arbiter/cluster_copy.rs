@@ -29,11 +29,11 @@ pub(crate) struct CopyClient {
     /// Why `last` could not be stored, if the node has no disk.
     pub(crate) last_failure: Mutex<Option<CopyFailure>>,
     /// `None` while another node writes the copy.
-    pub(crate) progress: Mutex<Option<Progress>>,
+    pub(crate) progress: Mutex<Option<ArbiterCopyProgress>>,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct Progress {
+pub(crate) struct ArbiterCopyProgress {
     /// Length of the stored copy as one text.
     pub(crate) len: usize,
     /// The last time at which it had all changes.
@@ -54,7 +54,7 @@ impl CopyClient {
     /// Notes that the stored copy has all changes, and returns the time.
     pub(crate) fn note_current(&self, clock: &Clock, stored: &Stored) -> MonotonicTime {
         let current_at = clock.now();
-        *self.progress.lock() = Some(Progress { len: stored.header.len, current_at });
+        *self.progress.lock() = Some(ArbiterCopyProgress { len: stored.header.len, current_at });
         current_at
     }
 

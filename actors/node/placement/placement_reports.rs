@@ -32,7 +32,7 @@ use crate::names::{NameTable, has_children_for_others};
 use crate::node::health::retained_report::RetainedReport;
 use crate::node::membership::cluster_view::ClusterView;
 use crate::partitions::WorkerTable;
-use crate::partitions::partition_manager::Progress;
+use crate::partitions::partition_manager::SnapshotProgress;
 use crate::supervision::{ActorTracker, Reported};
 use crate::{upkeep, watch};
 
@@ -49,7 +49,7 @@ pub(crate) struct PlacementReports {
     pub(crate) entities: EntityKinds,
     pub(crate) name_table: NameTable,
     pub(crate) worker_table: WorkerTable,
-    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) progress: watch::Sender<SnapshotProgress>,
     pub(crate) actor_tracker: ActorTracker,
     pub(crate) coordinator: ActorPort<AssignmentCoordinatorMsg>,
 }

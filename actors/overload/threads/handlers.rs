@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use tumen_core::ids::MessageId;
-use tumen_core::overload::Progress;
+use tumen_core::overload::HandlerProgress;
 
 use super::{RunQueueId, Threads};
 
@@ -16,7 +16,7 @@ pub(crate) struct Handler {
     threads: Arc<Threads>,
     /// The run queue of the handler's later steps.
     line: RunQueueId,
-    progress: Progress,
+    progress: HandlerProgress,
 }
 
 impl Threads {

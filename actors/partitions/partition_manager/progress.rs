@@ -6,7 +6,7 @@ use tumen_core::ids::{GroupId, Kind, PartitionId, Version};
 
 /// Progress towards the newest snapshot, for operators and the readiness check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct SnapshotProgress {
     /// Version of the newest snapshot that was applied.
     pub version: Version,
     /// Number of partitions that this node has to serve by that snapshot.
@@ -21,7 +21,7 @@ pub struct Progress {
     pub failed_starts: BTreeMap<Kind, BTreeMap<PartitionId, String>>,
 }
 
-impl Progress {
+impl SnapshotProgress {
     /// Returns whether all partitions are served.
     pub const fn is_complete(&self) -> bool {
         self.wanted == self.running

@@ -46,13 +46,13 @@ struct Stall {
 
 /// The progress of one session's connections, in the direction towards this node.
 #[derive(Debug)]
-pub struct Progress {
+pub struct ConnectionProgress {
     report_every: Duration,
     stalls: SortedMap<u64, Stall>,
     last_report: MonotonicTime,
 }
 
-impl Progress {
+impl ConnectionProgress {
     /// Creates the state of a session whose peer reports at this interval.
     pub const fn new(report_every: Duration) -> Self {
         Self { report_every, stalls: SortedMap::new(), last_report: MonotonicTime::ZERO }
@@ -97,7 +97,7 @@ mod tests {
         silent_after: Duration,
         sample: impl Fn(u64) -> Sample,
     ) -> Option<u64> {
-        let mut progress = Progress::new(REPORT_EVERY);
+        let mut progress = ConnectionProgress::new(REPORT_EVERY);
         times.find(|millis| {
             let other = Sample { connection: 0, written: Some(*millis), read: *millis, ..WHOLE };
             progress.handle_report(MonotonicTime::from_millis(*millis), &[other, sample(*millis)], silent_after)

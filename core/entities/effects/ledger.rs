@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::fairness::{Demand, Turns};
-use super::{AttemptId, Cancellation, EffectPolicy, History, Progress, Rank, Tenants, id_of};
+use super::{AttemptId, Cancellation, EffectPolicy, History, EffectProgress, Rank, Tenants, id_of};
 use crate::UnixMillis;
 use crate::entities::messages::requests::Backlog;
 use crate::entities::messages::{DurableMessage, Number};
@@ -56,7 +56,7 @@ pub struct Effect {
     /// Index of its kind.
     pub kind: usize,
     /// Its attempts.
-    pub progress: Progress,
+    pub progress: EffectProgress,
     /// Time since which this program can't run it.
     pub refused_since: Option<UnixMillis>,
     /// True if it was cancelled together with the deletion of its entity.
@@ -121,7 +121,7 @@ impl Ledger {
             return self.cancel(number, &cancellation);
         }
 
-        let mut progress = Progress::decode(message.cause);
+        let mut progress = EffectProgress::decode(message.cause);
         if number.is_restored() || (is_inherited && progress.history == History::Local) {
             progress.history = History::Unknown;
         }
@@ -230,7 +230,7 @@ impl Ledger {
         self.kinds[effect.kind].turns.resize(&effect.entity, effect.len, len);
         effect.len = len;
         effect.since = message.since;
-        effect.progress = Progress::decode(message.cause);
+        effect.progress = EffectProgress::decode(message.cause);
         effect.bytes = bytes.clone();
 
         if effect.is_rebuild && !Cursor::of(&message).is_rebuild {

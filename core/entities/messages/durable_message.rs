@@ -46,7 +46,7 @@ pub struct DurableMessage<'a> {
     /// Not empty if the message returns to its sender: the reason why `from` rejected it.
     pub rejection: &'a str,
     /// Not empty for a dead letter: the reason. A waiting effect has its
-    /// [`Progress`](crate::entities::effects::Progress) here.
+    /// [`Progress`](crate::entities::effects::EffectProgress) here.
     pub cause: &'a str,
     /// The message, with field names.
     pub body: &'a [u8],

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-pub use self::progress::{Progress, Times, Turn};
+pub use self::progress::{ScheduleProgress, Times, Turn};
 pub use self::results::{JobHistory, ScheduleFailures, ScheduleResults};
 use crate::names::children::records;
 use crate::names::registry::directory::{Change, Refused, VALUE_LEN_MAX};
@@ -22,7 +22,7 @@ pub const KEY_PREFIX: &str = MetaKey::Schedules.name();
 
 /// The progress of each schedule of one child, by the schedule's name. It is stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ScheduleRecord(pub BTreeMap<String, Progress>);
+pub struct ScheduleRecord(pub BTreeMap<String, ScheduleProgress>);
 
 impl ScheduleRecord {
     /// Reads a value of the metadata.

@@ -20,7 +20,7 @@ use tumen_actors::upkeep;
 use tumen_core::NodeBoot;
 use tumen_core::backoff::Backoff;
 use tumen_core::names::children::job_run::{AttemptResult, RunOutcome};
-use tumen_core::names::children::schedules::{JobHistory, Progress, ScheduleRecord, Times, Turn, key_of};
+use tumen_core::names::children::schedules::{JobHistory, ScheduleProgress, ScheduleRecord, Times, Turn, key_of};
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::partitions::request::{CallError, PublicCallError, Reply};
@@ -46,7 +46,7 @@ const FAILURES_SHOWN: u32 = 3;
 const MISSING_REPLY_SHOWN_AFTER_MS: u64 = 60_000;
 
 /// The content of a [`ScheduleRecord`].
-type Record = BTreeMap<String, Progress>;
+type Record = BTreeMap<String, ScheduleProgress>;
 
 /// Returns the text of the times with which a schedule is stored under a child's key.
 pub(super) fn stored_times(node: &Node, key: &Name, schedule: &str) -> Option<String> {
@@ -339,7 +339,7 @@ impl Driver {
             !self.known.contains_key(name) || serial(&self.known, name) == serial(declared, name)
         });
         for (name, Declared { times, .. }) in declared {
-            let progress = record.entry(name.clone()).or_insert_with(|| Progress::new(&**times, now));
+            let progress = record.entry(name.clone()).or_insert_with(|| ScheduleProgress::new(&**times, now));
             if times.is_of_job() {
                 progress.results.job.get_or_insert_with(JobHistory::default);
             }

@@ -11,7 +11,7 @@ use super::admin::Admin;
 use crate::audit;
 use crate::error::{Error, Result};
 use crate::node::children::shards::Sets;
-use crate::node::children::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
+use crate::node::children::shards::sets::{FOLLOW_EVERY, KnownSet, SetProgress};
 use crate::shards::ShardSet;
 
 /// # Shards
@@ -171,7 +171,7 @@ impl Admin<'_> {
             })?;
             let progress = sets.progress(&known);
             let down = known.names.iter().find(|name| sets.table().reachable_holder(name).is_none());
-            if is_own || (progress == Progress::Complete && down.is_none()) {
+            if is_own || (progress == SetProgress::Complete && down.is_none()) {
                 return sets.describe(set).ok_or_else(|| sets.not_found(set));
             }
 
@@ -182,7 +182,7 @@ impl Admin<'_> {
                     "the set {set} has the count {count} now, but not all its shards run yet; the cluster keeps trying: {why}"
                 )));
             }
-            if progress == Progress::Due {
+            if progress == SetProgress::Due {
                 // The count is stored, so a failure only delays the resize.
                 drop(sets.send(set, SetCommand::Advance).await);
             }

@@ -15,7 +15,7 @@ use tumen_core::{SortedMap, Version};
 
 use super::jobs;
 use super::shards::Sets;
-use super::shards::sets::{FOLLOW_EVERY, KnownSet, Progress};
+use super::shards::sets::{FOLLOW_EVERY, KnownSet, SetProgress};
 use crate::error::Result;
 use crate::node::handle::Node;
 
@@ -51,7 +51,7 @@ pub(crate) async fn keep_sets(node: Node) {
         for name in names {
             let keeper = keepers.entry(name.clone()).or_insert_with(|| Keeper::new(&node, name));
             match keeper.review().await {
-                Ok(progress) => is_changing |= progress != Progress::Complete,
+                Ok(progress) => is_changing |= progress != SetProgress::Complete,
                 Err(error) => {
                     tracing::debug!(set = %keeper.name, %error, "set not brought up to date, retrying");
                 }
@@ -72,9 +72,9 @@ impl<'a> Keeper<'a> {
         Self { node, sets, name, advanced_at: None, undeclared_since: None, reported: None }
     }
 
-    async fn review(&mut self) -> Result<Progress> {
+    async fn review(&mut self) -> Result<SetProgress> {
         let sets = self.sets;
-        let Some(snapshot) = self.node.snapshot() else { return Ok(Progress::Complete) };
+        let Some(snapshot) = self.node.snapshot() else { return Ok(SetProgress::Complete) };
         let primary = snapshot.primary_of(directory_of(&self.name));
         let leads = primary.is_some_and(|(primary, _)| primary == self.node.id());
         let declared = sets.declaration(&self.name);
@@ -87,12 +87,12 @@ impl<'a> Keeper<'a> {
             let progress = sets.progress(known);
             // Only the directory sees shards that a node has brought back beyond the count.
             let present = Some((known.meta.number, snapshot.version));
-            if progress == Progress::Due || (leads && self.advanced_at != present) {
+            if progress == SetProgress::Due || (leads && self.advanced_at != present) {
                 sets.send(&self.name, SetCommand::Advance).await?;
                 self.advanced_at = present;
-                return Ok(Progress::Due);
+                return Ok(SetProgress::Due);
             }
-            if progress == Progress::Ending {
+            if progress == SetProgress::Ending {
                 return Ok(progress);
             }
         }
@@ -104,7 +104,7 @@ impl<'a> Keeper<'a> {
             (Some(declared), None, None) => {
                 self.reported = None;
                 sets.send(&self.name, declared.creation()).await?;
-                return Ok(Progress::Due);
+                return Ok(SetProgress::Due);
             }
             (Some(declared), None, Some(known)) if declared.mapping != known.record.mapping => {
                 let detail = format!(
@@ -117,7 +117,7 @@ impl<'a> Keeper<'a> {
             (None, _, Some(known)) if leads => self.report_if_undeclared(&known).await,
             _ => self.reported = None,
         }
-        Ok(Progress::Complete)
+        Ok(SetProgress::Complete)
     }
 
     async fn report_if_undeclared(&mut self, known: &KnownSet) {

@@ -25,7 +25,7 @@ use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::CallError;
 
 use super::entity_records::EntityClient;
-use super::wait_channels::{Progress, REQUEST_WITHIN, WaitChannels};
+use super::wait_channels::{WaitProgress, REQUEST_WITHIN, WaitChannels};
 use crate::error::{Error, Result};
 use crate::message::{decode, encode};
 use crate::node::workers::partition_client::PartitionClient;
@@ -172,7 +172,7 @@ impl EventRequests {
     async fn wait_for_events(&self, id: &str, after: EventId) -> Result<Option<Arc<EventPage>>, CallError> {
         if self.partitions.snapshot().is_none_or(|snapshot| snapshot.all_have(Feature::Waits)) {
             let question = Question::Events { id: id.to_owned(), after };
-            match self.lines.ask(&question, &mut Progress::default()).await {
+            match self.lines.ask(&question, &mut WaitProgress::default()).await {
                 Err(CallError::Overloaded) => {}
                 answer => return answer?.as_ref().map(read_page).transpose(),
             }

@@ -62,7 +62,7 @@ struct WaitChannel {
 
 /// What the primaries have said about a question so far.
 #[derive(Default)]
-pub(crate) struct Progress {
+pub(crate) struct WaitProgress {
     /// True once one has parked it.
     pub(crate) was_parked: bool,
     /// The last failure since then, if its reader has noted one.
@@ -104,7 +104,7 @@ impl WaitChannels {
     pub(crate) async fn ask(
         self: &Arc<Self>,
         question: &Question,
-        progress: &mut Progress,
+        progress: &mut WaitProgress,
     ) -> Result<Option<Bytes>, CallError> {
         let mut ticket = self.enter(self.partition_of(question)?)?;
         let Place { line, number, .. } = ticket.place;
@@ -114,7 +114,7 @@ impl WaitChannels {
         let sending = Arc::clone(self).send(ticket.place, Arc::clone(&ticket.sending), wait);
         let sending = task::spawn_on(&self.runtime, call_chain::within(call_chain::current(), sending));
         if let Ok(Some(is_stored)) = sending.await {
-            *progress = Progress { was_parked: true, failure: None, was_stored: is_stored };
+            *progress = WaitProgress { was_parked: true, failure: None, was_stored: is_stored };
         }
         (&mut ticket.answer).await.ok().transpose()
     }

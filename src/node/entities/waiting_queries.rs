@@ -12,7 +12,7 @@ use tumen_core::encoding;
 use tumen_core::entities::watches::waits::Question;
 use tumen_core::partitions::request::{CallError, Reply};
 
-use super::wait_channels::{Progress, WaitChannels};
+use super::wait_channels::{WaitProgress, WaitChannels};
 use crate::error::{Error, Result};
 use crate::node::workers::partition_client::{PartitionClient, is_transient};
 
@@ -36,7 +36,7 @@ impl WaitingQueries {
         self.partitions.check_served(partition)?;
 
         let question = Question::Query(envelope);
-        let mut progress = Progress::default();
+        let mut progress = WaitProgress::default();
         let reply = tokio::select! {
             biased;
             _ = self.partitions.runtime().ended() => return Err(Error::Stopped),
@@ -52,7 +52,7 @@ impl WaitingQueries {
         Ok(reply)
     }
 
-    async fn ask_until_answered(&self, question: &Question, progress: &mut Progress) -> Result<Reply> {
+    async fn ask_until_answered(&self, question: &Question, progress: &mut WaitProgress) -> Result<Reply> {
         let mut pause = PAUSES.first;
         loop {
             let older = self.partitions.snapshot().map(|snapshot| snapshot.members_without(Feature::Waits));

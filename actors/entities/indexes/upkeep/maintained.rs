@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 use tumen_core::GroupId;
-use tumen_core::entities::indexes::Progress;
+use tumen_core::entities::indexes::IndexProgress;
 use tumen_core::entities::indexes::requests::{CheckCursor, Checked};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::request::CallError;
@@ -63,7 +63,7 @@ pub(crate) enum Round {
 /// The result of a sample, or of one round of a check.
 pub(super) struct Comparison {
     /// The index's progress when the comparison began.
-    progress: Option<Progress>,
+    progress: Option<IndexProgress>,
     result: Result<Checked, RoundError>,
 }
 
@@ -165,9 +165,9 @@ impl Maintained {
         let check = self.compare(partition, Some(self.check.clone().unwrap_or(CheckCursor::START)));
         Box::pin(async move {
             let turn = turn.await;
-            let round = match index.progress(&table).unwrap_or(Progress::NONE) {
-                Progress::Building { after, .. } => Round::Build(index.derive_round(&table, after).await),
-                Progress::Ready { .. } => Round::Check(check.await),
+            let round = match index.progress(&table).unwrap_or(IndexProgress::NONE) {
+                IndexProgress::Building { after, .. } => Round::Build(index.derive_round(&table, after).await),
+                IndexProgress::Ready { .. } => Round::Check(check.await),
             };
             Step::Round { place, round, turn }
         })
@@ -201,8 +201,8 @@ impl Maintained {
 
     fn build(&mut self, partition: &Partition, derived: &Derived) -> Result<(), RoundError> {
         let table = partition.records.table();
-        let indexed = match self.index.progress(table).unwrap_or(Progress::NONE) {
-            Progress::Building { after, indexed } if after == derived.after => indexed,
+        let indexed = match self.index.progress(table).unwrap_or(IndexProgress::NONE) {
+            IndexProgress::Building { after, indexed } if after == derived.after => indexed,
             // A write has made the build begin again.
             _ => return Ok(()),
         };
@@ -213,7 +213,7 @@ impl Maintained {
         }
 
         let progress = match next {
-            Some(after) => Progress::Building { after, indexed: indexed + entities },
+            Some(after) => IndexProgress::Building { after, indexed: indexed + entities },
             None => ready(partition),
         };
         let collection = self.index.collection();

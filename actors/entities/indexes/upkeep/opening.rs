@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tumen_core::cluster::deploys::format::needs_upgrade;
-use tumen_core::entities::indexes::{Progress, STAMP, Stamp, UNSAMPLED};
+use tumen_core::entities::indexes::{IndexProgress, STAMP, Stamp, UNSAMPLED};
 use tumen_core::entities::messages::MARKS;
 use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
@@ -39,7 +39,7 @@ pub(crate) fn open(
     was_unsampled: bool,
 ) -> Result<(), CallError> {
     let table = partition.records.table();
-    let stored = table.all_items(MARKS).flatten().filter_map(|row| Progress::index_of(row.key()));
+    let stored = table.all_items(MARKS).flatten().filter_map(|row| IndexProgress::index_of(row.key()));
     let mut removed = BTreeSet::from_iter(stored);
     if removed.is_empty() && all.is_empty() {
         return Ok(());
@@ -69,11 +69,11 @@ pub(crate) fn open(
             continue;
         }
         let is_empty = !table.read().has_files() && partition.records.stored_count(index.kind.name) == 0;
-        rows.push(if is_empty { ready(partition) } else { Progress::NONE }.to_row(index.collection()));
+        rows.push(if is_empty { ready(partition) } else { IndexProgress::NONE }.to_row(index.collection()));
         begun.push(index.collection());
     }
     rows.push(if all.is_empty() { Row::deletion(STAMP) } else { stamp.to_row() });
-    rows.extend(removed.iter().map(|index| Row::deletion(&Progress::key_of(*index))));
+    rows.extend(removed.iter().map(|index| Row::deletion(&IndexProgress::key_of(*index))));
 
     tracing::debug!(partition = %partition.slot.fence().partition, is_trusted, ?begun, ?removed, "indexes opened");
     log(partition, |entry| {

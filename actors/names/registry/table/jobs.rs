@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use tumen_core::UnixMillis;
 use tumen_core::names::children::jobs::{self, JobForm, JobRecord};
 use tumen_core::names::children::records;
-use tumen_core::names::children::schedules::{self, Progress, ScheduleRecord};
+use tumen_core::names::children::schedules::{self, ScheduleProgress, ScheduleRecord};
 use tumen_core::names::{Meta, Name, directories};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::supervision::FailingWork;
@@ -28,7 +28,7 @@ impl NameTable {
     }
 
     /// Returns the progress of a scheduled job.
-    pub fn job_progress(&self, name: &Name) -> Option<Progress> {
+    pub fn job_progress(&self, name: &Name) -> Option<ScheduleProgress> {
         ScheduleRecord::decode(&self.meta(&schedules::key_of(name))?.value).ok()?.0.remove(jobs::SCHEDULE)
     }
 

@@ -37,7 +37,7 @@ pub enum Mark {
 
 /// How much of a directory a node has received.
 #[derive(Clone, Copy, Debug)]
-pub struct Progress<'a> {
+pub struct DirectoryProgress<'a> {
     /// Position of the directory that its parts match.
     pub have: LogPosition,
     /// End of the last part.
@@ -73,7 +73,7 @@ impl NameTable {
     }
 
     /// Returns the next part of a directory after a known position and mark, or the first part.
-    pub fn part(&self, directory: PartitionId, known: Option<Progress<'_>>) -> Part {
+    pub fn part(&self, directory: PartitionId, known: Option<DirectoryProgress<'_>>) -> Part {
         let empty = ShardState::default();
         let Some(shard) = self.shard(directory) else { return empty.part(None) };
         shard.inner.read().part(known)
@@ -105,8 +105,8 @@ impl ShardState {
         Some((steps, true))
     }
 
-    fn part(&self, known: Option<Progress<'_>>) -> Part {
-        let since = known.and_then(|Progress { have, mark }| Some((self.steps_after(have)?, mark.clone())));
+    fn part(&self, known: Option<DirectoryProgress<'_>>) -> Part {
+        let since = known.and_then(|DirectoryProgress { have, mark }| Some((self.steps_after(have)?, mark.clone())));
         let (steps, mark) = match since {
             Some(((steps, true), mark)) => (steps, Some(mark)),
             Some(((steps, false), mark)) => {

@@ -31,7 +31,7 @@ pub(super) use self::preserving::{histories, preserve_own_data};
 pub(super) use self::restoring::{adopt_copy, describe_copy_in_claim, must_wait_for_restore, read_copy};
 use super::{collect_facts, swap};
 use crate::cluster::arbiter::CopyStore;
-use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Form, Overwrite, Progress, Store, Stored};
+use crate::node::arbiter::cluster_copy::{CopyClient, CopyFailure, Form, Overwrite, ArbiterCopyProgress, Store, Stored};
 use crate::node::arbiter::record::Arbitration;
 use crate::node::parts::NodeParts;
 use crate::opaque::Opaque;
@@ -124,7 +124,7 @@ async fn write_copies(parts: Arc<Opaque<NodeParts>>, arbitration: Arc<Arbitratio
             continue;
         }
 
-        copy_client.progress.lock().get_or_insert(Progress { len: 0, current_at: stored_at });
+        copy_client.progress.lock().get_or_insert(ArbiterCopyProgress { len: 0, current_at: stored_at });
         let outlook = if parts.lifecycle.is_stopping() { Outlook::Unknown } else { Outlook::Continues };
         let mut outcome = store_copy(&parts, &arbitration, copy_client, current, outlook).await;
         if outcome.is_err() && form == Form::Parts && !copy_client.store.takes_parts() {

@@ -16,7 +16,7 @@ use tumen_core::partitions::replication::PartitionState;
 
 use crate::cluster::LeaseGuard;
 use crate::names::NameTable;
-use crate::partitions::partition_manager::Progress;
+use crate::partitions::partition_manager::SnapshotProgress;
 use crate::replication::Replication;
 use crate::watch;
 
@@ -28,7 +28,7 @@ pub(crate) struct UnservedDirectories {
     replication: Replication,
     table: NameTable,
     lease_guard: LeaseGuard,
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<SnapshotProgress>,
     outages: Mutex<Vec<Outage>>,
 }
 
@@ -46,7 +46,7 @@ impl UnservedDirectories {
         replication: Replication,
         table: NameTable,
         lease_guard: LeaseGuard,
-        progress: watch::Receiver<Progress>,
+        progress: watch::Receiver<SnapshotProgress>,
     ) -> Self {
         Self { replication, table, lease_guard, progress, outages: Mutex::default() }
     }

@@ -36,7 +36,7 @@ pub trait Times {
 
 /// The stored state of one schedule.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Progress {
+pub struct ScheduleProgress {
     times: String,
     /// Due time of the last run that has finished, or the time at which the schedule was first set.
     last_ms: u64,
@@ -66,7 +66,7 @@ pub enum Turn {
     GivenUp,
 }
 
-impl Progress {
+impl ScheduleProgress {
     /// Begins the wait for the first run.
     pub fn new(times: &impl Times, now: u64) -> Self {
         let next_ms = times.after(now, now);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use tumen_core::overload::{Begun, Progress};
+use tumen_core::overload::{Begun, HandlerProgress};
 use tumen_core::wire::stable_hash;
 
 use super::at;
@@ -43,7 +43,7 @@ struct Handler {
     arrival: u64,
     /// Those that are left.
     steps: &'static [(u64, u64)],
-    progress: Progress,
+    progress: HandlerProgress,
 }
 
 struct Thread {

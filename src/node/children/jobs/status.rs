@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use tumen_core::names::children::job_run::{JobRun, RunOutcome};
 use tumen_core::names::children::jobs::{JobForm, JobRecord, is_named_like};
-use tumen_core::names::children::schedules::Progress;
+use tumen_core::names::children::schedules::ScheduleProgress;
 use tumen_core::names::{ChildStatus, Claim, Name};
 use tumen_core::supervision::{FailingWork, Trouble};
 
@@ -195,7 +195,7 @@ impl<'a> JobSurvey<'a> {
 }
 
 impl Job {
-    fn add_progress(&mut self, progress: &Progress) {
+    fn add_progress(&mut self, progress: &ScheduleProgress) {
         let results = &progress.results;
         self.history = results.history();
         self.manual_run = results.manual().cloned();

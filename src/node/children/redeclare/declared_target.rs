@@ -14,7 +14,7 @@ use tumen_core::names::{Name, Specification};
 
 use crate::error::Result;
 use crate::node::children::declarations::Singleton;
-use crate::node::children::shards::sets::{FOLLOW_EVERY, Progress};
+use crate::node::children::shards::sets::{FOLLOW_EVERY, SetProgress};
 use crate::node::children::shards::{DeclaredSet, Sets};
 use crate::node::handle::Node;
 
@@ -205,9 +205,9 @@ impl Sets {
 
         while begun.elapsed() < within {
             match self.get(set).map(|known| self.progress(&known)) {
-                None | Some(Progress::Complete) => break,
-                Some(Progress::Due) => self.send(set, SetCommand::Advance).await?,
-                Some(Progress::Ending) => {}
+                None | Some(SetProgress::Complete) => break,
+                Some(SetProgress::Due) => self.send(set, SetCommand::Advance).await?,
+                Some(SetProgress::Ending) => {}
             }
             tokio::time::sleep(FOLLOW_EVERY).await;
         }

@@ -39,7 +39,7 @@ pub(crate) struct KnownSet {
 
 /// How far the shards of a set match its record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Progress {
+pub(crate) enum SetProgress {
     Complete,
     /// Instances are ending.
     Ending,
@@ -137,17 +137,17 @@ impl Sets {
             .then(|| format!("the name {set} is taken by a child or an actor; stop that, or rename the set"))
     }
 
-    pub(crate) fn progress(&self, known: &KnownSet) -> Progress {
+    pub(crate) fn progress(&self, known: &KnownSet) -> SetProgress {
         let record = &known.record;
-        let mut progress = if record.is_resizing() { Progress::Due } else { Progress::Complete };
+        let mut progress = if record.is_resizing() { SetProgress::Due } else { SetProgress::Complete };
         for (index, name) in (0..record.count).zip(&known.names) {
             match self.table().claim(name).as_ref().and_then(Claim::child) {
                 Some(child) if !record.bars(index, &child.spec) => {}
                 Some(child) if matches!(child.status, ChildStatus::Stopping { .. }) => {
-                    return Progress::Ending;
+                    return SetProgress::Ending;
                 }
                 None if self.table().meta(&permanently_failed::key_of(name)).is_some() => {}
-                _ => progress = Progress::Due,
+                _ => progress = SetProgress::Due,
             }
         }
         progress

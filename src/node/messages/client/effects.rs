@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use tumen_core::UnixMillis;
-use tumen_core::entities::effects::{Progress, id_of};
+use tumen_core::entities::effects::{EffectProgress, id_of};
 use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::messages::requests::{LIST_EFFECTS, Listed};
 
@@ -75,7 +75,7 @@ impl MessageClient {
 
 fn pending(now: UnixMillis, partition: u32, listed: &Listed, is_running: bool) -> Option<PendingEffect> {
     let message = DurableMessage::decode(&listed.letter)?;
-    let progress = Progress::decode(message.cause);
+    let progress = EffectProgress::decode(message.cause);
     Some(PendingEffect {
         id: format!("{partition}-{}", listed.number),
         effect_id: EffectId(id_of(message.to)?),
