@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tumen_core::SortedMap;
 use tumen_core::names::Name;
-use tumen_core::names::children::tree::Stage;
+use tumen_core::names::children::tree::ClaimStage;
 
 use crate::names::registry::table::NameTable;
 
@@ -50,7 +50,7 @@ pub(crate) async fn resolve<'a>(
     let mut watch = table.watch(name);
     let mut watch_of_former = table.watch(former);
     while table.claim(name).is_none() && Instant::now() < deadline {
-        if table.claim(former).is_some_and(|claim| Stage::of(claim.child()) != Stage::Ending) {
+        if table.claim(former).is_some_and(|claim| ClaimStage::of(claim.child()) != ClaimStage::Ending) {
             return former;
         }
         tokio::select! {

@@ -16,7 +16,7 @@ use tumen_core::ids::NodeName;
 use tumen_core::names::children::ending::{self, Cause};
 use tumen_core::names::children::specification::is_same_child;
 use tumen_core::names::children::tree::{
-    Action, DEPTH_MAX, Forest, Link, TreeCommand, Phase, Record, Rules, Stage,
+    Action, DEPTH_MAX, Forest, Link, TreeCommand, Phase, Record, Rules, ClaimStage,
 };
 use tumen_core::names::registry::directory::Refused;
 use tumen_core::names::registry::request::Request;
@@ -117,14 +117,14 @@ impl Trees {
             let same =
                 claim.as_ref().and_then(Claim::child).filter(|it| is_same_child(&it.spec, &wanted.spec));
 
-            if entry.stage == Stage::Ending {
+            if entry.stage == ClaimStage::Ending {
                 // The name will be free in a moment.
             } else if let Some(child) = same
                 && present.matches(&link)
             {
                 // The owner doesn't wait for a restart, because the backoff may be longer than the owner's own start
                 // timeout.
-                if child.restarts > 0 || entry.stage == Stage::Running {
+                if child.restarts > 0 || entry.stage == ClaimStage::Running {
                     return Ok(());
                 }
                 break;
@@ -381,9 +381,9 @@ impl Trees {
         // An instance that has changed sides has another number.
         let is_own =
             claim.number == instance.number || claim.holder().is_some_and(|it| it.actor == instance.actor);
-        let ends = match Stage::of(claim.child()) {
-            Stage::Stopping => entry.is_some_and(|it| matches!(it.record.phase, Phase::Failing(_))),
-            stage => stage == Stage::Ending,
+        let ends = match ClaimStage::of(claim.child()) {
+            ClaimStage::Stopping => entry.is_some_and(|it| matches!(it.record.phase, Phase::Failing(_))),
+            stage => stage == ClaimStage::Ending,
         };
         (is_own && !ends).then_some(claim)
     }

@@ -47,7 +47,7 @@ pub struct WorkerId {
 
 /// State of a failure on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Stage {
+pub enum FailureStage {
     /// The worker keeps failing, and its partition should move.
     Lasting,
     /// The worker has just begun to fail.
@@ -60,7 +60,7 @@ pub enum Stage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// The workers that didn't start.
-    pub workers: BTreeMap<WorkerId, Stage>,
+    pub workers: BTreeMap<WorkerId, FailureStage>,
     /// The partition that the node requests for a trial.
     pub trial: Option<u32>,
 }
@@ -68,7 +68,7 @@ pub struct Report {
 impl Report {
     /// Returns whether a worker fails to start on this node at present, so that it runs nowhere.
     pub fn has_worker_down(&self) -> bool {
-        self.workers.values().any(|stage| *stage != Stage::Moved)
+        self.workers.values().any(|stage| *stage != FailureStage::Moved)
     }
 }
 
@@ -99,7 +99,7 @@ pub struct FailedStarts {
 
 #[derive(Clone, Copy, Debug)]
 struct Failure {
-    stage: Stage,
+    stage: FailureStage,
     began_at: MonotonicTime,
     /// Last time at which the worker failed on any node.
     seen_at: MonotonicTime,
@@ -142,7 +142,7 @@ impl FailedStarts {
 
     /// The kinds whose partitions have left this node.
     pub fn moved_kinds(&self) -> BTreeSet<&Kind> {
-        let moved = self.failures.iter().filter(|(_, failure)| failure.stage == Stage::Moved);
+        let moved = self.failures.iter().filter(|(_, failure)| failure.stage == FailureStage::Moved);
         moved.map(|(worker, _)| &worker.kind).collect_set()
     }
 
@@ -151,16 +151,16 @@ impl FailedStarts {
             self.trials = 0;
         }
         for worker in failing {
-            let new = Failure { stage: Stage::New, began_at: now, seen_at: now };
+            let new = Failure { stage: FailureStage::New, began_at: now, seen_at: now };
             let failure = self.failures.entry(worker.clone()).or_insert(new);
             failure.seen_at = now;
             if now.since(failure.began_at) >= LASTING_AFTER {
-                failure.stage = Stage::Lasting;
+                failure.stage = FailureStage::Lasting;
             }
             self.last_failure_at = Some(now);
         }
         for (worker, stage) in others.values().flat_map(|report| &report.workers) {
-            if *stage != Stage::Moved
+            if *stage != FailureStage::Moved
                 && let Some(failure) = self.failures.get_mut(worker)
             {
                 failure.seen_at = now;
@@ -179,7 +179,7 @@ impl FailedStarts {
             match whereabouts(worker) {
                 _ if failing.contains(worker) => {}
                 Whereabouts::Undecided => {}
-                Whereabouts::Elsewhere => failure.stage = Stage::Moved,
+                Whereabouts::Elsewhere => failure.stage = FailureStage::Moved,
                 Whereabouts::Running => {
                     cured.insert(worker.kind.clone());
                     return false;
@@ -212,7 +212,7 @@ impl FailedStarts {
         // A worker that also fails on its new primary is never due for a trial, so its partition doesn't move in
         // circles.
         let is_due = |failure: &Failure| {
-            failure.stage == Stage::Moved && (is_requested || now.since(failure.seen_at) >= pause)
+            failure.stage == FailureStage::Moved && (is_requested || now.since(failure.seen_at) >= pause)
         };
         if self.trial.is_none()
             && let Some((worker, _)) = self.failures.iter().find(|(_, failure)| is_due(failure))

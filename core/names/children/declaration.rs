@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::NodeBoot;
 use crate::names::children::ending::{self, Cause};
 use crate::names::children::saved::Saved;
-use crate::names::children::tree::Stage;
+use crate::names::children::tree::ClaimStage;
 use crate::names::children::{records, schedules};
 use crate::names::registry::directory::{Change, Refused};
 use crate::names::{Claim, Directory, FencingToken, Meta, Name, Specification};
@@ -74,8 +74,8 @@ pub fn is_renamed(directory: &Directory, name: &Name) -> bool {
 
 /// Records that a builder declares the child with this name.
 pub fn validate_declare(directory: &Directory, name: &Name) -> Vec<Change> {
-    match Stage::of(directory.get(name).and_then(Claim::child)) {
-        Stage::Gone | Stage::Ending => Vec::new(),
+    match ClaimStage::of(directory.get(name).and_then(Claim::child)) {
+        ClaimStage::Gone | ClaimStage::Ending => Vec::new(),
         _ => vec![put(name, None)],
     }
 }

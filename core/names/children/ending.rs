@@ -17,7 +17,7 @@ pub use self::note::{Cause, Note, Register};
 use crate::cluster::feature::Feature;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::NodeName;
-use crate::names::children::tree::{self, Phase, Stage};
+use crate::names::children::tree::{self, Phase, ClaimStage};
 use crate::names::children::{declaration, permanently_failed, records, saved, schedules, shards};
 use crate::names::registry::directory::{Change, restarts_without_node};
 use crate::names::registry::request::Request;
@@ -163,8 +163,8 @@ fn cause_of_release(directory: &Directory, name: &Name, child: &Child, reason: &
     }
 
     let is_held = || directory.tree_record(name).is_some_and(|record| record.phase == Phase::Held);
-    match (Stage::of(Some(child)), reason) {
-        (Stage::Ending, _) | (Stage::Waiting, Reason::Normal) => {
+    match (ClaimStage::of(Some(child)), reason) {
+        (ClaimStage::Ending, _) | (ClaimStage::Waiting, Reason::Normal) => {
             Note::suspended(directory, name).map_or(Cause::Terminated, |note| note.cause)
         }
         (_, Reason::StartFailed(_)) => Cause::StartFailed,

@@ -12,7 +12,7 @@ use crate::time::MonotonicTime;
 
 /// Method by which a replica catches up with the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Stage {
+pub(super) enum CatchUpStage {
     /// The replica has not reported its log yet, or its log has no known entry in common with the primary's.
     Probing,
     /// The replica receives the entries that follow its own log.
@@ -45,7 +45,7 @@ pub(super) struct Peer {
     /// The last entry and the last committed entry of its log, as of its report.
     pub(super) last: LogPosition,
     pub(super) commit_position: LogPosition,
-    pub(super) stage: Stage,
+    pub(super) stage: CatchUpStage,
     /// Sequence number up to which the replica certainly has this primary's log.
     pub(super) acked: u64,
     /// Sequence number of the first entry that was not sent to the replica.
@@ -82,7 +82,7 @@ impl Peer {
             sealed: false,
             last: LogPosition::ZERO,
             commit_position: LogPosition::ZERO,
-            stage: Stage::Probing,
+            stage: CatchUpStage::Probing,
             acked: 0,
             next: 1,
             sent_commit_index: 0,
@@ -124,12 +124,12 @@ impl Peer {
     /// Finds the last common entry and continues after it. Returns false if there is none.
     pub(super) fn stream_from<E>(&mut self, log: &Log<E>) -> bool {
         let Some(shared) = [self.last, self.commit_position].into_iter().find(|at| log.contains(*at)) else {
-            self.stage = Stage::Probing;
+            self.stage = CatchUpStage::Probing;
             return false;
         };
         // The replica has sealed this epoch, so it keeps the common entries. Two entries with the same position are the
         // same.
-        self.stage = Stage::Streaming;
+        self.stage = CatchUpStage::Streaming;
         self.acked = self.acked.max(shared.sequence);
         self.next = self.acked + 1;
         true
@@ -141,8 +141,8 @@ impl Peer {
             return false;
         }
         self.acked = end;
-        if self.stage != Stage::Streaming {
-            self.stage = Stage::Streaming;
+        if self.stage != CatchUpStage::Streaming {
+            self.stage = CatchUpStage::Streaming;
             self.next = end + 1;
         }
         self.next = self.next.max(end + 1);
@@ -158,12 +158,12 @@ impl Peer {
         commit_position: LogPosition,
     ) -> bool {
         let is_current = match self.stage {
-            Stage::Probing => false,
-            Stage::Streaming => prev.sequence < self.next,
-            Stage::StateSnapshot(position) => prev >= position,
+            CatchUpStage::Probing => false,
+            CatchUpStage::Streaming => prev.sequence < self.next,
+            CatchUpStage::StateSnapshot(position) => prev >= position,
         };
         if is_current {
-            self.stage = Stage::Probing;
+            self.stage = CatchUpStage::Probing;
             self.last = last;
             self.commit_position = commit_position;
         }
@@ -173,13 +173,13 @@ impl Peer {
     /// True if the replica has received nothing in the present period. All partitions of a node have the same periods, so their
     /// heartbeats form one round.
     pub(super) fn is_idle(&self, now: MonotonicTime, heartbeat_every: Duration) -> bool {
-        self.stage == Stage::Streaming
+        self.stage == CatchUpStage::Streaming
             && self.last_sent.is_none_or(|last_sent| now.is_in_later_period(last_sent, heartbeat_every))
     }
 
     /// True if the replica has acknowledged the log up to `end`, and knows that all of it is committed.
     pub(super) fn has_all(&self, end: u64) -> bool {
-        self.sealed && self.stage == Stage::Streaming && self.acked == end && !self.lacks_commit_index(end)
+        self.sealed && self.stage == CatchUpStage::Streaming && self.acked == end && !self.lacks_commit_index(end)
     }
 
     pub(super) fn needs_retry(&self, now: MonotonicTime, retry_every: Duration) -> bool {

@@ -21,7 +21,7 @@ mod takeover;
 use std::time::Duration;
 
 use super::log::Payload;
-use super::peer::{BatchLimits, Peer, Stage};
+use super::peer::{BatchLimits, Peer, CatchUpStage};
 use super::replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, WriteNumber};
 use super::wire::{Reply, Request, StateSnapshotHeader};
 use super::{Change, Config, LogPosition, Record, ReplicaId};
@@ -256,7 +256,7 @@ impl<E: Payload> Primary<E> {
                 self.catch_up(now, at, &mut actions);
             }
             Reply::Acked { end, .. } if is_known => {
-                let was_streaming = peer.stage == Stage::Streaming;
+                let was_streaming = peer.stage == CatchUpStage::Streaming;
                 if !peer.acknowledge(end, log) {
                     return actions;
                 }
@@ -418,7 +418,7 @@ impl<E: Payload> Primary<E> {
         for at in 0..self.peers.len() {
             let peer = &mut self.peers[at];
             let is_late =
-                peer.stage == Stage::Streaming && peer.in_flight() > 0 && peer.needs_retry(now, retry_every);
+                peer.stage == CatchUpStage::Streaming && peer.in_flight() > 0 && peer.needs_retry(now, retry_every);
             if is_late
                 && !peer.retry_timer.is_some_and(|sent_by| can_arrive(&peer.node, Awaited::Ack { sent_by }))
             {
@@ -428,9 +428,9 @@ impl<E: Payload> Primary<E> {
 
             // If the log no longer contains the next entry, the replica needs a state snapshot.
             let is_cut = self.opening_sequence > 0
-                && peer.stage == Stage::Streaming
+                && peer.stage == CatchUpStage::Streaming
                 && self.own.log.position_at(peer.next - 1).is_none();
-            if is_cut || (self.opening_sequence > 0 && peer.sealed && peer.stage == Stage::Probing) {
+            if is_cut || (self.opening_sequence > 0 && peer.sealed && peer.stage == CatchUpStage::Probing) {
                 self.catch_up(now, at, &mut actions);
             }
         }
@@ -457,7 +457,7 @@ impl<E: Payload> Primary<E> {
     /// True if a state snapshot for the replica on `node` is due or in progress. A sender that waited for its turn
     /// checks this again.
     pub fn must_send_snapshot_to(&self, node: &NodeName) -> bool {
-        let sends = |peer: &Peer| peer.node == *node && matches!(peer.stage, Stage::StateSnapshot(_));
+        let sends = |peer: &Peer| peer.node == *node && matches!(peer.stage, CatchUpStage::StateSnapshot(_));
         !self.has_ended() && self.peers.iter().any(sends)
     }
 
@@ -486,7 +486,7 @@ impl<E: Payload> Primary<E> {
     fn catch_up(&mut self, now: MonotonicTime, at: usize, actions: &mut Vec<Action<E>>) {
         let peer = &mut self.peers[at];
         // Before the opening entry, this log may still be replaced by a better one.
-        if self.opening_sequence == 0 || matches!(peer.stage, Stage::StateSnapshot(_)) {
+        if self.opening_sequence == 0 || matches!(peer.stage, CatchUpStage::StateSnapshot(_)) {
             return;
         }
         if peer.stream_from(&self.own.log) {
@@ -504,7 +504,7 @@ impl<E: Payload> Primary<E> {
         }
         let in_sync_store_id = self.record.life_on(&peer.node);
         let header = StateSnapshotHeader { fence: self.fence, store_id: id.life, in_sync_store_id, position };
-        peer.stage = Stage::StateSnapshot(position);
+        peer.stage = CatchUpStage::StateSnapshot(position);
         peer.retry_timer = Some(now);
         actions.push(Action::SendStateSnapshot { to: peer.node.clone(), header });
     }

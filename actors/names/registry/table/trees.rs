@@ -5,7 +5,7 @@ use std::ops::Bound;
 use parking_lot::RwLock;
 use tumen_core::names::children::ending::{Note, Register};
 use tumen_core::names::children::schedules;
-use tumen_core::names::children::tree::{self, Entry, Forest, NoteEntry, Record, Stage};
+use tumen_core::names::children::tree::{self, Entry, Forest, NoteEntry, Record, ClaimStage};
 use tumen_core::names::{Meta, Name, directories};
 use tumen_core::sorting::SharedSort;
 
@@ -101,8 +101,8 @@ impl ShardState {
         }
     }
 
-    fn stage_of(&self, name: &Name) -> Stage {
-        Stage::of(self.entries.get(name).and_then(NameEntry::child))
+    fn stage_of(&self, name: &Name) -> ClaimStage {
+        ClaimStage::of(self.entries.get(name).and_then(NameEntry::child))
     }
 }
 

@@ -20,7 +20,7 @@ const ORDERS_MAX: usize = 1024;
 
 /// Stage of a child's claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stage {
+pub enum ClaimStage {
     /// It has no instance.
     Waiting,
     /// An instance starts.
@@ -35,7 +35,7 @@ pub enum Stage {
     Gone,
 }
 
-impl Stage {
+impl ClaimStage {
     /// The stage of the child under a name, if there is one.
     pub fn of(child: Option<&Child>) -> Self {
         child.map_or(Self::Gone, |child| match child.status {
@@ -56,7 +56,7 @@ pub struct Entry {
     /// Version of that record.
     pub version: FencingToken,
     /// Stage of its claim.
-    pub stage: Stage,
+    pub stage: ClaimStage,
 }
 
 impl Entry {
@@ -66,7 +66,7 @@ impl Entry {
     }
 
     fn exists(&self) -> bool {
-        self.stage != Stage::Gone && !self.record.phase.has_ended()
+        self.stage != ClaimStage::Gone && !self.record.phase.has_ended()
     }
 
     fn family(&self) -> Option<FamilyId> {
@@ -121,7 +121,7 @@ impl Forest {
         let name = entry.record.name.clone();
         self.remove(&name);
         let phase = &entry.record.phase;
-        if entry.stage == Stage::Gone && !phase.has_ended() {
+        if entry.stage == ClaimStage::Gone && !phase.has_ended() {
             self.strays.insert(name.clone());
         }
         let id = entry.family();
@@ -171,11 +171,11 @@ impl Forest {
     }
 
     /// Follows a change of the claim under a name.
-    pub fn set_stage(&mut self, name: &Name, stage: Stage) {
+    pub fn set_stage(&mut self, name: &Name, stage: ClaimStage) {
         self.notes.set_stage(name, stage);
         self.review_note(name);
         match self.entries.get_mut(name) {
-            Some(entry) if entry.stage != Stage::Gone && stage != Stage::Gone => entry.stage = stage,
+            Some(entry) if entry.stage != ClaimStage::Gone && stage != ClaimStage::Gone => entry.stage = stage,
             Some(entry) => {
                 let entry = Entry { stage, ..entry.clone() };
                 self.insert(entry);
@@ -201,7 +201,7 @@ impl Forest {
 
     fn review_note(&mut self, name: &Name) {
         let is_needless =
-            self.notes.suspended(name).is_some_and(|it| it.stage == Stage::Gone && !it.note.has_state)
+            self.notes.suspended(name).is_some_and(|it| it.stage == ClaimStage::Gone && !it.note.has_state)
                 && !self.entries.contains_key(name)
                 && self.families_of(name).next().is_none()
                 && self.notes.suspended_below(name).next().is_none();
@@ -239,7 +239,7 @@ impl Forest {
                 .any(|it| it.note.cause == Cause::Renamed || shards::parse(&it.note.child).is_some())
         };
 
-        let ended = self.notes.all_suspended().filter(|it| it.stage == Stage::Gone);
+        let ended = self.notes.all_suspended().filter(|it| it.stage == ClaimStage::Gone);
         let due =
             ended.filter(|it| it.note.kind.as_ref() == Some(kind) && is_old(&it.note) && !is_awaited(it));
         due.map(|entry| entry.order(Action::Stop(Cause::Terminated))).collect()
@@ -339,7 +339,7 @@ impl Forest {
         let families = self.families_of(name).filter(|(id, _)| self.has_lost_owner(id));
         let orphans = (families.flat_map(|(_, family)| family.members.values().flatten()))
             .map(|name| &self.entries[name])
-            .filter(|entry| entry.stage != Stage::Ending)
+            .filter(|entry| entry.stage != ClaimStage::Ending)
             .map(|entry| entry.order(Action::Stop(cause)));
         let suspended = (self.notes.suspended_below(name))
             .filter(|entry| !entry.note.outlasts(cause))
@@ -361,7 +361,7 @@ impl Forest {
             Some(owner) if id.id == Some(owner.record.id.wrapping_sub(1)) => Action::Stop(Cause::Escalated),
             _ => Action::End,
         };
-        let members = self.members_in(&self.families[id], led).filter(|entry| entry.stage != Stage::Ending);
+        let members = self.members_in(&self.families[id], led).filter(|entry| entry.stage != ClaimStage::Ending);
         Plan {
             missing_owner: Some(id.owner.clone()),
             is_restored,
@@ -381,7 +381,7 @@ impl Forest {
         let unsettled = || family.unsettled.iter().map(|name| &self.entries[name]);
         let own = || unsettled().filter(|entry| led.contains(&directory_of(&entry.record.name)));
         let escalated = own().find_map(|entry| match &entry.record.phase {
-            Phase::Escalated(why) if owner.stage == Stage::Running && !has_older_members => {
+            Phase::Escalated(why) if owner.stage == ClaimStage::Running && !has_older_members => {
                 let keeps =
                     self.notes.suspended(&entry.record.name).is_some_and(|it| it.note.outlasts_escalation);
                 Some(if keeps { Action::FailKeepingState(why.clone()) } else { Action::Fail(why.clone()) })
@@ -394,10 +394,10 @@ impl Forest {
         } else if !has_older_members && unsettled().any(|entry| entry.record.phase == Phase::Failed) {
             let takes_part = |entry: &&Entry| entry.exists() && entry.record.rules().all_for_one;
             let has_ended =
-                |entry: &Entry| entry.stage == Stage::Waiting && entry.record.phase.delays_start();
+                |entry: &Entry| entry.stage == ClaimStage::Waiting && entry.record.phase.delays_start();
             let all_have_ended = self.members_in(family, &reads).filter(takes_part).all(has_ended);
             let needs_hold = |entry: &&Entry| match (&entry.record.phase, entry.stage) {
-                (_, Stage::Starting | Stage::Running) | (Phase::Active, Stage::Waiting | Stage::Stopping) => {
+                (_, ClaimStage::Starting | ClaimStage::Running) | (Phase::Active, ClaimStage::Waiting | ClaimStage::Stopping) => {
                     true
                 }
                 (Phase::Failed, _) => all_have_ended,
@@ -407,7 +407,7 @@ impl Forest {
             siblings.take(ORDERS_MAX).map(|entry| entry.order(Action::Hold)).collect()
         } else {
             let held =
-                own().filter(|entry| entry.record.phase.delays_start() && entry.stage != Stage::Stopping);
+                own().filter(|entry| entry.record.phase.delays_start() && entry.stage != ClaimStage::Stopping);
             held.take(ORDERS_MAX).map(|entry| entry.order(Action::Resume)).collect()
         };
 

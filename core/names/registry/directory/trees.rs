@@ -6,7 +6,7 @@ use super::validation::already_registered;
 use super::{Change, Directory, Refused};
 use crate::names::children::ending::{self, Cause, Note, Register};
 use crate::names::children::permanently_failed::{self, PermanentlyFailed};
-use crate::names::children::tree::{self, Action, TreeCommand, Phase, Record, Stage};
+use crate::names::children::tree::{self, Action, TreeCommand, Phase, Record, ClaimStage};
 use crate::names::{Claim, FencingToken, Name, Reason};
 
 impl Directory {
@@ -67,11 +67,11 @@ impl Directory {
         let Some(mut record) = record else { return Ok(Vec::new()) };
 
         let child = if record.phase.has_ended() { None } else { self.get(name).and_then(Claim::child) };
-        let stage = Stage::of(child);
+        let stage = ClaimStage::of(child);
         let mut changes = Vec::new();
         match action {
             // A primary of an older version has given the name to another child.
-            Action::End | Action::Stop(_) if stage == Stage::Gone && self.get(name).is_some() => {
+            Action::End | Action::Stop(_) if stage == ClaimStage::Gone && self.get(name).is_some() => {
                 return Ok(self.leftovers(name));
             }
             Action::End => return Ok(ending::stop(self, name, Cause::Terminated)),
@@ -82,7 +82,7 @@ impl Directory {
                 record.phase = Phase::Held;
                 changes.extend(self.validate_move(name));
             }
-            Action::Fail(why) | Action::FailKeepingState(why) if stage == Stage::Running => {
+            Action::Fail(why) | Action::FailKeepingState(why) if stage == ClaimStage::Running => {
                 // With another id the child has no children. So they stop, and their failure is escalated only once.
                 record.id = record.id.wrapping_add(1);
                 record.phase = Phase::Failing(why.clone());
@@ -107,8 +107,8 @@ impl Directory {
             return Vec::new();
         };
 
-        match (action, Stage::of(self.get(name).and_then(Claim::child))) {
-            (Action::Stop(cause), Stage::Gone | Stage::Ending) => ending::stop(self, name, *cause),
+        match (action, ClaimStage::of(self.get(name).and_then(Claim::child))) {
+            (Action::Stop(cause), ClaimStage::Gone | ClaimStage::Ending) => ending::stop(self, name, *cause),
             (Action::Forget, _) => vec![Change::MetaRemoved { key, number: version }],
             _ => Vec::new(),
         }
@@ -127,7 +127,7 @@ impl Directory {
             Change::Unassigned { name, number, reason, .. } => {
                 let record = self.tree_record(name)?;
                 let has_run =
-                    matches!(Stage::of(self.child(name, *number)), Stage::Running | Stage::Stopping);
+                    matches!(ClaimStage::of(self.child(name, *number)), ClaimStage::Running | ClaimStage::Stopping);
                 let has_failed =
                     has_run && matches!(reason, Reason::Normal | Reason::Crashed(_) | Reason::NodeDown);
                 let phase = match record.phase {
@@ -141,7 +141,7 @@ impl Directory {
             }
             Change::Released { name, number, reason } => {
                 let record = self.tree_record(name)?;
-                let is_terminated = Stage::of(Some(self.child(name, *number)?)) == Stage::Ending;
+                let is_terminated = ClaimStage::of(Some(self.child(name, *number)?)) == ClaimStage::Ending;
                 let has_failed = matches!(reason, Reason::Crashed(_) | Reason::GivenUp(_) | Reason::NodeDown);
 
                 let phase = if has_failed && !is_terminated && record.rules().escalates {

@@ -12,7 +12,7 @@ use super::Primary;
 use crate::ids::NodeName;
 use crate::partitions::replication::LogPosition;
 use crate::partitions::replication::log::{Log, Payload};
-use crate::partitions::replication::peer::{MissingEntries, Peer, Stage};
+use crate::partitions::replication::peer::{MissingEntries, Peer, CatchUpStage};
 use crate::time::MonotonicTime;
 
 /// A replica that is missing at most this many committed bytes has no backlog.
@@ -48,7 +48,7 @@ impl<E: Payload> Primary<E> {
     /// log keeps as many bytes of the entries that follow it, and at least [`Config::catch_up_bytes`](super::Config).
     pub fn handle_state_snapshot_started(&mut self, node: &NodeName, position: LogPosition, len: usize) {
         if let Some(peer) = self.peers.iter_mut().find(|peer| peer.node == *node)
-            && let Stage::StateSnapshot(at) = &mut peer.stage
+            && let CatchUpStage::StateSnapshot(at) = &mut peer.stage
         {
             *at = position.max(*at);
             peer.keep_len_max = len.max(self.config.catch_up_bytes);
@@ -76,9 +76,9 @@ impl<E: Payload> Primary<E> {
         let log = &self.own.log;
         let needed_after = |peer: &Peer| {
             let after = match peer.stage {
-                Stage::StateSnapshot(at) => at.sequence,
-                Stage::Streaming => peer.acked,
-                Stage::Probing => return None,
+                CatchUpStage::StateSnapshot(at) => at.sequence,
+                CatchUpStage::Streaming => peer.acked,
+                CatchUpStage::Probing => return None,
             };
             let fits =
                 after >= log.start().sequence && !log.exceeds(after, position.sequence, peer.keep_len_max);
@@ -115,6 +115,6 @@ impl Peer {
     }
 
     fn sends_backlog(&self) -> bool {
-        self.stage == Stage::Streaming && self.missing.is_some_and(|missing| self.next <= missing.end)
+        self.stage == CatchUpStage::Streaming && self.missing.is_some_and(|missing| self.next <= missing.end)
     }
 }

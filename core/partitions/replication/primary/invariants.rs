@@ -5,7 +5,7 @@
 
 use super::{Phase, Primary};
 use crate::partitions::replication::log::Payload;
-use crate::partitions::replication::peer::{Peer, Stage};
+use crate::partitions::replication::peer::{Peer, CatchUpStage};
 use crate::self_checks::{Validity, require};
 
 impl<E: Payload> Primary<E> {
@@ -55,7 +55,7 @@ impl<E: Payload> Primary<E> {
         );
         require!(self.pending.is_none(), "the replica set changes before the best log is here");
         require!(
-            self.peers.iter().all(|peer| peer.stage == Stage::Probing),
+            self.peers.iter().all(|peer| peer.stage == CatchUpStage::Probing),
             "a replica follows before the best log is here"
         );
         Ok(())
@@ -119,7 +119,7 @@ impl<E: Payload> Primary<E> {
             "{node} received a commit index that no write quorum holds"
         );
         require!(
-            peer.id.is_some() || (!peer.sealed && peer.stage == Stage::Probing && *acked == 0),
+            peer.id.is_some() || (!peer.sealed && peer.stage == CatchUpStage::Probing && *acked == 0),
             "{node} counts although it has reported no store id"
         );
         Ok(())

@@ -12,7 +12,7 @@
 use super::{Action, PendingChange, Phase, Primary};
 use crate::ids::NodeName;
 use crate::partitions::replication::log::Payload;
-use crate::partitions::replication::peer::{Peer, Stage};
+use crate::partitions::replication::peer::{Peer, CatchUpStage};
 use crate::partitions::replication::{Change, ReplicaId};
 use crate::time::MonotonicTime;
 
@@ -209,7 +209,7 @@ impl<E: Payload> Primary<E> {
         let required =
             self.quorum_index.max(self.opening_sequence).saturating_sub(self.config.join_lag_entries);
         let is_ready = move |peer: &&Peer| {
-            peer.stage == Stage::Streaming && peer.missing.is_none() && peer.acked >= required.max(1)
+            peer.stage == CatchUpStage::Streaming && peer.missing.is_none() && peer.acked >= required.max(1)
         };
         let peers = self.peers.iter().filter(is_ready).filter_map(|peer| peer.id.as_ref());
         let is_new = |replica: &&ReplicaId| self.may_join(&replica.node) && !self.record.contains(replica);

@@ -7,7 +7,7 @@ use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::partitions::replica_set::MEMBERS_MAX;
 use crate::partitions::replication::log::{Body, Entry, Payload};
-use crate::partitions::replication::peer::{BatchLimits, Peer, Stage};
+use crate::partitions::replication::peer::{BatchLimits, Peer, CatchUpStage};
 use crate::partitions::replication::replica_log::ReplicaLog;
 use crate::partitions::replication::wire::Request;
 use crate::partitions::replication::{AckPolicy, LogPosition, Record, ReplicaId};
@@ -122,7 +122,7 @@ impl<E: Payload> Primary<E> {
         let fence = self.fence;
         let peer = self.peers.iter_mut().find(|peer| peer.node == *node)?;
         let needs_commit_index = peer.lacks_commit_index(commit_index) && peer.next > end;
-        if peer.stage != Stage::Streaming || !needs_commit_index {
+        if peer.stage != CatchUpStage::Streaming || !needs_commit_index {
             return None;
         }
         peer.append(now, fence, &self.own.log, commit_index, &self.record, BatchLimits::NO_ENTRIES)
@@ -188,10 +188,10 @@ impl<E: Payload> Primary<E> {
         let mut actions = Vec::new();
         let has_ended = self.has_ended();
         let is_target =
-            |peer: &&mut Peer| peer.node == *node && matches!(peer.stage, Stage::StateSnapshot(_));
+            |peer: &&mut Peer| peer.node == *node && matches!(peer.stage, CatchUpStage::StateSnapshot(_));
         if !has_ended && let Some(peer) = self.peers.iter_mut().find(is_target) {
             mark!("primary: a state snapshot did not reach its replica");
-            peer.stage = Stage::Probing;
+            peer.stage = CatchUpStage::Probing;
             // The state may have arrived although the response did not, so the replica reports its log again.
             peer.sealed = false;
             self.send_seal_requests(now, &mut actions);
@@ -370,5 +370,5 @@ impl<E> Primary<E> {
 }
 
 fn has_room(peer: &Peer, end: u64, window: u64) -> bool {
-    peer.stage == Stage::Streaming && peer.next <= end && peer.in_flight() < window
+    peer.stage == CatchUpStage::Streaming && peer.next <= end && peer.in_flight() < window
 }

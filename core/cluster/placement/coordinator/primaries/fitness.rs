@@ -6,7 +6,7 @@ use crate::SortedMap;
 use crate::cluster::deploys::programs::{PartitionKind, Programs};
 use crate::cluster::membership::member::Member;
 use crate::cluster::membership::silent_members::Presence;
-use crate::cluster::placement::failed_starts::{Report, Reports, Stage, WorkerId};
+use crate::cluster::placement::failed_starts::{Report, Reports, FailureStage, WorkerId};
 use crate::ids::{Kind, NodeName};
 
 /// Number of nodes on which a worker has to fail before its partition counts as the cause, and stays where it is.
@@ -127,7 +127,7 @@ fn failing_kinds<'a>(
         kind.failed.insert(worker.partition);
         if nodes_tried[worker] < kind.hosts.min(NODES_TRIED_MAX) {
             kind.is_suspect = true;
-            if *stage == Stage::Lasting {
+            if *stage == FailureStage::Lasting {
                 kind.leaving.insert(worker.partition);
             }
         }

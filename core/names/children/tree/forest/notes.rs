@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::Stage;
+use super::ClaimStage;
 use crate::SortedMap;
 use crate::names::children::ending::{Note, Register};
 use crate::names::children::tree::{Action, TreeCommand};
@@ -16,7 +16,7 @@ pub struct NoteEntry {
     /// Version of the note's record.
     pub version: FencingToken,
     /// Stage of the claim under its name.
-    pub stage: Stage,
+    pub stage: ClaimStage,
 }
 
 impl NoteEntry {
@@ -27,7 +27,7 @@ impl NoteEntry {
 
     /// Returns whether the child's state is kept, or will be once it has stopped.
     fn is_in_force(&self) -> bool {
-        self.stage == Stage::Gone || (self.stage == Stage::Ending && self.note.cause.keeps())
+        self.stage == ClaimStage::Gone || (self.stage == ClaimStage::Ending && self.note.cause.keeps())
     }
 }
 
@@ -73,7 +73,7 @@ impl Notes {
         Some(owner)
     }
 
-    pub(super) fn set_stage(&mut self, name: &Name, stage: Stage) {
+    pub(super) fn set_stage(&mut self, name: &Name, stage: ClaimStage) {
         if let Some(entry) = self.suspended.get_mut(name) {
             entry.stage = stage;
         }
