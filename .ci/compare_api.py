@@ -30,6 +30,7 @@ WIDENED = {
 }
 # Private types that public signatures mention, each with its name in the release. No program can name them.
 RENAMED: dict[str, str] = {
+    "PrimaryReport": "Report",
     "PartitionState": "State",
     "KindIdTable": "Numbering",
     "StoreId": "Life",

@@ -62,7 +62,7 @@ pub struct KeyCalls {
 
 /// The recent work of one node. Nodes send it with the names of its fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Report {
+pub struct LoadReport {
     /// The actors that have any.
     pub actors: Vec<Work>,
     /// The keys with the most calls.
@@ -73,7 +73,7 @@ pub struct Report {
     pub fullness: f64,
 }
 
-impl Report {
+impl LoadReport {
     /// Keeps the busiest actors, and sums up the others by kind.
     pub fn shorten(&mut self, len: usize) {
         let size = |work: &Work| work.reported.unwrap_or(work.busy);

@@ -27,7 +27,7 @@ use tumen_core::cluster::placement::drains::NodeOrder;
 use tumen_core::encoding::Encoding;
 use tumen_core::ids::{Epoch, NodeBoot, NodeName, PartitionId, Term};
 use tumen_core::partitions::invariants;
-use tumen_core::partitions::replication::{LossNotAccepted, Report, SealProgress};
+use tumen_core::partitions::replication::{LossNotAccepted, PrimaryReport, SealProgress};
 use tumen_core::partitions::request_stats::RequestStats;
 
 pub use self::knowledge::Uninformed;
@@ -294,7 +294,7 @@ impl Runtime {
         &self,
         partition: PartitionId,
         within: Duration,
-    ) -> BoxFuture<'_, Option<Report>> {
+    ) -> BoxFuture<'_, Option<PrimaryReport>> {
         Box::pin(async move {
             let snapshot = self.parts.view.snapshots.newest()?;
             let (primary, _) = snapshot.primary_of(partition)?;

@@ -6,7 +6,7 @@ use super::handshake::Lane;
 use super::socket::Socket;
 
 /// The number of each connection, with the bytes that a node has written to it.
-pub(super) type Report = Vec<(u64, u64)>;
+pub(super) type WrittenBytesReport = Vec<(u64, u64)>;
 
 /// The open connections of a session.
 pub(super) struct Connections {
@@ -38,7 +38,7 @@ impl Connections {
     }
 
     /// Returns the report for the peer. A connection that is no longer in use appears for the last time.
-    pub(super) fn report(&mut self) -> Report {
+    pub(super) fn report(&mut self) -> WrittenBytesReport {
         let report = self.open.iter().map(|entry| (entry.number, entry.socket.bytes_written())).collect();
         self.remove_unused();
         report
@@ -55,7 +55,7 @@ impl Connections {
     }
 
     /// Compares the peer's report with what has arrived.
-    pub(super) fn samples(&self, report: &Report) -> Vec<Sample> {
+    pub(super) fn samples(&self, report: &WrittenBytesReport) -> Vec<Sample> {
         let mut samples = Vec::new();
         for Entry { number, lane, socket } in &self.open {
             let written = report.iter().find(|(reported, _)| reported == number).map(|(_, bytes)| *bytes);
@@ -72,7 +72,7 @@ impl Connections {
     }
 
     /// Returns whether bytes are missing on a connection that carries the control lane.
-    pub(super) fn is_control_stalled(&self, report: &Report) -> bool {
+    pub(super) fn is_control_stalled(&self, report: &WrittenBytesReport) -> bool {
         let carries_control =
             |sample: &Sample| matches!(self.lane(sample.connection), Some(Lane::Control | Lane::Bypass));
         self.samples(report).iter().any(|sample| sample.is_waiting() && carries_control(sample))

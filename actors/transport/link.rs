@@ -16,7 +16,7 @@ use tumen_core::cluster::membership::greeting::Greeting;
 use tumen_core::cluster::transport::Connection;
 use tumen_core::cluster::transport::progress::ConnectionProgress;
 
-use super::connections::{Connections, Report};
+use super::connections::{Connections, WrittenBytesReport};
 use super::data_lane::DataLane;
 use super::handshake::{Lane, Secret};
 use super::outbox::{OutgoingBatches, SYSTEM};
@@ -47,7 +47,7 @@ pub(super) enum SystemMessage {
     /// The sender's further batches arrive on its bypass.
     BypassBegins,
     /// The bytes that the sender has written to each connection. See [`progress`](super::progress).
-    Written(Report),
+    Written(WrittenBytesReport),
     /// The sender has found this connection dead.
     Dead { connection: u64 },
 }

@@ -15,7 +15,7 @@ use bytes::{Bytes, BytesMut};
 use tumen_core::cluster::transport::SilenceDetector;
 use tumen_core::cluster::transport::progress::stall_limit;
 
-use super::connections::Report;
+use super::connections::WrittenBytesReport;
 use super::handshake::Lane;
 use super::link::{Link, SystemMessage};
 use super::network::Network;
@@ -125,7 +125,7 @@ pub(super) fn server(network: &Arc<Network>) -> Arc<dyn Serve> {
 }
 
 /// Judges the session's connections by a report of the peer.
-pub(super) fn handle_report(network: &Arc<Network>, link: &Arc<Link>, report: &Report) {
+pub(super) fn handle_report(network: &Arc<Network>, link: &Arc<Link>, report: &WrittenBytesReport) {
     // Both lanes deliver reports. The lock keeps their samples in order.
     let mut progress = link.progress.lock();
     let samples = link.connections.lock().samples(report);

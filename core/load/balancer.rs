@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::plan::{Host, Item, plan};
-use super::{Report, MovableUnit, costs};
+use super::{LoadReport, MovableUnit, costs};
 use crate::SortedMap;
 use crate::cluster::placement::pins::{self, Pins};
 use crate::cluster::placement::snapshot::Snapshot;
@@ -119,7 +119,7 @@ impl Balancer {
     /// Adds a survey. Only the hosts among its nodes give and take load. The reports are sorted by node.
     pub fn handle_survey(
         &mut self,
-        mut reports: Vec<(NodeBoot, Report)>,
+        mut reports: Vec<(NodeBoot, LoadReport)>,
         is_host: &dyn Fn(&NodeBoot) -> bool,
     ) {
         self.keys.clear();
@@ -233,7 +233,7 @@ impl Balancer {
 }
 
 /// Attributes the calls that were shed on their senders' nodes to the actors for which they were meant.
-fn credit_rejections(reports: &mut [(NodeBoot, Report)]) {
+fn credit_rejections(reports: &mut [(NodeBoot, LoadReport)]) {
     let mut at_senders: SortedMap<(MovableUnit, String), Vec<&mut f64>> = SortedMap::new();
     let mut receivers = Vec::new();
     for work in reports.iter_mut().flat_map(|(_, report)| &mut report.actors) {
@@ -251,7 +251,7 @@ fn credit_rejections(reports: &mut [(NodeBoot, Report)]) {
 
 impl NodeLoad {
     /// Adds a report, which gets this `share` of the averages.
-    fn add(&mut self, report: &Report, costs: &costs::NodeCosts, share: f64) {
+    fn add(&mut self, report: &LoadReport, costs: &costs::NodeCosts, share: f64) {
         self.count = report.count;
         self.is_pressed = costs.is_pressed;
         self.subjects.retain(|_, load| {

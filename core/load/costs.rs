@@ -3,7 +3,7 @@
 //! Handlers take longer where they compete for a pool or a thread. So an actor's time is divided by its node's *crowding*: the
 //! time of the kind's typical actor there, compared with the quickest node.
 
-use super::{Report, Work};
+use super::{LoadReport, Work};
 use crate::SortedMap;
 use crate::sorting::SharedSort;
 
@@ -46,13 +46,13 @@ struct Delays {
 type ByKind<'a, T> = SortedMap<&'a str, T>;
 
 /// Returns the costs for each report.
-pub(super) fn of(reports: &[&Report]) -> Vec<NodeCosts> {
+pub(super) fn of(reports: &[&LoadReport]) -> Vec<NodeCosts> {
     let typical: Vec<_> = reports.iter().map(|report| typical_times(report)).collect();
     let quickest = quickest_times(&typical);
     reports.iter().zip(&typical).map(|(report, typical)| of_node(report, typical, &quickest)).collect()
 }
 
-fn of_node(report: &Report, typical: &ByKind<'_, Typical>, quickest: &ByKind<'_, f64>) -> NodeCosts {
+fn of_node(report: &LoadReport, typical: &ByKind<'_, Typical>, quickest: &ByKind<'_, f64>) -> NodeCosts {
     let busy = report.sum(|work| work.busy);
     let busiest = (0..report.actors.len())
         .max_by(|one, other| report.actors[*one].busy.total_cmp(&report.actors[*other].busy));
@@ -117,7 +117,7 @@ fn without_chance(ratio: f64) -> f64 {
     1.0 + trust * (ratio - 1.0)
 }
 
-fn typical_times(report: &Report) -> ByKind<'_, Typical> {
+fn typical_times(report: &LoadReport) -> ByKind<'_, Typical> {
     let mut times: ByKind<'_, Vec<f64>> = SortedMap::new();
     for work in &report.actors {
         if let Some(seconds) = seconds_of(work) {
@@ -162,8 +162,8 @@ mod tests {
     /// Returns the costs on a node with this actor and three light ones. The handlers of another node take 20 ms.
     fn costs_with(hot: Work, light_seconds: f64) -> Vec<f64> {
         let light = work(5.0, 0.0, light_seconds);
-        let own = Report { actors: vec![hot, light.clone(), light.clone(), light], ..Report::default() };
-        let other = Report { actors: vec![work(5.0, 0.0, 0.02); 12], ..Report::default() };
+        let own = LoadReport { actors: vec![hot, light.clone(), light.clone(), light], ..LoadReport::default() };
+        let other = LoadReport { actors: vec![work(5.0, 0.0, 0.02); 12], ..LoadReport::default() };
         of(&[&own, &other]).remove(0).actors
     }
 

@@ -39,7 +39,7 @@ pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedRepl
 pub use super::identity::LogPosition;
 use crate::cluster::placement::snapshot::Mode;
 pub use crate::cluster::replication::replica_set::{
-    Change, CopyReport, CopyState, LossNotAccepted, Record, ReplicaId, Report, SealProgress, PartitionState,
+    Change, CopyReport, CopyState, LossNotAccepted, Record, ReplicaId, PrimaryReport, SealProgress, PartitionState,
 };
 
 /// Settings of a partition's replication.

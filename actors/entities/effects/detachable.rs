@@ -19,7 +19,7 @@ use tumen_core::entities::effects::{AttemptId, REPORT};
 use tumen_core::partitions::request::CallError;
 
 use super::attempt::{Attempt, End, Ended};
-use super::detached::{Instruction, News, Report, SILENT_MAX};
+use super::detached::{Instruction, News, AttemptReport, SILENT_MAX};
 use crate::codec;
 use crate::entities::PerNode;
 use crate::entities::partition::Partition;
@@ -159,7 +159,7 @@ impl Primary {
     /// Retries a report until the primary responds. Also returns when the successful report was sent.
     async fn report(&self, news: News) -> (Instruction, Instant) {
         // A primary rejects an empty report.
-        let body = encode_reply(&Report { from: self.attempt, news }).unwrap_or_default();
+        let body = encode_reply(&AttemptReport { from: self.attempt, news }).unwrap_or_default();
         let options = CallOptions { within: REPORT_WITHIN, ..CallOptions::default() };
         loop {
             let sent_at = Instant::now();

@@ -28,7 +28,7 @@ const ANSWER_EVERY: Duration = Duration::from_secs(1);
 
 /// The body of [`REPORT`](tumen_core::entities::effects::REPORT).
 #[derive(Serialize, Deserialize)]
-pub(crate) struct Report {
+pub(crate) struct AttemptReport {
     pub(crate) from: AttemptId,
     pub(crate) news: News,
 }
@@ -39,7 +39,7 @@ pub(crate) enum News {
     Ended(End),
 }
 
-/// The reply to a [`Report`].
+/// The reply to a [`AttemptReport`].
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) enum Instruction {
     Continue,
@@ -80,7 +80,7 @@ impl Detached {
         messages: &mut MessageStore,
         mut delivery: Delivery,
     ) {
-        let Ok(Report { from, news }) = codec::decode_body(&delivery.take_body()) else {
+        let Ok(AttemptReport { from, news }) = codec::decode_body(&delivery.take_body()) else {
             return delivery.reply(Err(malformed()));
         };
         let effect = messages.shared.effects().running(from).cloned();

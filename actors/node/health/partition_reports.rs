@@ -96,7 +96,7 @@ pub(crate) struct PartitionReports {
     health: RetainedReport<HealthReport>,
     lost: RetainedReport<LossReport>,
     unreadable: RetainedReport<UnreadableReport>,
-    lagging: RetainedReport<lagging::Report>,
+    lagging: RetainedReport<lagging::LaggingReport>,
     damage: RetainedReport<damage::Reports>,
     conditions: Vec<conditions::Condition>,
 }

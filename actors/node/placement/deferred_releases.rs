@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tumen_core::cluster::consensus::lease::Release;
 use tumen_core::cluster::membership::departures::Departures;
 use tumen_core::cluster::placement::coordinator::Urgency;
-use tumen_core::cluster::placement::failed_starts::Report;
+use tumen_core::cluster::placement::failed_starts::FailedStartsReport;
 use tumen_core::ids::GroupId;
 
 use super::placement_reports::failed_starts;
@@ -103,7 +103,7 @@ fn may_stop(slot: &WorkerSlot, urgency: Urgency, waited: Duration, is_full: bool
 
 fn is_any_worker_down(parts: &NodeParts) -> bool {
     let Some(snapshot) = parts.view.snapshots.newest() else { return false };
-    failed_starts(&parts.hub, &snapshot).values().any(Report::has_worker_down)
+    failed_starts(&parts.hub, &snapshot).values().any(FailedStartsReport::has_worker_down)
 }
 
 fn begin(parts: &NodeParts, releases: Vec<Release>) {

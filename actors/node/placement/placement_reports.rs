@@ -17,7 +17,7 @@ use tumen_core::cluster::deploys::programs::{PartitionKind, Programs};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::{Member, Status};
 use tumen_core::cluster::membership::start_marks::Mark;
-use tumen_core::cluster::placement::failed_starts::{FailedStarts, Report, Reports, Whereabouts, WorkerId};
+use tumen_core::cluster::placement::failed_starts::{FailedStarts, FailedStartsReport, Reports, Whereabouts, WorkerId};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::ids::{GroupId, Kind, NodeBoot, PartitionId, Version};
@@ -156,11 +156,11 @@ pub(crate) fn failed_starts(hub: &Hub, snapshot: &Snapshot) -> Reports {
 
 /// The exchange of reports about workers that don't start.
 struct StartReports {
-    retained: RetainedReport<Report>,
+    retained: RetainedReport<FailedStartsReport>,
     own: FailedStarts,
     /// The last error of each kind.
     errors: SortedMap<Kind, String>,
-    published: Report,
+    published: FailedStartsReport,
     had_reports: bool,
     /// The kinds whose partitions have left. Their workers no longer exist, and can't report themselves.
     troubles: SortedMap<Kind, Reported>,
@@ -173,7 +173,7 @@ impl StartReports {
             retained: RetainedReport::new(hub, TOPIC),
             own: FailedStarts::default(),
             errors: SortedMap::new(),
-            published: Report::default(),
+            published: FailedStartsReport::default(),
             had_reports: false,
             troubles: SortedMap::new(),
             is_trial_requested: Arc::default(),

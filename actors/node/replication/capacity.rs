@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::replication::capacity::{
-    Budget, ByteSize, CHECK_EVERY, Level, Remedies, Report, Resource, Shortages, TableLens,
+    Budget, ByteSize, CHECK_EVERY, Level, Remedies, ResourceReport, Resource, Shortages, TableLens,
 };
 use tumen_core::entities::messages::BudgetUse;
 use tumen_core::ids::{NodeBoot, NodeName};
@@ -43,14 +43,14 @@ pub(crate) struct CapacityReports {
     replication: Replication,
     message_budget: Arc<MessageBudget>,
     coordinator: ActorPort<AssignmentCoordinatorMsg>,
-    shortages: RetainedReport<Vec<Report>>,
+    shortages: RetainedReport<Vec<ResourceReport>>,
     tables: RetainedReport<TableLens>,
 }
 
 /// The facts that were last applied to the node's primaries.
 struct Applied {
     snapshot: Arc<Snapshot>,
-    reports: Vec<(NodeName, Report)>,
+    reports: Vec<(NodeName, ResourceReport)>,
     at: Instant,
     /// Time since which the same nodes are full.
     full_since: Instant,
@@ -88,7 +88,7 @@ impl CapacityReports {
 
             log_changes(&self.replication.usage().budgets, &usage.budgets);
             let reports: Vec<_> =
-                usage.budgets.iter().map(Budget::report).filter(Report::is_needed).collect();
+                usage.budgets.iter().map(Budget::report).filter(ResourceReport::is_needed).collect();
             let published = self.shortages.published();
             let is_outdated = reports.len() != published.len()
                 || reports.iter().zip(&published).any(|(new, old)| new.outdates(old));
@@ -145,7 +145,7 @@ impl CapacityReports {
         }
     }
 
-    fn apply(&self, snapshot: &Snapshot, reports: &[(NodeName, Report)], is_handover_overdue: bool) {
+    fn apply(&self, snapshot: &Snapshot, reports: &[(NodeName, ResourceReport)], is_handover_overdue: bool) {
         let replication = &self.replication;
         let tables = &self.collect_tables(snapshot);
         let stalled = &replication.stalled_disks().nodes();
@@ -182,7 +182,7 @@ impl CapacityReports {
     }
 
     /// The reports of the members that receive writes, this node included.
-    fn collect_reports(&self, snapshot: &Snapshot) -> Vec<(NodeName, Report)> {
+    fn collect_reports(&self, snapshot: &Snapshot) -> Vec<(NodeName, ResourceReport)> {
         let may_serve = |id: &NodeBoot| {
             snapshot.names(id) && snapshot.member(id.node.as_str()).is_some_and(|it| it.status.may_serve())
         };
@@ -195,7 +195,7 @@ impl CapacityReports {
     }
 }
 
-fn full_nodes(reports: &[(NodeName, Report)]) -> impl Iterator<Item = &NodeName> {
+fn full_nodes(reports: &[(NodeName, ResourceReport)]) -> impl Iterator<Item = &NodeName> {
     reports.iter().filter(|(_, report)| report.level == Level::Full).map(|(node, _)| node)
 }
 

@@ -14,7 +14,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::accepted_losses::AcceptedLosses;
 use tumen_core::cluster::recovery::lost_majority::HeldReplica;
 use tumen_core::ids::PartitionId;
-use tumen_core::partitions::replication::{CopyState, Report, PartitionState};
+use tumen_core::partitions::replication::{CopyState, PrimaryReport, PartitionState};
 
 use crate::replication::damage::Repairs;
 use crate::replication::driver::Driver;
@@ -72,7 +72,7 @@ impl UncountedReplicas {
     }
 
     /// Deletes an unneeded replica if the report of its primary shows that other replicas have its data.
-    pub(crate) fn delete_if_replaced(&self, partition: PartitionId, report: &Report) {
+    pub(crate) fn delete_if_replaced(&self, partition: PartitionId, report: &PrimaryReport) {
         // With this lock, no snapshot that wants the replica again is completely applied before the deletion.
         let mut unneeded = self.unneeded.lock();
         let Some(at) = unneeded.iter().position(|it| *it == partition) else { return };

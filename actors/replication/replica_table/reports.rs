@@ -12,7 +12,7 @@ use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::cluster::recovery::lost_majority::{HeldReplica, Lineage};
 use tumen_core::ids::{Epoch, GroupId, Kind, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::Record;
-use tumen_core::partitions::replication::{LossNotAccepted, Phase, Primary, Report, SealProgress, PartitionState};
+use tumen_core::partitions::replication::{LossNotAccepted, Phase, Primary, PrimaryReport, SealProgress, PartitionState};
 use tumen_core::sorting::CollectOrdered;
 
 use super::ReplicaTable;
@@ -71,7 +71,7 @@ impl ReplicaTable {
     }
 
     /// Report about a partition, if this node is its primary.
-    pub(crate) fn report(&self, snapshot: &Snapshot, partition: PartitionId) -> Option<Report> {
+    pub(crate) fn report(&self, snapshot: &Snapshot, partition: PartitionId) -> Option<PrimaryReport> {
         self.get(partition)?.read_primary(|logic| logic.report(alive_nodes(snapshot)))
     }
 

@@ -11,7 +11,7 @@ use crate::cluster::consensus::control::InSyncUpdate;
 use crate::cluster::placement::coordinator::{AskError, Departure, Preview};
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::cluster::recovery::lost_majority::HeldReplica;
-use crate::cluster::replication::replica_set::{LossNotAccepted, Record, ReplicaId, Report, SealProgress};
+use crate::cluster::replication::replica_set::{LossNotAccepted, Record, ReplicaId, PrimaryReport, SealProgress};
 use crate::ids::{ClusterId, Epoch, Generation, LogPosition, NodeName, PartitionId, Version};
 
 /// A request to the leader. A node that does not lead responds with [`AskError::NotLeader`].
@@ -125,7 +125,7 @@ pub enum ClusterReply {
     /// The loss is accepted.
     LossAccepted(AcceptLossOutcome),
     /// State of the partition. `None` if the answering node is not its primary.
-    Report(Option<Report>),
+    Report(Option<PrimaryReport>),
     /// The replicas that are left of the partition, whose epoch was released, or the reason why it was not.
     LostReleased(Result<SealProgress, LossNotAccepted>),
     /// The current snapshot. `None` if the sender has it already, or there is none.

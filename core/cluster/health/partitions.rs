@@ -9,7 +9,7 @@ use crate::cluster::membership::local_view::LocalView;
 use crate::cluster::membership::member::Status as Membership;
 use crate::cluster::placement::snapshot::{Assignment, GroupPlan, Mode, Snapshot};
 use crate::cluster::replication::quorum_floor;
-use crate::cluster::replication::replica_set::{CopyReport, CopyState, Report, PartitionState};
+use crate::cluster::replication::replica_set::{CopyReport, CopyState, PrimaryReport, PartitionState};
 use crate::ids::{Epoch, GroupId, PartitionId};
 
 /// A primary's report about its partition.
@@ -29,7 +29,7 @@ pub struct Told {
 
 impl Told {
     /// Summarises a full report.
-    pub fn of(report: &Report) -> Self {
+    pub fn of(report: &PrimaryReport) -> Self {
         let here = || report.copies.iter().filter(|replica| replica.state == CopyState::Here);
         let mut sequences: Vec<u64> = here().filter_map(|replica: &CopyReport| replica.sequence).collect();
         sequences.sort_unstable_by(|a, b| b.cmp(a));

@@ -11,7 +11,7 @@ use crate::cluster::placement::snapshot::{Assignment, GroupPlan, GroupSpec, Mode
 use crate::ids::{Boot, ClusterName, Generation, StoreId, Revision, Term};
 use crate::partitioner::Partitioner;
 use crate::partitions::replica_set::{Record, ReplicaId};
-use crate::partitions::replication::{CopyReport, CopyState, Report, PartitionState};
+use crate::partitions::replication::{CopyReport, CopyState, PrimaryReport, PartitionState};
 use crate::time::UnixMillis;
 
 const LIMIT: u64 = 1_000;
@@ -437,7 +437,7 @@ fn a_report_is_sent_only_if_it_differs_from_the_snapshot() {
     let id = |n| ReplicaId { node: boot(n).node, life: StoreId(n) };
     let copy = |n, state, sequence| CopyReport { id: id(n), state, sequence };
     let members = vec![id(1), id(2), id(3)];
-    let mut report = Report {
+    let mut report = PrimaryReport {
         state: PartitionState::Serving,
         record: Record { epoch: Epoch(1), revision: Revision::ZERO, members, high: 3 },
         write_quorum: 2,

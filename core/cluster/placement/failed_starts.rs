@@ -58,14 +58,14 @@ pub enum FailureStage {
 
 /// One node's report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct FailedStartsReport {
     /// The workers that didn't start.
     pub workers: BTreeMap<WorkerId, FailureStage>,
     /// The partition that the node requests for a trial.
     pub trial: Option<u32>,
 }
 
-impl Report {
+impl FailedStartsReport {
     /// Returns whether a worker fails to start on this node at present, so that it runs nowhere.
     pub fn has_worker_down(&self) -> bool {
         self.workers.values().any(|stage| *stage != FailureStage::Moved)
@@ -73,7 +73,7 @@ impl Report {
 }
 
 /// The reports of all nodes that have failures.
-pub type Reports = BTreeMap<NodeBoot, Report>;
+pub type Reports = BTreeMap<NodeBoot, FailedStartsReport>;
 
 /// State of a worker whose start isn't failing here at present.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,12 +132,12 @@ impl FailedStarts {
     }
 
     /// The report for the leader. Present failures come first, so that all partitions move in turn.
-    pub fn report(&self) -> Report {
+    pub fn report(&self) -> FailedStartsReport {
         let mut workers: Vec<_> =
             self.failures.iter().map(|(worker, failure)| (worker.clone(), failure.stage)).collect();
         workers.shared_sort_by_key(|(_, stage)| *stage);
         workers.truncate(REPORTED_MAX);
-        Report { workers: workers.into_iter().collect_map(), trial: self.trial.map(|trial| trial.partition) }
+        FailedStartsReport { workers: workers.into_iter().collect_map(), trial: self.trial.map(|trial| trial.partition) }
     }
 
     /// The kinds whose partitions have left this node.

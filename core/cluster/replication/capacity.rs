@@ -59,7 +59,7 @@ pub enum Level {
 
 /// What other nodes know about one resource of a node. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct ResourceReport {
     /// The resource.
     pub resource: Resource,
     /// How much of the resource is left.
@@ -94,7 +94,7 @@ impl Resource {
     }
 }
 
-impl Report {
+impl ResourceReport {
     /// Returns whether other nodes need this report.
     pub fn is_needed(&self) -> bool {
         self.level > Level::Enough || self.slack < PACED_BELOW

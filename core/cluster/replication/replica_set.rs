@@ -14,7 +14,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::report::{CopyReport, CopyState, Report, PartitionState};
+pub use self::report::{CopyReport, CopyState, PrimaryReport, PartitionState};
 pub use self::seal_progress::{LossNotAccepted, SealProgress};
 use crate::ids::{Epoch, StoreId, NodeName, Revision};
 

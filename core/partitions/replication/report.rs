@@ -1,12 +1,12 @@
 //! How a primary describes its partition, for display.
 
 use super::log::Payload;
-use super::{CopyReport, CopyState, LogPosition, Phase, Primary, ReplicaId, Report, SealProgress, PartitionState};
+use super::{CopyReport, CopyState, LogPosition, Phase, Primary, ReplicaId, PrimaryReport, SealProgress, PartitionState};
 use crate::ids::NodeName;
 
 impl<E: Payload> Primary<E> {
     /// Report about the partition, assuming that only the nodes in `alive` can respond.
-    pub fn report(&self, alive: impl Fn(&NodeName) -> bool) -> Report {
+    pub fn report(&self, alive: impl Fn(&NodeName) -> bool) -> PrimaryReport {
         let record = self.record();
         let progress = self.seal_progress();
         let member_report = |id: &ReplicaId| {
@@ -34,7 +34,7 @@ impl<E: Payload> Primary<E> {
             Phase::Serving => PartitionState::Serving,
             Phase::Releasing | Phase::Released | Phase::Deposed => PartitionState::Releasing,
         };
-        Report { state, record: record.clone(), write_quorum, seal_quorum, copies }
+        PrimaryReport { state, record: record.clone(), write_quorum, seal_quorum, copies }
     }
 
     /// Sequence number up to which a replica has the log, if known.

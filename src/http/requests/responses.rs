@@ -14,7 +14,7 @@ use tumen_core::cluster::membership::start_marks::Mark;
 use tumen_core::cluster::placement::coordinator::Preview;
 use tumen_core::cluster::placement::snapshot::{Assignment, Mode, Snapshot};
 use tumen_core::partitioner::Partitioner;
-use tumen_core::partitions::replication::{CopyReport, CopyState, LogPosition, ReplicaId, Report, PartitionState};
+use tumen_core::partitions::replication::{CopyReport, CopyState, LogPosition, ReplicaId, PrimaryReport, PartitionState};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
 use tumen_core::wire::stable_hash;
 use tumen_core::{Epoch, NodeName, PartitionId, Term};
@@ -87,7 +87,7 @@ pub(crate) fn partition_detail(
     partition: shapes::Partition,
     view: LocalView<'_>,
     id: PartitionId,
-    report: Option<&Report>,
+    report: Option<&PrimaryReport>,
 ) -> shapes::PartitionDetail {
     let snapshot = view.snapshot();
     let replicated = snapshot.group(id.group).is_some_and(|group| group.spec.replicated);

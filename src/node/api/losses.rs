@@ -10,7 +10,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::coordinator::AskError;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::partitions::damage::RowsNotAbandoned;
-use tumen_core::partitions::replication::{LogPosition, Report, SealProgress, PartitionState};
+use tumen_core::partitions::replication::{LogPosition, PrimaryReport, SealProgress, PartitionState};
 use tumen_core::sorting::CollectOrdered;
 use tumen_core::{GroupId, PartitionId};
 
@@ -206,7 +206,7 @@ fn rows_or_rejection(
     Err(AskError::NotLost { partition, why }.into())
 }
 
-fn add_replicas(preview: &mut LossPreview, snapshot: &Snapshot, report: &Report, remains: &SealProgress) {
+fn add_replicas(preview: &mut LossPreview, snapshot: &Snapshot, report: &PrimaryReport, remains: &SealProgress) {
     preview.state = if report.state == PartitionState::Lost { LossState::Lost } else { LossState::Stalled };
     for (id, last) in remains.survivors.iter().collect_set() {
         let list =

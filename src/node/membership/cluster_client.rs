@@ -11,7 +11,7 @@ use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest};
 use tumen_core::cluster::health::{Assessment, Reason, Status};
 use tumen_core::cluster::membership::member::NodeInfo;
 use tumen_core::cluster::placement::snapshot::Snapshot;
-use tumen_core::partitions::replication::Report;
+use tumen_core::partitions::replication::PrimaryReport;
 use tumen_core::partitions::routing::RouteError;
 use tumen_core::partitions::transfers::progress::CatchUp;
 use tumen_core::{NodeName, PartitionId, Version};
@@ -127,7 +127,7 @@ impl ClusterClient {
 
     /// Returns the state of a partition as reported by its primary. `None` if there is no primary, the partition is not
     /// replicated, or the primary did not answer in time.
-    pub(crate) async fn report(&self, partition: PartitionId) -> Option<Report> {
+    pub(crate) async fn report(&self, partition: PartitionId) -> Option<PrimaryReport> {
         self.runtime.partition_report(partition, REPORT_WITHIN).await
     }
 

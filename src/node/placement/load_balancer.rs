@@ -15,7 +15,7 @@ use tumen_core::backoff::Backoff;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::membership::member::{Member, Status};
 use tumen_core::cluster::placement::coordinator::RebalancePolicy;
-use tumen_core::cluster::placement::failed_starts::Report;
+use tumen_core::cluster::placement::failed_starts::FailedStartsReport;
 use tumen_core::cluster::placement::pins::{PINS_MAX, Pins};
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
@@ -83,7 +83,7 @@ pub(crate) fn hosts(snapshot: &Snapshot) -> impl Iterator<Item = &Member> {
 
 pub(crate) async fn propose(node: &Node, balancer: &Balancer, snapshot: &Snapshot) -> Proposal {
     let moves_primaries = node.config().rebalance == RebalancePolicy::Auto
-        && !node.runtime().failed_starts().values().any(Report::has_worker_down);
+        && !node.runtime().failed_starts().values().any(FailedStartsReport::has_worker_down);
     node.names().mover().propose(balancer, snapshot, moves_primaries, &unfit_hosts(node)).await
 }
 

@@ -9,7 +9,7 @@ use tumen_actors::usage::{Rates, UsageRow, View};
 use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::NodeBoot;
-use tumen_core::load::{KeyCalls, Report, MovableUnit, Work};
+use tumen_core::load::{KeyCalls, LoadReport, MovableUnit, Work};
 use tumen_core::names::{FencingToken, Name};
 use tumen_core::sorting::SharedSort;
 use tumen_core::supervision::{ActorName, Role};
@@ -53,22 +53,22 @@ impl LoadSurveys {
 
     /// Returns the reports of the members that respond, sorted by node. Caller nodes count too, because they shed
     /// calls.
-    pub(crate) async fn take(&self, snapshot: &Snapshot) -> Vec<(NodeBoot, Report)> {
+    pub(crate) async fn take(&self, snapshot: &Snapshot) -> Vec<(NodeBoot, LoadReport)> {
         let members =
             snapshot.members.iter().filter(|it| it.status.may_serve() && it.info.has(Feature::Pins));
         let requests: Vec<_> = members.map(|member| self.report_of(member.id())).collect();
         task::join_all(requests).await.into_iter().flatten().collect()
     }
 
-    async fn report_of(&self, node: &NodeBoot) -> Option<(NodeBoot, Report)> {
+    async fn report_of(&self, node: &NodeBoot) -> Option<(NodeBoot, LoadReport)> {
         if node == self.cluster.runtime().id() {
             return Some((node.clone(), self.own()));
         }
         Some((node.clone(), self.cluster.ask_json(&node.node, PeerQuery::Work, &[], REPORT_WITHIN).await?))
     }
 
-    pub(crate) fn own(&self) -> Report {
-        let Some(snapshot) = self.cluster.snapshot() else { return Report::default() };
+    pub(crate) fn own(&self) -> LoadReport {
+        let Some(snapshot) = self.cluster.snapshot() else { return LoadReport::default() };
         let runtime = self.cluster.runtime();
         let actor_tracker = runtime.lease_guard().actor_tracker();
         let mut reported: SortedMap<MovableUnit, f64> = self
@@ -98,7 +98,7 @@ impl LoadSurveys {
         let primaries = snapshot.users().assignments.iter().filter_map(|it| snapshot.primary(it));
         let count =
             primaries.filter(|it| it.id() == runtime.id()).count() + runtime.names().figures().children;
-        let mut report = Report {
+        let mut report = LoadReport {
             actors,
             keys: self.busiest_keys(&snapshot),
             count,

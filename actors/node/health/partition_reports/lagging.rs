@@ -23,7 +23,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 const REPEAT_EVERY: Duration = Duration::from_secs(2);
 
 /// A list that would be too long is `None`, which counts like a missing report.
-pub(super) type Report = Option<Vec<PartitionId>>;
+pub(super) type LaggingReport = Option<Vec<PartitionId>>;
 
 impl PartitionReports {
     /// Reports this node's replicas that lag.

@@ -29,7 +29,7 @@ use crate::cluster::deploys::programs::Programs;
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::membership::silent_members::Presence;
 use crate::cluster::placement::draft::{Draft, Handover, ReplicaList};
-use crate::cluster::placement::failed_starts::{Report, Reports};
+use crate::cluster::placement::failed_starts::{FailedStartsReport, Reports};
 use crate::cluster::placement::pins::Pins;
 use crate::cluster::placement::snapshot::Snapshot;
 use crate::ids::{GroupId, NodeName, Version};
@@ -255,7 +255,7 @@ impl Primaries {
 
     /// Returns whether some worker fails to start, so that it runs nowhere.
     pub(super) fn is_any_worker_down(&self) -> bool {
-        self.failed_starts.values().any(Report::has_worker_down)
+        self.failed_starts.values().any(FailedStartsReport::has_worker_down)
     }
 
     /// Corrects the rows of the users' partitions to what they become once all their replicas are in sync.

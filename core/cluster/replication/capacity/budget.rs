@@ -6,7 +6,7 @@
 //!
 //! Logs don't count as data, because the node can trim them. Long logs only make writes wait.
 
-use super::{Level, Report, Resource};
+use super::{Level, ResourceReport, Resource};
 
 /// The reserve is a quarter of the limit, within these bounds.
 const RESERVE_MIN: u64 = 8 << 20;
@@ -161,9 +161,9 @@ impl Budget {
     }
 
     /// The part that other nodes need.
-    pub const fn report(&self) -> Report {
+    pub const fn report(&self) -> ResourceReport {
         let Self { resource, level, limit, room, slack, .. } = *self;
-        Report { resource, level, limit, room, slack }
+        ResourceReport { resource, level, limit, room, slack }
     }
 }
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Level, NODE_FULL, Report, Resource};
+use super::{Level, NODE_FULL, ResourceReport, Resource};
 use crate::cluster::feature::Feature;
 use crate::cluster::health::Reason;
 use crate::cluster::placement::snapshot::{Assignment, Snapshot};
@@ -38,7 +38,7 @@ pub struct Shortages<'a> {
     /// its version.
     pub records: &'a BTreeMap<PartitionId, Record>,
     /// The reports of the members that may serve.
-    pub reports: &'a [(NodeName, Report)],
+    pub reports: &'a [(NodeName, ResourceReport)],
     /// The tables of the full ones.
     pub tables: &'a BTreeMap<NodeName, TableLens>,
     /// The nodes whose disk is stalled.
@@ -158,7 +158,7 @@ impl Shortages<'_> {
 
         let writers = self.snapshot.members.len().max(1) as u64;
         remedies.limits.allowance = (least_slack / CHECKS_FOR_SLACK / writers).max(ALLOWANCE_MIN);
-        let reason = |(node, report): &(NodeName, Report)| {
+        let reason = |(node, report): &(NodeName, ResourceReport)| {
             reason_of(node.clone(), report, remedies.avoided.contains(node) && !refusing.contains(node))
         };
         remedies.reasons = self.reports.iter().filter_map(reason).collect();
@@ -224,8 +224,8 @@ impl LeftOut {
     }
 }
 
-fn reason_of(node: NodeName, report: &Report, is_left_out: bool) -> Option<Reason> {
-    let Report { resource, level, limit, room, .. } = *report;
+fn reason_of(node: NodeName, report: &ResourceReport, is_left_out: bool) -> Option<Reason> {
+    let ResourceReport { resource, level, limit, room, .. } = *report;
     match level {
         Level::Enough => None,
         Level::Full if is_left_out => Some(Reason::FullAndLeftOut { node, resource, limit }),

@@ -6,7 +6,7 @@ use super::{Record, ReplicaId};
 
 /// A primary's report about its partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct PrimaryReport {
     /// State of the partition.
     pub state: PartitionState,
     /// Replica set, as far as the primary knows.

@@ -12,7 +12,7 @@ use tumen_core::entities::messages::DurableMessage;
 use tumen_core::entities::{WORKER_KIND, split_id};
 use tumen_core::partitions::session::keys::owners_of_entity;
 
-use self::report::Report;
+use self::report::EntityRestoreReport;
 use super::waiting_work::read_part;
 use super::{
     RESTART_WITHIN, RestoreArgs, abandoning, check_unfinished, has_entities, post_piece, unfinished,
@@ -166,7 +166,7 @@ impl Found {
         items: &[String],
         keys: Option<&[String]>,
         query: &str,
-    ) -> Result<Report, CliError> {
+    ) -> Result<EntityRestoreReport, CliError> {
         let id = serde_json::json!(self.id);
         let records = [&self.state[..1], items, &self.letters].concat().join(",");
         let keys = keys.map_or_else(|| "null".to_owned(), |keys| format!("[{}]", keys.join(",")));
@@ -184,13 +184,13 @@ impl Found {
         begin: &BeginRestore,
         overdue: &str,
         options: &str,
-    ) -> Result<Report, CliError> {
+    ) -> Result<EntityRestoreReport, CliError> {
         let begun = client.post::<UnfinishedRestore>("/restore", begin)?.value;
         let query = format!("restore={}", begun.id);
         if begun.stage == RestoreStage::Children {
             // An earlier command has written everything, and calls have been handled since.
             client.delete(&format!("/restore?{query}"))?;
-            return Ok(Report::default());
+            return Ok(EntityRestoreReport::default());
         }
 
         // As for a small entity, the record and the keys are replaced together, once the running handler has finished.

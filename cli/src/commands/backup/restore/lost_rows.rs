@@ -18,7 +18,7 @@ use tumen_actors::private_files;
 use tumen_actors::replication::offline::{LostRows, RestoreMark};
 use tumen_actors::table::OlderRows;
 
-use self::differences::{Differences, Report};
+use self::differences::{Differences, LostRowsReport};
 use super::scope::{Scope, lasting};
 use super::{FileResults, unfinished, write_files};
 use crate::commands::backup::archive::{Archive, Manifest, NewArchive, file_error};
@@ -190,7 +190,7 @@ fn compare(
     args: &LostRowsArgs,
     lost: Vec<LostRows>,
     dir: &Path,
-) -> Result<Report, CliError> {
+) -> Result<LostRowsReport, CliError> {
     let older_rows = if args.older_rows { OlderRows::Include } else { OlderRows::Omit };
     let archive = NewArchive::new(&dir.join(BACKUP_DIR))?;
     let mut differences = Differences::new(&archive);

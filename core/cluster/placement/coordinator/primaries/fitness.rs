@@ -6,7 +6,7 @@ use crate::SortedMap;
 use crate::cluster::deploys::programs::{PartitionKind, Programs};
 use crate::cluster::membership::member::Member;
 use crate::cluster::membership::silent_members::Presence;
-use crate::cluster::placement::failed_starts::{Report, Reports, FailureStage, WorkerId};
+use crate::cluster::placement::failed_starts::{FailedStartsReport, Reports, FailureStage, WorkerId};
 use crate::ids::{Kind, NodeName};
 
 /// Number of nodes on which a worker has to fail before its partition counts as the cause, and stays where it is.
@@ -93,7 +93,7 @@ pub(crate) fn contenders<'a>(
     }
     let total: u64 = weight_by_deficit.values().sum();
 
-    let is_any_worker_down = reports.values().any(Report::has_worker_down);
+    let is_any_worker_down = reports.values().any(FailedStartsReport::has_worker_down);
     let contender = |member: &'a Member| {
         let report = reports.get(member.id());
         let deficit = programs.deficit(&member.info);
@@ -116,7 +116,7 @@ pub(crate) fn contenders<'a>(
 }
 
 fn failing_kinds<'a>(
-    report: &'a Report,
+    report: &'a FailedStartsReport,
     programs: &Programs<'a>,
     nodes_tried: &SortedMap<&WorkerId, usize>,
 ) -> SortedMap<&'a Kind, FailingKind> {

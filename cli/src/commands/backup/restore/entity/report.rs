@@ -14,7 +14,7 @@ const UNKNOWN_KEYS: &str = "some idempotency keys of sent messages are from befo
 
 /// The response to `POST /backup/entity`.
 #[derive(Default, Deserialize)]
-pub(super) struct Report {
+pub(super) struct EntityRestoreReport {
     overdue: Vec<String>,
     schedules: Vec<Schedule>,
     pending: Vec<Pending>,
@@ -43,7 +43,7 @@ struct Pending {
     others: Map<String, Value>,
 }
 
-impl Report {
+impl EntityRestoreReport {
     pub(super) fn print(&self, archive: &Archive, id: &str, args: &RestoreArgs) -> Result<(), CliError> {
         let Self { overdue, schedules, pending, unknown, unanswered, has_unknown_keys } = self;
         if *has_unknown_keys {

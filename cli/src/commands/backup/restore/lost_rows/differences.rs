@@ -14,7 +14,7 @@ use crate::commands::client::CliError;
 pub(super) struct Differences<'a> {
     archive: &'a NewArchive,
     files: BTreeMap<&'static str, OpenFile>,
-    report: Report,
+    report: LostRowsReport,
 }
 
 /// A file, and the records that it does not have yet.
@@ -26,7 +26,7 @@ struct OpenFile {
 
 /// The result for the operator.
 #[derive(Default, Serialize)]
-pub(super) struct Report {
+pub(super) struct LostRowsReport {
     /// Number of records by kind.
     records: BTreeMap<&'static str, u64>,
     maybe_outdated: BTreeSet<String>,
@@ -35,7 +35,7 @@ pub(super) struct Report {
 
 impl<'a> Differences<'a> {
     pub(super) fn new(archive: &'a NewArchive) -> Self {
-        Self { archive, files: BTreeMap::new(), report: Report::default() }
+        Self { archive, files: BTreeMap::new(), report: LostRowsReport::default() }
     }
 
     pub(super) fn add(&mut self, finding: Finding) -> Result<(), CliError> {
@@ -60,7 +60,7 @@ impl<'a> Differences<'a> {
         Ok(())
     }
 
-    pub(super) fn finish(mut self) -> Result<(Vec<FileInfo>, Report), CliError> {
+    pub(super) fn finish(mut self) -> Result<(Vec<FileInfo>, LostRowsReport), CliError> {
         let mut files = Vec::new();
         for (kind, OpenFile { file, lines, records }) in self.files {
             file.append(&lines, records)?;
@@ -72,7 +72,7 @@ impl<'a> Differences<'a> {
     }
 }
 
-impl Report {
+impl LostRowsReport {
     /// It names every row, because a second run would no longer find the restored ones.
     pub(super) fn text(&self, args: &LostRowsArgs) -> String {
         let counts =
