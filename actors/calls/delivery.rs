@@ -42,7 +42,7 @@ use crate::caller::changes::Outside;
 use crate::codec;
 use crate::overload::backlog::Place;
 use crate::overload::limits::Watch;
-use crate::overload::queue_budget::{Charge, Entry, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
+use crate::overload::queue_budget::{Charge, QueueStep, PAGE, QueueBudget, QueueLoad, SHORT_QUEUE, queued_size};
 use crate::tasks::TaskMessage;
 use crate::transport::Responder;
 
@@ -392,7 +392,7 @@ impl Delivery {
     pub(crate) fn take_room(&mut self, load: &Arc<QueueLoad>, budget: &Arc<QueueBudget>) -> bool {
         // A cast or a task's message was already accepted by its sender's queue, which forwards only a few messages at
         // a time.
-        let entry = if self.is_cast || self.is_from_task { Entry::Move } else { Entry::Receive };
+        let entry = if self.is_cast || self.is_from_task { QueueStep::Move } else { QueueStep::Receive };
         self.charge = load.charge(budget, entry, queued_size(self.body_len())).map(Box::new);
         self.charge.is_some()
     }

@@ -12,7 +12,7 @@ use tumen_core::supervision::ActorName;
 
 use super::delivery::Delivery;
 use crate::overload::backlog::Backlog;
-use crate::overload::queue_budget::{Entry, QueueLoad, queued_size};
+use crate::overload::queue_budget::{QueueStep, QueueLoad, queued_size};
 use crate::supervision::{ActorTracker, SupervisedInstance};
 use crate::usage::Limit;
 
@@ -50,7 +50,7 @@ impl Mailbox {
     pub(crate) fn reserve(
         self: Arc<Self>,
         deadline: Option<Instant>,
-        entry: Entry,
+        entry: QueueStep,
         body_len: usize,
         actor_tracker: &ActorTracker,
     ) -> Option<MailboxPlace> {
@@ -67,7 +67,7 @@ impl Mailbox {
     #[inline]
     pub(crate) fn grow(&self, body_len: usize, actor_tracker: &ActorTracker) -> bool {
         self.load
-            .add(actor_tracker.queue_budget(), Entry::Receive, queued_size(body_len), MAILBOX_LEN_MAX)
+            .add(actor_tracker.queue_budget(), QueueStep::Receive, queued_size(body_len), MAILBOX_LEN_MAX)
             .is_some()
     }
 

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use tumen_core::cluster::configuration::{Change, Configuration, Entry, Followed, Key, WatchEvent, Watcher};
+use tumen_core::cluster::configuration::{Change, Configuration, ConfigurationEntry, Followed, Key, WatchEvent, Watcher};
 use tumen_core::ids::{ClusterId, ConfigVersion};
 use tumen_core::wire::stable_hash;
 
@@ -50,7 +50,7 @@ pub struct ConfigView {
     cluster: Option<ClusterId>,
     configuration: Arc<Configuration>,
     /// The users' entries by key, for reads.
-    by_key: HashMap<Key, Entry, BuildHasherDefault<KeyHasher>>,
+    by_key: HashMap<Key, ConfigurationEntry, BuildHasherDefault<KeyHasher>>,
 }
 
 /// The next view's stamp.
@@ -71,12 +71,12 @@ impl ConfigStore {
     }
 
     /// Returns the entry under a key. Never waits.
-    pub fn get(&self, key: &str) -> Option<Entry> {
+    pub fn get(&self, key: &str) -> Option<ConfigurationEntry> {
         self.with_entry(key, |entry| entry.cloned())
     }
 
     /// Passes the entry under a key to `read`, without cloning it. Never waits.
-    pub fn with_entry<R>(&self, key: &str, read: impl FnOnce(Option<&Entry>) -> R) -> R {
+    pub fn with_entry<R>(&self, key: &str, read: impl FnOnce(Option<&ConfigurationEntry>) -> R) -> R {
         // The cache is empty during a nested read and while the thread is exiting. The newest view is loaded then.
         let cached = CACHED_VIEW.try_with(Cell::take).unwrap_or_default();
         let newest = self.shared.stamp.load(Ordering::Acquire);

@@ -37,7 +37,7 @@ pub struct QueueBudget {
 
 /// The step for which a message needs capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum QueueStep {
     /// The message starts to wait on its sender's node.
     Send,
     /// The message enters a mailbox. An empty mailbox always admits it. Otherwise two nodes whose budgets are full of
@@ -93,14 +93,14 @@ impl QueueBudget {
 
     /// Returns whether a queue that holds `queued` bytes may take a message of this size.
     #[inline]
-    pub(crate) fn admits(&self, entry: Entry, queued: usize, size: usize) -> bool {
+    pub(crate) fn admits(&self, entry: QueueStep, queued: usize, size: usize) -> bool {
         queued / PAGE == (queued + size) / PAGE || self.has_room(entry, queued, size)
     }
 
     /// Returns whether the budget admits a message. The message itself doesn't have to fit, or else small messages
     /// would starve a large one.
-    fn has_room(&self, entry: Entry, queued: usize, size: usize) -> bool {
-        if entry == Entry::Move || (entry == Entry::Receive && queued == 0) {
+    fn has_room(&self, entry: QueueStep, queued: usize, size: usize) -> bool {
+        if entry == QueueStep::Move || (entry == QueueStep::Receive && queued == 0) {
             return true;
         }
         // Thousands of slow receivers can fill the budget with their first messages alone, and an idle one must stay reachable.
@@ -131,7 +131,7 @@ impl QueueLoad {
     pub(crate) fn charge(
         self: &Arc<Self>,
         budget: &Arc<QueueBudget>,
-        entry: Entry,
+        entry: QueueStep,
         size: usize,
     ) -> Option<Charge> {
         self.add(budget, entry, size, usize::MAX)?;
@@ -144,7 +144,7 @@ impl QueueLoad {
     pub(crate) fn add(
         &self,
         budget: &Arc<QueueBudget>,
-        entry: Entry,
+        entry: QueueStep,
         size: usize,
         len_max: usize,
     ) -> Option<usize> {

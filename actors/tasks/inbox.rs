@@ -15,7 +15,7 @@ use tumen_core::partitions::request::{CallError, MessageId, Reply};
 use super::Tasks;
 use crate::alarm::LEASE_CHECK_EVERY;
 use crate::caller::changes;
-use crate::overload::queue_budget::{Entry, PAGE, QueueBudget, queued_size};
+use crate::overload::queue_budget::{QueueStep, PAGE, QueueBudget, queued_size};
 use crate::supervision::SupervisedInstance;
 use crate::{call_chain, task, upkeep};
 
@@ -253,7 +253,7 @@ impl Inbox {
     fn set_bytes(&mut self, bytes: usize) {
         if let Some(budget) = &self.budget {
             budget.record(self.waiting_bytes, bytes);
-            self.is_over_budget = bytes >= PAGE && !budget.admits(Entry::Receive, bytes, PAGE);
+            self.is_over_budget = bytes >= PAGE && !budget.admits(QueueStep::Receive, bytes, PAGE);
         }
         self.waiting_bytes = bytes;
     }

@@ -153,7 +153,7 @@ pub enum Refused {
 
 /// A value, and the change that wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry {
+pub struct ConfigurationEntry {
     /// Number of the change.
     pub version: ConfigVersion,
     /// The value.
@@ -199,7 +199,7 @@ pub enum Followed {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
     version: ConfigVersion,
-    entries: BTreeMap<Key, Entry>,
+    entries: BTreeMap<Key, ConfigurationEntry>,
     size: u64,
     /// The last changes, the oldest first.
     changes: VecDeque<Change>,
@@ -215,12 +215,12 @@ impl Configuration {
     }
 
     /// The entry of a key.
-    pub fn get(&self, key: &str) -> Option<&Entry> {
+    pub fn get(&self, key: &str) -> Option<&ConfigurationEntry> {
         self.entries.get(key)
     }
 
     /// Returns the keys that begin with `prefix`, with their values, in byte order.
-    pub fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
+    pub fn under<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a ConfigurationEntry)> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
         self.entries.range::<str, _>(from).take_while(move |(key, _)| key.as_str().starts_with(prefix))
     }
@@ -344,7 +344,7 @@ impl Configuration {
         let former = match &change.value {
             Some(value) => {
                 self.size += cost(&change.key, value);
-                let entry = Entry { version: change.version, value: value.clone() };
+                let entry = ConfigurationEntry { version: change.version, value: value.clone() };
                 self.entries.insert(change.key.clone(), entry)
             }
             None => self.entries.remove(&change.key),

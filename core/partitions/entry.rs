@@ -156,7 +156,7 @@ impl Expiry {
 
 /// One entry of a partition's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entry {
+pub enum LogEntry {
     /// Opens a client session, whose id is the position of this entry.
     OpenSession {
         /// Random number that the client chose. Two requests with the same nonce open one session.
@@ -193,7 +193,7 @@ pub enum Entry {
     },
 }
 
-impl Entry {
+impl LogEntry {
     /// Changes of the workers' states.
     #[inline]
     pub fn changes(&self) -> &[Change] {

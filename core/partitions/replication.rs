@@ -32,7 +32,7 @@ pub mod wire;
 
 use std::time::Duration;
 
-pub use log::{Body, Entry, Payload};
+pub use log::{Body, ReplicatedEntry, Payload};
 pub use primary::{AppendError, Awaited, BacklogProgress, Action, Phase, Primary, StateSnapshotRejected};
 pub use replica_log::{AckPolicy, DeferredReply, DiskWrite, ReplicaLog, SavedReplica, WriteNumber};
 

@@ -21,7 +21,7 @@ use crate::cluster::backup::restore;
 use crate::cluster::replication::capacity::{KEYS_MAX, REPLIES_LEN_MAX};
 use crate::ids::{ConfigVersion, Generation};
 use crate::mark;
-use crate::partitions::entry::{Entry, Expiry};
+use crate::partitions::entry::{LogEntry, Expiry};
 use crate::partitions::identity::{
     Fingerprint, KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
@@ -269,19 +269,19 @@ impl From<SerializedSessions> for Sessions {
 
 impl Sessions {
     /// Applies the entry at `position`. The same entries in the same order give the same state on every replica.
-    pub fn apply(&mut self, position: LogPosition, entry: &Entry) {
+    pub fn apply(&mut self, position: LogPosition, entry: &LogEntry) {
         match entry {
-            Entry::OpenSession { nonce } => self.open(SessionId(position), *nonce),
-            Entry::Expire(expiry) => self.expire(expiry),
-            Entry::Step { identity, .. } => self.record_result(position, identity, RecordedResult::InDoubt),
-            Entry::Completed { identity, reply, .. } => {
+            LogEntry::OpenSession { nonce } => self.open(SessionId(position), *nonce),
+            LogEntry::Expire(expiry) => self.expire(expiry),
+            LogEntry::Step { identity, .. } => self.record_result(position, identity, RecordedResult::InDoubt),
+            LogEntry::Completed { identity, reply, .. } => {
                 self.record_result(
                     position,
                     identity,
                     RecordedResult::Replied { at: position, reply: StoredReply::copy_of(reply) },
                 );
             }
-            Entry::Changes(_) | Entry::Rows { .. } => {}
+            LogEntry::Changes(_) | LogEntry::Rows { .. } => {}
         }
     }
 

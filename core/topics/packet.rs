@@ -46,7 +46,7 @@ const COPIED_BODY_LEN_MAX: usize = 16 << 10;
 pub struct PacketError(pub &'static str);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Entry {
+pub(super) enum PacketEntry {
     Subscribers { topic: String, subscription: u64, count: u32 },
     Member { group: GroupKey, actor: u64, value: Option<Bytes> },
     Message(MessageEntry),
@@ -169,7 +169,7 @@ pub(super) fn read_header(batch: &mut Bytes) -> Result<(u64, u64), PacketError> 
 const CUT_OFF: PacketError = PacketError("cut off");
 
 /// Reads the next entry. `None`: the batch has no further entries.
-pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError> {
+pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<PacketEntry>, PacketError> {
     let Ok(kind) = batch.try_get_u8() else { return Ok(None) };
     let flags = |batch: &mut Bytes| batch.try_get_u8().map_err(|_| CUT_OFF);
     let number = |batch: &mut Bytes| batch.try_get_u64_le().map_err(|_| CUT_OFF);
@@ -178,18 +178,18 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
         SUBSCRIBERS => {
             let subscription = number(batch)?;
             let count = batch.try_get_u32_le().map_err(|_| CUT_OFF)?;
-            Entry::Subscribers { subscription, count, topic: read_topic(batch)? }
+            PacketEntry::Subscribers { subscription, count, topic: read_topic(batch)? }
         }
         MEMBER | ROOM_ENTRY => {
             let present = flags(batch)? != 0;
             let actor = number(batch)?;
             let name = Name::new(read_short(batch)?).map_err(|_| PacketError("a group's name"))?;
             if kind == MEMBER {
-                Entry::Member { group: GroupKey::Actors(name), actor, value: present.then(Bytes::new) }
+                PacketEntry::Member { group: GroupKey::Actors(name), actor, value: present.then(Bytes::new) }
             } else {
                 // Without a copy, the entry would keep its whole batch in memory.
                 let value = Bytes::copy_from_slice(&read_short(batch)?);
-                Entry::Member { group: GroupKey::Room(name), actor, value: present.then_some(value) }
+                PacketEntry::Member { group: GroupKey::Room(name), actor, value: present.then_some(value) }
             }
         }
         MESSAGE => {
@@ -208,13 +208,13 @@ pub(super) fn read_entry(batch: &mut Bytes) -> Result<Option<Entry>, PacketError
             let retained = is(RETAINED);
             let wants_count = is(WANTS_COUNT);
             let repeated = is(REPEATED);
-            Entry::Message(MessageEntry { bytes, topic_len, retained, wants_count, repeated, series, number })
+            PacketEntry::Message(MessageEntry { bytes, topic_len, retained, wants_count, repeated, series, number })
         }
         POSITION => {
             let retains = flags(batch)? != 0;
             let series = number(batch)?;
             let number = number(batch)?;
-            Entry::Position { retains, series, number, topic: read_topic(batch)? }
+            PacketEntry::Position { retains, series, number, topic: read_topic(batch)? }
         }
         _ => return Err(PacketError("an unknown entry")),
     }))
@@ -278,7 +278,7 @@ mod tests {
 
     use super::*;
 
-    fn all(mut bytes: Bytes) -> Result<Vec<Entry>, PacketError> {
+    fn all(mut bytes: Bytes) -> Result<Vec<PacketEntry>, PacketError> {
         let mut entries = Vec::new();
         while let Some(entry) = read_entry(&mut bytes)? {
             entries.push(entry);
@@ -299,15 +299,15 @@ mod tests {
         let mut batch = batch.freeze();
         assert_eq!(read_header(&mut batch), Ok((7, 9)));
         let entries = all(batch.clone()).unwrap();
-        assert_eq!(entries[0], Entry::Subscribers { topic: "prices".into(), subscription: 3, count: 2 });
-        assert_eq!(entries[1], Entry::Member { group, actor: 5, value: Some(Bytes::new()) });
-        let Entry::Message(message) = &entries[2] else { panic!("{entries:?}") };
+        assert_eq!(entries[0], PacketEntry::Subscribers { topic: "prices".into(), subscription: 3, count: 2 });
+        assert_eq!(entries[1], PacketEntry::Member { group, actor: 5, value: Some(Bytes::new()) });
+        let PacketEntry::Message(message) = &entries[2] else { panic!("{entries:?}") };
         assert_eq!((message.topic(), &message.body()[..]), (Some("prices"), &b"tea"[..]));
         assert_eq!(
             (message.retained, message.wants_count, message.repeated, message.series, message.number),
             (true, true, false, 1, 4)
         );
-        let position = Entry::Position { topic: "prices".into(), retains: true, series: 1, number: 4 };
+        let position = PacketEntry::Position { topic: "prices".into(), retains: true, series: 1, number: 4 };
         assert_eq!(entries[3], position);
         for len in 1..batch.len() {
             // A batch that is truncated between two entries is valid and has fewer entries.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::announcing::Announced;
-use super::packet::{self, BatchReply, Entry, MessageEntry};
+use super::packet::{self, BatchReply, PacketEntry, MessageEntry};
 use super::queue::{Batch, BatchId, MessageQueue, Rejection};
 use super::{
     Action, Event, Exchange, Message, PacketError, Peer, Position, ReceivedPosition, RemoteSubscribers,
@@ -213,10 +213,10 @@ impl Exchange {
         let mut counts = Vec::new();
         while let Some(entry) = packet::read_entry(&mut batch)? {
             match entry {
-                Entry::Subscribers { topic, subscription, count } => {
+                PacketEntry::Subscribers { topic, subscription, count } => {
                     self.handle_subscribers(from, &topic, subscription, count, &mut actions);
                 }
-                Entry::Member { group, actor, value } => {
+                PacketEntry::Member { group, actor, value } => {
                     let member = ActorAddress { node: from.clone(), actor };
                     let Some(peer) = self.peers.get_mut(&from.node) else { continue };
                     if let Some(value) = value {
@@ -227,12 +227,12 @@ impl Exchange {
                         self.remove_member(group, member);
                     }
                 }
-                Entry::Message(message) => {
+                PacketEntry::Message(message) => {
                     let wants_count = message.wants_count;
                     let count = self.handle_message(from, &message, &mut actions)?;
                     counts.extend(wants_count.then(|| u32::try_from(count).unwrap_or(u32::MAX)));
                 }
-                Entry::Position { topic, retains, series, number } => {
+                PacketEntry::Position { topic, retains, series, number } => {
                     self.handle_position(from, &topic, retains, Position { series, number }, &mut actions);
                 }
             }

@@ -22,7 +22,7 @@ use tumen_core::ids::{ClusterId, Epoch, GroupId, StoreId, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::{
-    AckPolicy, Body, DiskWrite, Entry, ReplicaId, SavedReplica, WriteNumber,
+    AckPolicy, Body, DiskWrite, ReplicatedEntry, ReplicaId, SavedReplica, WriteNumber,
 };
 use tumen_core::table::ranges::successor;
 use tumen_core::wire::PutNumber;
@@ -537,9 +537,9 @@ fn read_log(
     store: &Store,
     partition: PartitionId,
     record: &ReplicaRecord,
-) -> Result<(Vec<Entry<Bytes>>, VecDeque<u64>), ReadError> {
+) -> Result<(Vec<ReplicatedEntry<Bytes>>, VecDeque<u64>), ReadError> {
     let start = record.start.sequence;
-    let mut entries: Vec<Entry<Bytes>> = Vec::new();
+    let mut entries: Vec<ReplicatedEntry<Bytes>> = Vec::new();
     let mut record_starts = VecDeque::new();
     let mut from = log_key(partition, 0);
     loop {
@@ -690,7 +690,7 @@ fn split_checked(bytes: &mut Bytes, len: usize) -> Option<Bytes> {
 
 /// Appends an entry to a record or a frame.
 #[inline]
-pub fn put_entry(record: &mut BytesMut, entry: &Entry<Bytes>) {
+pub fn put_entry(record: &mut BytesMut, entry: &ReplicatedEntry<Bytes>) {
     record.put_u64_le(entry.epoch.0);
     match &entry.body {
         Body::Opening => record.put_u32_le(OPENING),
@@ -703,13 +703,13 @@ pub fn put_entry(record: &mut BytesMut, entry: &Entry<Bytes>) {
 
 /// Takes the next entry. `None`: it is truncated.
 #[inline]
-pub fn take_entry(record: &mut Bytes) -> Option<Entry<Bytes>> {
+pub fn take_entry(record: &mut Bytes) -> Option<ReplicatedEntry<Bytes>> {
     let epoch = Epoch(record.try_get_u64_le().ok()?);
     let body = match record.try_get_u32_le().ok()? {
         OPENING => Body::Opening,
         len => Body::Data(split_checked(record, len as usize)?),
     };
-    Some(Entry { epoch, body })
+    Some(ReplicatedEntry { epoch, body })
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::Request;
 use tumen_core::partitions::replication::{
-    AckPolicy, Body, Config, Entry, ReplicaId, ReplicaLog, WriteNumber,
+    AckPolicy, Body, Config, ReplicatedEntry, ReplicaId, ReplicaLog, WriteNumber,
 };
 
 use super::Journaled;
@@ -36,7 +36,7 @@ impl TestReplica {
             store_id,
             in_sync_store_id: Some(store_id),
             prev: LogPosition::ZERO,
-            entries: [Entry { epoch, body: Body::Data(Bytes::from(vec![7; 9])) }].into_iter().collect(),
+            entries: [ReplicatedEntry { epoch, body: Body::Data(Bytes::from(vec![7; 9])) }].into_iter().collect(),
             commit_index: 0,
         };
         log.handle_request(MonotonicTime::ZERO, &Config::default(), append);

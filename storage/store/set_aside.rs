@@ -22,7 +22,7 @@ pub const WHY_FILE: &str = "why.txt";
 
 /// One quarantined directory or file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct QuarantineEntry {
     /// Its name, which is unique on this node.
     pub name: String,
     /// Its absolute path.
@@ -99,8 +99,8 @@ pub fn paths_in(dir: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// # Errors
 /// The operating system's error.
-pub fn list(data_dir: &Path) -> io::Result<Vec<Entry>> {
-    let entry = |path: PathBuf| Entry {
+pub fn list(data_dir: &Path) -> io::Result<Vec<QuarantineEntry>> {
+    let entry = |path: PathBuf| QuarantineEntry {
         name: path.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         len: len_of(&path),
         why: fs::read_to_string(path.join(WHY_FILE)).ok().map(|why| why.trim().to_owned()),

@@ -33,7 +33,7 @@ use tumen_core::ids::{StoreId, NodeName, Term};
 use super::status::AppliedState;
 use super::stored_vote::StoredVote;
 use super::types::{
-    Entry, LogId, Membership, Proposal, StorageError, StoredMembership, TypeConfig, Vote, VoterNode,
+    RaftEntry, LogId, Membership, Proposal, StorageError, StoredMembership, TypeConfig, Vote, VoterNode,
     command_of,
 };
 use crate::codec;
@@ -165,7 +165,7 @@ pub(crate) struct LogReader {
 }
 
 impl LogReader {
-    fn entries(&self, range: Range<Vec<u8>>, size_max: usize) -> Result<Vec<Entry>, StorageError> {
+    fn entries(&self, range: Range<Vec<u8>>, size_max: usize) -> Result<Vec<RaftEntry>, StorageError> {
         let found = self.store.scan(Keyspace::RaftLog, range, size_max).map_err(log_read_error)?;
         found.iter().map(|(_, bytes)| decode(bytes).map_err(log_read_error)).collect()
     }
@@ -180,11 +180,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         self.entries(keys(&range), usize::MAX)
     }
 
-    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, StorageError> {
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntry>, StorageError> {
         self.entries(keys(&(start..end)), ENTRIES_SIZE_MAX)
     }
 }
@@ -193,7 +193,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + std::fmt::Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Result<Vec<Entry>, StorageError> {
+    ) -> Result<Vec<RaftEntry>, StorageError> {
         self.reader.try_get_log_entries(range).await
     }
 }
@@ -204,7 +204,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, StorageError> {
         let last_purged_log_id: Option<LogId> = self.reader.read_record(PURGED)?;
         let last = self.store().last(Keyspace::RaftLog).map_err(log_read_error)?;
-        let last: Option<Entry> =
+        let last: Option<RaftEntry> =
             last.map(|(_, bytes)| decode(&bytes)).transpose().map_err(log_read_error)?;
         let last_log_id = last.map(|entry| entry.log_id).or(last_purged_log_id);
         Ok(LogState { last_purged_log_id, last_log_id })
@@ -251,7 +251,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<TypeConfig>) -> Result<(), StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut batch = Batch::new();
@@ -357,7 +357,7 @@ impl RaftStateMachine<TypeConfig> for ControlStateMachine {
 
     async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcome>, StorageError>
     where
-        I: IntoIterator<Item = Entry> + OptionalSend,
+        I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         let mut outcomes = Vec::new();
@@ -566,7 +566,7 @@ pub fn read_stored_state(store: &Store) -> Result<StoredRaftState, StoredStateEr
     stored.last = applied.map_or(0, |last| last.index);
     let entries = store.scan(Keyspace::RaftLog, keys(&(stored.last..)), usize::MAX)?;
     for (_, bytes) in entries {
-        let entry: Entry = decode(&bytes)?;
+        let entry: RaftEntry = decode(&bytes)?;
         if Some(entry.log_id) <= applied {
             continue;
         }

@@ -302,7 +302,7 @@ mod tests {
     use tumen_core::time::UnixMillis;
 
     use super::super::handle::COMMAND_LEN_MAX;
-    use super::super::types::{Entry, Proposal, Vote};
+    use super::super::types::{RaftEntry, Proposal, Vote};
     use super::*;
     use crate::transport::CONTROL_LEN_MAX;
 
@@ -377,7 +377,7 @@ mod tests {
         let request = AppendEntriesRequest {
             vote: Vote::new_committed(u64::MAX, u64::MAX),
             prev_log_id: Some(log_id),
-            entries: vec![Entry { log_id, payload }],
+            entries: vec![RaftEntry { log_id, payload }],
             leader_commit: Some(log_id),
         };
         Message::Request { id: u64::MAX, store_id: Some(StoreId(u64::MAX)), request: Request::Append(request) }

@@ -23,7 +23,7 @@ openraft::declare_raft_types!(
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig>;
-pub(crate) type Entry = openraft::Entry<TypeConfig>;
+pub(crate) type RaftEntry = openraft::Entry<TypeConfig>;
 pub(crate) type LogId = openraft::LogId<u64>;
 pub(crate) type Vote = openraft::Vote<u64>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
@@ -64,7 +64,7 @@ pub(crate) fn voters_of(membership: &Membership) -> Voters {
 }
 
 /// Returns the command of a log entry, if it has one.
-pub(crate) fn command_of(entry: &Entry) -> Option<&Command> {
+pub(crate) fn command_of(entry: &RaftEntry) -> Option<&Command> {
     match &entry.payload {
         EntryPayload::Normal(proposal) => Some(&proposal.command),
         EntryPayload::Blank | EntryPayload::Membership(_) => None,

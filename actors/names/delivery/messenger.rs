@@ -72,7 +72,7 @@ use crate::names::registry::local_actors::{LocalActors, MailboxPermit};
 use crate::names::registry::pending_reclaims::PendingReclaims;
 use crate::names::registry::table::NameTable;
 use crate::opaque::Opaque;
-use crate::overload::queue_budget::{Entry, QueueLoad};
+use crate::overload::queue_budget::{QueueStep, QueueLoad};
 use crate::partitions::Router;
 use crate::partitions::router::{CallOptions, call_error_of};
 use crate::task;
@@ -458,7 +458,7 @@ impl Messenger {
         };
         let mut parcel = Parcel { message, body, deadline: Deadline::after(within).instant(), is_cast: true };
         self.adapt_header(&holder.node, &mut parcel.message, &mut parcel.body);
-        self.send_actor(self.way_to(holder, true), holder, parcel, Entry::Send, Box::new(on_end));
+        self.send_actor(self.way_to(holder, true), holder, parcel, QueueStep::Send, Box::new(on_end));
         match receipt.accept(message) {
             Err(NameFailure::Call(why)) => Err(why.into()),
             Ok(()) | Err(_) => Ok(()),
@@ -475,7 +475,7 @@ impl Messenger {
     }
 
     /// Sends a message to one actor.
-    fn send_actor(&self, way: Way, holder: &ActorAddress, parcel: Parcel, entry: Entry, on_end: OnEnd) {
+    fn send_actor(&self, way: Way, holder: &ActorAddress, parcel: Parcel, entry: QueueStep, on_end: OnEnd) {
         match way {
             Way::Local => {
                 let Parcel { message, body, deadline, is_cast } = parcel;
@@ -487,7 +487,7 @@ impl Messenger {
                     Delivery::with_callback(message, body, deadline, callback)
                 };
                 delivery.arrived_at = Some(now);
-                let entry = if entry == Entry::Send { Entry::Receive } else { entry };
+                let entry = if entry == QueueStep::Send { QueueStep::Receive } else { entry };
                 self.deliver(holder.actor, entry, delivery);
             }
             Way::Link(link) => link.send(holder.actor, parcel, entry, on_end),
@@ -560,7 +560,7 @@ impl Messenger {
             link.send(
                 holder.actor,
                 parcel,
-                Entry::Send,
+                QueueStep::Send,
                 Box::new(|outcome: AttemptResult| drop(to.send(outcome.reply))),
             );
             let reply = Box::pin(tokio::time::timeout_at(deadline.instant(), reply));
@@ -605,7 +605,7 @@ impl Messenger {
         parcel
     }
 
-    fn deliver(&self, actor: u64, entry: Entry, mut delivery: Delivery) {
+    fn deliver(&self, actor: u64, entry: QueueStep, mut delivery: Delivery) {
         match self.admit(actor, entry, &mut delivery) {
             Ok(permit) => permit.deliver(delivery, self.shared.lease_guard.actor_tracker()),
             Err(error) => delivery.reply_in_place(Err(error)),
@@ -614,7 +614,7 @@ impl Messenger {
 
     #[inline]
     fn call_here(&self, actor: u64, mut delivery: Delivery) -> LocalReply {
-        match self.admit(actor, Entry::Receive, &mut delivery) {
+        match self.admit(actor, QueueStep::Receive, &mut delivery) {
             Ok(permit) => permit.call(delivery, self.shared.lease_guard.actor_tracker()),
             Err(error) => delivery.reject(error),
         }
@@ -622,7 +622,7 @@ impl Messenger {
 
     /// Reserves a place in the mailbox of an actor on this node.
     #[inline]
-    fn admit(&self, actor: u64, entry: Entry, delivery: &mut Delivery) -> Result<MailboxPermit, CallError> {
+    fn admit(&self, actor: u64, entry: QueueStep, delivery: &mut Delivery) -> Result<MailboxPermit, CallError> {
         let MessengerParts { actors, lease_guard, .. }: &MessengerParts = &self.shared;
         let deadline = (!delivery.is_cast()).then_some(delivery.deadline);
         let admitted = actors.admit(actor, deadline, entry, delivery.body.len(), lease_guard);
@@ -918,7 +918,7 @@ impl Serve for Messenger {
             let mut delivery = Delivery::remote(message, body, deadline, None, reply);
             delivery.reads_fields = reads_fields;
             delivery.arrived_at = Some(arrived_at);
-            self.deliver(actor, Entry::Receive, delivery);
+            self.deliver(actor, QueueStep::Receive, delivery);
         }
     }
 }

@@ -31,7 +31,7 @@ pub(crate) use self::route::{LocalRoute, RoutedQueue};
 use super::messenger::dropped::{CastReceipt, DropReason};
 use crate::caller::CallId;
 use crate::names::failure::{NameFailure, WAITING_ON_NODE_MAX};
-use crate::overload::queue_budget::{Charge, Entry, QueueBudget, QueueLoad, queued_size};
+use crate::overload::queue_budget::{Charge, QueueStep, QueueBudget, QueueLoad, queued_size};
 use crate::partitions::router::CallOptions;
 
 /// Reason why a queue is closed.
@@ -448,8 +448,8 @@ impl NameMessage {
     }
 
     /// A message that was already admitted on this node stays admitted when it moves to another queue.
-    pub(crate) fn entry(&self) -> Entry {
-        if self.charge.is_some() || self.is_accepted_cast() { Entry::Move } else { Entry::Send }
+    pub(crate) fn entry(&self) -> QueueStep {
+        if self.charge.is_some() || self.is_accepted_cast() { QueueStep::Move } else { QueueStep::Send }
     }
 
     /// Counts the message among those that wait on this node. `false`: the node has reached its limit.

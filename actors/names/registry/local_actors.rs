@@ -27,7 +27,7 @@ use crate::calls::local_reply::LocalReply;
 use crate::calls::mailbox::{Mailbox, MailboxPlace};
 use crate::cluster::LeaseGuard;
 use crate::names::children::child::{Arrival, ChildInbox};
-use crate::overload::queue_budget::Entry;
+use crate::overload::queue_budget::QueueStep;
 use crate::supervision::{ActorTracker, SupervisedInstance};
 use crate::watch;
 
@@ -337,7 +337,7 @@ impl LocalActors {
         &self,
         actor: u64,
         deadline: Option<Instant>,
-        entry: Entry,
+        entry: QueueStep,
         body_len: usize,
         lease_guard: &LeaseGuard,
     ) -> Result<MailboxPermit, CallError> {

@@ -44,7 +44,7 @@ use crate::caller::changes;
 use crate::calls::body::{Body, PlainBody};
 use crate::calls::cast_bursts::release_in_long_burst;
 use crate::calls::drop_reason::DropReason;
-use crate::overload::queue_budget::{Entry, QueueBudget, queued_size};
+use crate::overload::queue_budget::{QueueStep, QueueBudget, queued_size};
 use crate::transport::Deadline;
 use crate::usage::Limit;
 
@@ -162,7 +162,7 @@ impl Casts {
     fn accept(&self, id: LineId, cast: QueuedCast) -> Option<u64> {
         let mut lines = self.lines.lock();
         let line = lines.entry(id).or_default();
-        if line.is_full() || !self.budget.admits(Entry::Send, line.bytes(), cast.size) {
+        if line.is_full() || !self.budget.admits(QueueStep::Send, line.bytes(), cast.size) {
             // Remove a new, empty queue here, because no task would ever remove it.
             if line.is_new() {
                 lines.remove(&id);

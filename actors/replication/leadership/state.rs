@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::{Kind, PartitionId};
-use tumen_core::partitions::entry::{Change, Entry, KindIndex};
+use tumen_core::partitions::entry::{Change, LogEntry, KindIndex};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::RejectReason;
 use tumen_core::partitions::request::{MessageId, Reply};
@@ -201,13 +201,13 @@ impl ReplicatedState {
 
     /// Decodes the next entry, and applies it.
     pub(crate) fn apply_encoded(&mut self, position: LogPosition, data: &Bytes) -> Result<(), StateError> {
-        let entry = Entry::decode(data.clone())
+        let entry = LogEntry::decode(data.clone())
             .map_err(|why| StateError::Entry { position, why: why.to_string() })?;
         self.apply(position, Some(&entry))
     }
 
     /// Applies the next entry. `None`: the entry has no data.
-    pub(crate) fn apply(&mut self, position: LogPosition, entry: Option<&Entry>) -> Result<(), StateError> {
+    pub(crate) fn apply(&mut self, position: LogPosition, entry: Option<&LogEntry>) -> Result<(), StateError> {
         if let Some(entry) = entry {
             let state_error = |why: String| StateError::Entry { position, why };
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {

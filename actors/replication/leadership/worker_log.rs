@@ -11,7 +11,7 @@ use tumen_core::backup::KeyOrder;
 use tumen_core::encoding::Encoding;
 use tumen_core::entities::messages::MessageLocation;
 use tumen_core::ids::{ConfigVersion, Epoch, PartitionId};
-use tumen_core::partitions::entry::{Changes, Entry, KindId, KindIndex};
+use tumen_core::partitions::entry::{Changes, LogEntry, KindId, KindIndex};
 use tumen_core::partitions::failure::Cause;
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
@@ -273,10 +273,10 @@ impl WorkerLog {
     /// # Errors
     /// Nothing was logged. The worker's state is ahead of the log, so the worker must restart.
     pub fn append_changes(&self, changes: Changes) -> Result<LogPosition, CallError> {
-        self.append(Entry::Changes(changes))
+        self.append(LogEntry::Changes(changes))
     }
 
-    fn append(&self, entry: Entry) -> Result<LogPosition, CallError> {
+    fn append(&self, entry: LogEntry) -> Result<LogPosition, CallError> {
         let now = self.services.local.now();
         self.with_serving(|primary, actions, _| primary?.append_entry(now, &self.fence, entry, actions))
     }
@@ -469,7 +469,7 @@ impl LockedLog<'_> {
             return if changes.is_empty() {
                 Ok(())
             } else {
-                self.serving()?.append(now, &log.fence, Entry::Changes(changes)).map(drop)
+                self.serving()?.append(now, &log.fence, LogEntry::Changes(changes)).map(drop)
             };
         };
 
@@ -599,8 +599,8 @@ impl DurableLog for WorkerLog {
                 self.charge(&changes);
                 let identity = self.current_request.lock().identity;
                 self.append(match identity {
-                    Some(identity) => Entry::Step { identity, changes },
-                    None => Entry::Changes(changes),
+                    Some(identity) => LogEntry::Step { identity, changes },
+                    None => LogEntry::Changes(changes),
                 })?;
                 self.current_request.lock().has_logged_steps = true;
             }

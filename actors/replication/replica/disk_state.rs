@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Entry, Phase, ReplicaLog, WriteNumber};
+use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicatedEntry, Phase, ReplicaLog, WriteNumber};
 
 use super::applied_state::AppliedState;
 use super::{ReplicaActions, Role};
@@ -340,6 +340,6 @@ impl DiskState {
     }
 }
 
-fn len_of<'a>(entries: impl IntoIterator<Item = &'a Entry<Bytes>>) -> u64 {
+fn len_of<'a>(entries: impl IntoIterator<Item = &'a ReplicatedEntry<Bytes>>) -> u64 {
     entries.into_iter().map(|entry| entry.wire_len() as u64 + ENTRY_HEAD_LEN).sum()
 }

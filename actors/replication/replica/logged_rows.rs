@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use tumen_core::entities::EntityRecord;
-use tumen_core::partitions::entry::{Changes, Entry};
+use tumen_core::partitions::entry::{Changes, LogEntry};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::reject_reason::refused;
 use tumen_core::partitions::request::CallError;
@@ -41,7 +41,7 @@ pub(super) struct Keys<'a> {
 
 impl LoggedRows {
     /// Begins the overlay of an epoch with the entries that the state has not applied yet.
-    pub(super) fn begin(state: &ReplicatedState, entries: &[(LogPosition, Entry)]) -> Self {
+    pub(super) fn begin(state: &ReplicatedState, entries: &[(LogPosition, LogEntry)]) -> Self {
         let overlay = state.table().begin_overlay();
         let kinds = state.table_kinds().clone();
         entries.iter().for_each(|(position, entry)| overlay.log(*position, kinds.changes_in(entry)));
@@ -55,7 +55,7 @@ impl LoggedRows {
 
     /// See [`OverlayWriter::log`].
     #[inline]
-    pub(super) fn handle_logged(&self, position: LogPosition, entry: &Entry) {
+    pub(super) fn handle_logged(&self, position: LogPosition, entry: &LogEntry) {
         self.overlay.log(position, self.kinds.changes_in(entry));
     }
 
@@ -64,7 +64,7 @@ impl LoggedRows {
     }
 
     /// Returns the entries that delete expired keys, and that tell the next primary the age of the others.
-    pub(super) fn take_expiry(&mut self, retention: Duration) -> Vec<Entry> {
+    pub(super) fn take_expiry(&mut self, retention: Duration) -> Vec<LogEntry> {
         self.by_owner = None;
         let reader = self.overlay.table().read();
         let mut keys = reader.keys_by_time().peekable();
@@ -77,14 +77,14 @@ impl LoggedRows {
     }
 
     /// Returns the entries that delete the next keys.
-    pub(super) fn clearing_keys(&self) -> Vec<Entry> {
+    pub(super) fn clearing_keys(&self) -> Vec<LogEntry> {
         let reader = self.table().read();
         let rows: Vec<_> = reader.keys_at_end().take(EXPIRED_AT_ONCE).map(deletion_of).collect();
         entries_with(&rows)
     }
 
     /// Returns the entries that delete the keys of these owners.
-    pub(super) fn forgetting(&mut self, owners: &[u64]) -> Vec<Entry> {
+    pub(super) fn forgetting(&mut self, owners: &[u64]) -> Vec<LogEntry> {
         let table = self.overlay.table();
         let by_owner = self.by_owner.get_or_insert_with(|| {
             let mut by_owner = BTreeMap::<u64, Vec<Row>>::new();
@@ -106,7 +106,7 @@ impl LoggedRows {
         keys: &[CopiedKey],
         at: LogPosition,
         retention: Duration,
-    ) -> Result<Vec<Entry>, CallError> {
+    ) -> Result<Vec<LogEntry>, CallError> {
         self.by_owner = None;
         let reader = self.overlay.table().read();
         if reader.room(Part::Runtime, KEYS_LEN_MAX) == 0 {
@@ -131,7 +131,7 @@ impl LoggedRows {
     }
 
     /// Returns the entries that erase the replies of these rows, unless their keys have expired or changed since.
-    pub(super) fn erasing(&self, planned: &[Row]) -> Vec<Entry> {
+    pub(super) fn erasing(&self, planned: &[Row]) -> Vec<LogEntry> {
         let reader = self.table().read();
         let is_present =
             |row: &&Row| reader.runtime_row(row.key()).is_some_and(|present| present.value() == row.value());
@@ -140,7 +140,7 @@ impl LoggedRows {
     }
 
     /// Returns the entries that erase the stored replies of the entities that an entry deletes.
-    pub(super) fn erasing_deleted(&self, entry: &Entry) -> Vec<Entry> {
+    pub(super) fn erasing_deleted(&self, entry: &LogEntry) -> Vec<LogEntry> {
         let reader = self.table().read();
         let mut rows = Vec::new();
         for (kind, key) in deletions_in(entry).map(EntityRecord::kind_and_key) {
@@ -174,7 +174,7 @@ pub(crate) fn plan_erasure(table: &Table, request: Erase) -> (Vec<Row>, u64) {
 
 /// The entities that an entry of this primary deletes.
 #[inline]
-pub(super) fn deletions_in(entry: &Entry) -> impl Iterator<Item = &EntityRecord> {
+pub(super) fn deletions_in(entry: &LogEntry) -> impl Iterator<Item = &EntityRecord> {
     entry.changes().iter().filter_map(|change| match &change.payload {
         Payload::Entity(record) if record.is_deletion() => Some(record),
         _ => None,
@@ -185,8 +185,8 @@ pub(super) fn deletion_of(row: &Row) -> Payload {
     Payload::Runtime(Row::deletion(row.key()))
 }
 
-fn entries_with(rows: &[Payload]) -> Vec<Entry> {
-    let entry = |rows: &[Payload]| Entry::Rows { changes: Changes::default(), rows: SmallVec::from(rows) };
+fn entries_with(rows: &[Payload]) -> Vec<LogEntry> {
+    let entry = |rows: &[Payload]| LogEntry::Rows { changes: Changes::default(), rows: SmallVec::from(rows) };
     rows.chunks(EXPIRED_IN_ENTRY).map(entry).collect()
 }
 

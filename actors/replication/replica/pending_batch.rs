@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use tumen_core::partitions::entry::Entry;
+use tumen_core::partitions::entry::LogEntry;
 use tumen_core::partitions::identity::LogPosition;
 
 // The log has the same entries as bytes. The limits keep a partition that can't commit from holding them all twice.
@@ -19,14 +19,14 @@ pub(super) struct PendingBatch {
 
 struct Pending {
     position: LogPosition,
-    entry: Entry,
+    entry: LogEntry,
     len: usize,
 }
 
 impl PendingBatch {
     /// Keeps an entry of this encoded length, if there is capacity.
     #[inline]
-    pub(super) fn push(&mut self, position: LogPosition, entry: Entry, len: usize) {
+    pub(super) fn push(&mut self, position: LogPosition, entry: LogEntry, len: usize) {
         if self.entries.len() < ENTRIES_MAX && self.len + len <= LEN_MAX {
             self.len += len;
             self.entries.push_back(Pending { position, entry, len });
@@ -35,7 +35,7 @@ impl PendingBatch {
 
     /// Takes the entry that is applied next. `None`: it has to be decoded from the log.
     #[inline]
-    pub(super) fn take(&mut self, position: LogPosition) -> Option<Entry> {
+    pub(super) fn take(&mut self, position: LogPosition) -> Option<LogEntry> {
         let pending = self.entries.pop_front_if(|pending| pending.position == position)?;
         self.len -= pending.len;
         Some(pending.entry)

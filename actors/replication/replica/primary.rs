@@ -10,7 +10,7 @@ use tumen_core::cluster::backup::restore;
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::cluster::replication::capacity::KEYS_FULL;
 use tumen_core::ids::{ConfigVersion, Epoch, NodeName};
-use tumen_core::partitions::entry::{CHANGES_MAX, Changes, Entry, KindIndex};
+use tumen_core::partitions::entry::{CHANGES_MAX, Changes, LogEntry, KindIndex};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::reject_reason::RejectReason;
@@ -189,7 +189,7 @@ impl PrimaryState {
         let unapplied = (state.applied().sequence + 1..=replica_log.last().sequence).filter_map(|sequence| {
             let at = replica_log.entry(sequence)?;
             let Body::Data(data) = &at.body else { return None };
-            Some((LogPosition::new(at.epoch, sequence), Entry::decode(data.clone()).ok()?))
+            Some((LogPosition::new(at.epoch, sequence), LogEntry::decode(data.clone()).ok()?))
         });
         let mut sessions = state.sessions().clone();
         let unapplied = unapplied.collect::<Vec<_>>();
@@ -227,7 +227,7 @@ impl PrimaryState {
                 continue;
             };
             let entry =
-                Entry::decode(data.clone()).map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
+                LogEntry::decode(data.clone()).map_err(|why| CallError::WorkerFailed(why.to_string().into()))?;
             for changes in entry.changes().chunk_by(|one, next| one.kind == next.kind) {
                 if state.is_of_kind(&changes[0], kind) {
                     machine
@@ -316,8 +316,8 @@ impl PrimaryState {
         if is_logged {
             // Changes and reply share one entry, or a failover between them would let the retry run again (C1).
             let entry = match identity {
-                Some(identity) => Entry::Completed { identity, changes, reply: reply.clone() },
-                None => Entry::Changes(changes),
+                Some(identity) => LogEntry::Completed { identity, changes, reply: reply.clone() },
+                None => LogEntry::Changes(changes),
             };
             match self.append(now, fence, entry) {
                 Ok(position) => self.track_phases(now, position),
@@ -412,7 +412,7 @@ impl PrimaryState {
         &mut self,
         now: MonotonicTime,
         fence: &Fence,
-        entry: Entry,
+        entry: LogEntry,
         actions: &mut Vec<Action<Bytes>>,
     ) -> Result<LogPosition, CallError> {
         let position = self.append(now, fence, entry)?;
@@ -459,7 +459,7 @@ impl PrimaryState {
         let (position, changed) = match self.open_requests.check_open(now, sessions, nonce) {
             OpenDecision::Overloaded => return delivery.reply(Err(CallError::Overloaded)),
             OpenDecision::Exists(id) => (id.0, false),
-            OpenDecision::Open => match self.append(now, fence, Entry::OpenSession { nonce }) {
+            OpenDecision::Open => match self.append(now, fence, LogEntry::OpenSession { nonce }) {
                 Ok(position) => (position, true),
                 Err(why) => return delivery.reply(Err(why)),
             },
@@ -490,7 +490,7 @@ impl PrimaryState {
     ) {
         if let Some(sessions) = &self.sessions
             && let Some(expiry) = self.open_requests.handle_end(sessions, session)
-            && self.append(now, fence, Entry::Expire(expiry)).is_ok()
+            && self.append(now, fence, LogEntry::Expire(expiry)).is_ok()
         {
             actions.extend(self.logic.handle_appended(now));
         }
@@ -510,7 +510,7 @@ impl PrimaryState {
             return;
         }
 
-        let mut entries = Vec::from_iter(self.open_requests.due_expiry(now, sessions).map(Entry::Expire));
+        let mut entries = Vec::from_iter(self.open_requests.due_expiry(now, sessions).map(LogEntry::Expire));
         if let Some(rows) = &mut self.rows {
             rows.clock.handle_time(now + upkeep::skipped());
             entries.extend(rows.take_expiry(key_retention));
@@ -590,12 +590,12 @@ impl PrimaryState {
         let is_first =
             |row: &&Payload| matches!(row, Payload::Runtime(row) if seen.insert(row.key().to_vec()));
         let rows: Vec<Payload> =
-            written.iter().flat_map(Entry::rows).chain(&deleted).filter(is_first).cloned().collect();
+            written.iter().flat_map(LogEntry::rows).chain(&deleted).filter(is_first).cloned().collect();
 
         // Only deletions can exceed one entry. Either all entries are appended, or none.
         let entry =
-            |rows: &[Payload]| Entry::Rows { changes: std::mem::take(&mut changes), rows: rows.into() };
-        let entries: Vec<Entry> = rows.chunks(CHANGES_MAX).map(entry).collect();
+            |rows: &[Payload]| LogEntry::Rows { changes: std::mem::take(&mut changes), rows: rows.into() };
+        let entries: Vec<LogEntry> = rows.chunks(CHANGES_MAX).map(entry).collect();
         if self.lag() + entries.len() as u64 > self.pending_entries_max {
             return Err(CallError::Overloaded);
         }
@@ -626,7 +626,7 @@ impl PrimaryState {
             let known = self.sessions.as_ref().ok_or(CallError::NotReady)?.session_with_nonce(nonce);
             let mark = match known {
                 Some(SessionId(position)) => position,
-                None => self.append(now, fence, Entry::OpenSession { nonce })?,
+                None => self.append(now, fence, LogEntry::OpenSession { nonce })?,
             };
             actions.extend(self.logic.handle_appended(now));
             sequence = sequence.max(mark.sequence);
@@ -741,7 +741,7 @@ impl PrimaryState {
         &mut self,
         now: MonotonicTime,
         fence: &Fence,
-        entry: Entry,
+        entry: LogEntry,
     ) -> Result<LogPosition, CallError> {
         if self.is_closed {
             // The disk would not accept the entry.
@@ -760,7 +760,7 @@ impl PrimaryState {
             {
                 let is_deletion = reply.is_some() && deletions_in(&entry).next().is_some();
                 let row = if is_deletion { mark_deletion(&row) } else { row };
-                let entry = Entry::Rows { changes: changes.clone(), rows: [Payload::Runtime(row)].into() };
+                let entry = LogEntry::Rows { changes: changes.clone(), rows: [Payload::Runtime(row)].into() };
                 return self.append(now, fence, entry);
             }
 
@@ -778,7 +778,7 @@ impl PrimaryState {
 
     /// Appends an entry that deletes entities, and erases the replies to their earlier calls.
     #[cold]
-    fn append_deletion(&mut self, fence: &Fence, entry: Entry) -> Result<LogPosition, CallError> {
+    fn append_deletion(&mut self, fence: &Fence, entry: LogEntry) -> Result<LogPosition, CallError> {
         let erasures = self.rows.as_ref().map(|rows| rows.erasing_deleted(&entry)).unwrap_or_default();
         // The deletion comes first, because its sent messages already refer to its position.
         let position = self.append_as_it_is(fence, entry)?;
@@ -788,14 +788,14 @@ impl PrimaryState {
         Ok(position)
     }
 
-    fn append_all(&mut self, fence: &Fence, entries: Vec<Entry>) -> Result<(), CallError> {
+    fn append_all(&mut self, fence: &Fence, entries: Vec<LogEntry>) -> Result<(), CallError> {
         entries.into_iter().try_for_each(|entry| self.append_as_it_is(fence, entry).map(drop))
     }
 
     #[inline]
-    fn append_as_it_is(&mut self, fence: &Fence, entry: Entry) -> Result<LogPosition, CallError> {
+    fn append_as_it_is(&mut self, fence: &Fence, entry: LogEntry) -> Result<LogPosition, CallError> {
         let data = match entry {
-            Entry::Completed { .. } | Entry::Rows { .. } => {
+            LogEntry::Completed { .. } | LogEntry::Rows { .. } => {
                 self.entry_buffer.write(entry.len_hint(), |into| entry.encode(into))
             }
             _ => entry.to_bytes(),

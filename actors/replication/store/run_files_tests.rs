@@ -8,7 +8,7 @@ use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Body, Config, Entry, ReplicaId, ReplicaLog, SavedReplica,
+    AckPolicy, Body, Config, ReplicatedEntry, ReplicaId, ReplicaLog, SavedReplica,
 };
 use tumen_storage::compat::run_files::{MissingWrites, add_record};
 use tumen_storage::journal::records::{self, RECORD_HEADER_LEN, RecordBuffer, StateRecord};
@@ -40,7 +40,7 @@ fn append(
     bytes: &[u8],
     commit_index: u64,
 ) {
-    let entry = |byte: &u8| Entry { epoch: fence.epoch, body: Body::Data(Bytes::from(vec![*byte; 9])) };
+    let entry = |byte: &u8| ReplicatedEntry { epoch: fence.epoch, body: Body::Data(Bytes::from(vec![*byte; 9])) };
     let entries = bytes.iter().map(entry).collect();
     let request = Request::Append {
         fence,

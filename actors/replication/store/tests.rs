@@ -9,7 +9,7 @@ use tumen_core::ids::{Boot, Epoch, Generation, StoreId, NodeBoot, NodeName};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::replication::wire::{Request, StateSnapshotHeader};
-use tumen_core::partitions::replication::{AckPolicy, Body, Config, Entry, ReplicaId};
+use tumen_core::partitions::replication::{AckPolicy, Body, Config, ReplicatedEntry, ReplicaId};
 use tumen_core::storage::MemoryBudget;
 
 use super::journal::segments;
@@ -37,7 +37,7 @@ fn mode_of(partition: PartitionId) -> Mode {
 }
 
 /// What a replica must keep: sealed fence, start of the log, position and length of the state, entries.
-type Version = (Fence, LogPosition, (LogPosition, u64), Vec<Entry<Bytes>>);
+type Version = (Fence, LogPosition, (LogPosition, u64), Vec<ReplicatedEntry<Bytes>>);
 
 fn version_of(replica: &LocalReplica) -> Version {
     let log = replica.read_log(Clone::clone);
@@ -183,7 +183,7 @@ impl World {
         let after = log.last().sequence.saturating_sub(random(3)).max(log.commit_position().sequence);
         let prev = log.entry(after).map_or(log.start(), |entry| LogPosition::new(entry.epoch, after));
         let entry =
-            |_| Entry { epoch, body: Body::Data(vec![random(256) as u8; 1 + random(300) as usize].into()) };
+            |_| ReplicatedEntry { epoch, body: Body::Data(vec![random(256) as u8; 1 + random(300) as usize].into()) };
         let fence = Fence { epoch, ..*log.sealed_fence() };
         let store_id = log.id().life;
         let entries = (0..random(4)).map(entry).collect();

@@ -264,7 +264,7 @@ pub(super) fn send_replies(to: Responder, replies: &[Reply<Bytes>]) {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use tumen_core::partitions::replication::{Body, Entry};
+    use tumen_core::partitions::replication::{Body, ReplicatedEntry};
 
     use super::*;
 
@@ -286,10 +286,10 @@ mod tests {
         (any::<u64>(), any::<u64>()).prop_map(|(epoch, sequence)| LogPosition::new(Epoch(epoch), sequence))
     }
 
-    fn entries() -> impl Strategy<Value = Vec<Entry<Bytes>>> {
+    fn entries() -> impl Strategy<Value = Vec<ReplicatedEntry<Bytes>>> {
         let data = proptest::collection::vec(any::<u8>(), 0..40);
         let body = prop_oneof![1 => Just(Body::Opening), 4 => data.prop_map(|data| Body::Data(data.into()))];
-        let entry = (any::<u64>(), body).prop_map(|(epoch, body)| Entry { epoch: Epoch(epoch), body });
+        let entry = (any::<u64>(), body).prop_map(|(epoch, body)| ReplicatedEntry { epoch: Epoch(epoch), body });
         proptest::collection::vec(entry, 0..5)
     }
 

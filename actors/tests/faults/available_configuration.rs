@@ -21,7 +21,7 @@ async fn write(node: &Runtime, key: &str, value: Option<&str>) -> ConfigVersion 
 
 fn shown(node: &Runtime) -> (ConfigVersion, BTreeMap<String, (u64, String)>) {
     let view = node.configuration().view();
-    let one = |(key, entry): (&Key, &tumen_core::cluster::configuration::Entry)| {
+    let one = |(key, entry): (&Key, &tumen_core::cluster::configuration::ConfigurationEntry)| {
         (key.to_string(), (entry.version.0, entry.value.to_string()))
     };
     (view.configuration().version(), view.configuration().under("").map(one).collect())

@@ -49,7 +49,7 @@ fn read(node: &Runtime, key: &str) -> Option<(u64, String)> {
 
 fn shown(node: &Runtime) -> BTreeMap<String, (u64, String)> {
     let view = node.configuration().view();
-    let one = |(key, entry): (&Key, &tumen_core::cluster::configuration::Entry)| {
+    let one = |(key, entry): (&Key, &tumen_core::cluster::configuration::ConfigurationEntry)| {
         (key.to_string(), (entry.version.0, entry.value.to_string()))
     };
     view.configuration().under("").map(one).collect()

@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::configuration::{Configuration, Entry, ExpectedVersion, FLOOR_KEY, Json, Key, Write};
+use crate::cluster::configuration::{Configuration, ConfigurationEntry, ExpectedVersion, FLOOR_KEY, Json, Key, Write};
 use crate::encoding::Encoding;
 use crate::ids::{ConfigVersion, Epoch, Generation, MessageId};
 use crate::reserved::ConfigKey;
@@ -170,7 +170,7 @@ impl Note {
     }
 
     /// Its entry.
-    pub fn of(self, configuration: &Configuration) -> Option<&Entry> {
+    pub fn of(self, configuration: &Configuration) -> Option<&ConfigurationEntry> {
         configuration.get(self.name())
     }
 
@@ -296,7 +296,7 @@ pub fn write_id(kind: &str) -> MessageId {
 mod tests {
     use super::*;
     use crate::ids::LogPosition;
-    use crate::partitions::entry::Entry as LogEntry;
+    use crate::partitions::entry::LogEntry;
     use crate::partitions::session::Sessions;
 
     #[test]

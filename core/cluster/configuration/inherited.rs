@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Configuration, Entry, KEYS_MAX, Key, SIZE_MAX, cost};
+use super::{Configuration, ConfigurationEntry, KEYS_MAX, Key, SIZE_MAX, cost};
 use crate::cluster::configuration::reserved_keys::is_reserved;
 use crate::ids::ConfigVersion;
 
@@ -13,7 +13,7 @@ pub struct Inherited {
     /// Version of the configuration once all pieces are added. The next change gets the number after it.
     pub version: ConfigVersion,
     /// Some of the values, each with the number of its change.
-    pub entries: Vec<(Key, Entry)>,
+    pub entries: Vec<(Key, ConfigurationEntry)>,
 }
 
 impl Configuration {
@@ -132,7 +132,7 @@ mod tests {
     fn a_configuration_beyond_the_limits_changes_nothing() {
         let entry = |n| {
             let value = Json::new("1").unwrap();
-            (Key::new(&format!("k{n}")).unwrap(), Entry { version: ConfigVersion(n), value })
+            (Key::new(&format!("k{n}")).unwrap(), ConfigurationEntry { version: ConfigVersion(n), value })
         };
         let entries = (0..=KEYS_MAX as u64).map(entry).collect();
         let mut all = filled();

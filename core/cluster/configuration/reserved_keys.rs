@@ -11,7 +11,7 @@
 //! be essential to the cluster: if the configuration is full, it isn't written.
 //! [`ConfigKey`](crate::reserved::ConfigKey) declares each key.
 
-use super::{Configuration, Entry, Invalid, Key};
+use super::{Configuration, ConfigurationEntry, Invalid, Key};
 use crate::reserved::PREFIX;
 
 /// Returns whether a key is reserved for tumen.
@@ -29,7 +29,7 @@ pub fn check_writable(key: &Key) -> Result<(), Invalid> {
 
 impl Configuration {
     /// Returns the users' keys that begin with `prefix`, with their values, in byte order.
-    pub fn of_users<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a Entry)> {
+    pub fn of_users<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a Key, &'a ConfigurationEntry)> {
         self.under(prefix).filter(|(key, _)| !is_reserved(key.as_str()))
     }
 

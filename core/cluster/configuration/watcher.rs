@@ -1,6 +1,6 @@
 //! Watches the changes under some keys. It reports each change once and in order, and reports gaps as such.
 
-use super::{Configuration, Entry, Json, Key};
+use super::{Configuration, ConfigurationEntry, Json, Key};
 use crate::cluster::configuration::reserved_keys::is_reserved;
 use crate::ids::ConfigVersion;
 use crate::sorting::SharedSort;
@@ -92,7 +92,7 @@ impl Watcher {
         from: ConfigVersion,
         to: ConfigVersion,
     ) -> Vec<WatchEvent> {
-        let mut entries: Vec<(&Key, &Entry)> = configuration
+        let mut entries: Vec<(&Key, &ConfigurationEntry)> = configuration
             .of_users(&self.prefix)
             .filter(|(_, entry)| entry.version > from && entry.version <= to)
             .collect();

@@ -34,7 +34,7 @@ impl Departures {
     /// Reads all departures from the cluster's own configuration. An entry that this release can't read is ignored.
     pub fn of(configuration: &Configuration) -> Self {
         let prefix = ConfigKey::Departure.name();
-        let read = |(key, entry): (&Key, &crate::cluster::configuration::Entry)| {
+        let read = |(key, entry): (&Key, &crate::cluster::configuration::ConfigurationEntry)| {
             let node = NodeName::new(key.as_str().strip_prefix(prefix)?).ok()?;
             Some((node, parse(entry.value.as_str())?))
         };

@@ -8,7 +8,7 @@
 
 use super::drains::{NodeOrder, NodeOrderError, removal};
 use crate::SortedMap;
-use crate::cluster::configuration::{Configuration, Entry, Json, Key};
+use crate::cluster::configuration::{Configuration, ConfigurationEntry, Json, Key};
 use crate::cluster::membership::member::{NodeInfo, WEIGHT_MAX};
 use crate::ids::NodeName;
 use crate::reserved::ConfigKey;
@@ -22,7 +22,7 @@ impl Weights {
     /// Reads all weights from the cluster's own configuration. An entry that this release can't read is ignored.
     pub fn of(configuration: &Configuration) -> Self {
         let prefix = ConfigKey::Weight.name();
-        let read = |(key, entry): (&Key, &Entry)| {
+        let read = |(key, entry): (&Key, &ConfigurationEntry)| {
             let node = NodeName::new(key.as_str().strip_prefix(prefix)?).ok()?;
             let text = entry.value.as_str().strip_prefix('"')?.strip_suffix('"')?;
             let (started_with, weight) = text.split_once(':')?;

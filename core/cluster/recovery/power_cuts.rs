@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::cluster::configuration::{Configuration, Entry, Json, Key};
+use crate::cluster::configuration::{Configuration, ConfigurationEntry, Json, Key};
 use crate::ids::{GroupId, NodeName, PartitionId};
 use crate::reserved::ConfigKey;
 
@@ -22,7 +22,7 @@ const GROUPS: [GroupId; 2] = [GroupId::Users, GroupId::Names];
 const BITS: u32 = 4;
 
 /// The records of all nodes.
-pub fn records(configuration: &Configuration) -> impl Iterator<Item = (&Key, &Entry)> {
+pub fn records(configuration: &Configuration) -> impl Iterator<Item = (&Key, &ConfigurationEntry)> {
     configuration.under(PREFIX)
 }
 

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::kept::Contents;
 use crate::cluster::arbiter::{CopyStatus, Loss, Record};
-use crate::cluster::configuration::{Configuration, Entry, Inherited, Key};
+use crate::cluster::configuration::{Configuration, ConfigurationEntry, Inherited, Key};
 use crate::cluster::recovery::lost_majority::Lineage;
 use crate::ids::{ConfigVersion, LogPosition, PartitionId};
 use crate::names::directories;
@@ -28,7 +28,7 @@ pub struct ClusterCopy {
     pub is_final: bool,
     /// Version of the configuration from which the values come. `None`: they don't come from the holder.
     config_version: Option<ConfigVersion>,
-    config: Vec<(Key, Entry)>,
+    config: Vec<(Key, ConfigurationEntry)>,
     /// One for each directory, by its index.
     directories: Vec<DirectoryCopy>,
 }
@@ -97,7 +97,7 @@ impl ClusterCopy {
         self.update_config(version, kept.map(|(key, entry)| (key.clone(), entry.clone())).collect())
     }
 
-    fn update_config(&mut self, version: Option<ConfigVersion>, config: Vec<(Key, Entry)>) -> bool {
+    fn update_config(&mut self, version: Option<ConfigVersion>, config: Vec<(Key, ConfigurationEntry)>) -> bool {
         let is_news = self.config_version.is_none() || self.config != config;
         self.config_version = version;
         self.config = config;

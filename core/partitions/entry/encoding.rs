@@ -13,7 +13,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, Entry, Expiry, KindId, KindIndex};
+use super::{CHANGES_MAX, Change, Changes, ENTRY_LEN_MAX, EXPIRED_MAX, LogEntry, Expiry, KindId, KindIndex};
 use crate::encoding::Encoding;
 use crate::ids::{Epoch, Kind, Version};
 use crate::partitions::identity::{
@@ -71,7 +71,7 @@ const NAMED: u64 = 1 << 16;
 /// change before. A node without `Feature::KindNames` rejects the entry.
 const BY_NAME: u64 = 1 << 17;
 
-impl Entry {
+impl LogEntry {
     /// Appends the encoded entry.
     pub fn encode(&self, into: &mut BytesMut) {
         match self {
@@ -496,14 +496,14 @@ mod tests {
         })
     }
 
-    fn entries() -> impl Strategy<Value = Entry> {
+    fn entries() -> impl Strategy<Value = LogEntry> {
         prop_oneof![
-            any::<u128>().prop_map(|nonce| Entry::OpenSession { nonce }),
-            expiries().prop_map(Entry::Expire),
-            (identities(), many_changes()).prop_map(|(identity, changes)| Entry::Step { identity, changes }),
+            any::<u128>().prop_map(|nonce| LogEntry::OpenSession { nonce }),
+            expiries().prop_map(LogEntry::Expire),
+            (identities(), many_changes()).prop_map(|(identity, changes)| LogEntry::Step { identity, changes }),
             (identities(), many_changes(), replies())
-                .prop_map(|(identity, changes, reply)| Entry::Completed { identity, changes, reply }),
-            many_changes().prop_map(Entry::Changes),
+                .prop_map(|(identity, changes, reply)| LogEntry::Completed { identity, changes, reply }),
+            many_changes().prop_map(LogEntry::Changes),
         ]
     }
 
@@ -511,18 +511,18 @@ mod tests {
         #[test]
         fn an_entry_reads_back_and_no_part_of_it_does(entry in entries(), cut: prop::sample::Index, more: u8) {
             let bytes = entry.to_bytes();
-            prop_assert_eq!(Entry::decode(bytes.clone()), Ok(entry));
-            prop_assert!(Entry::decode(bytes.slice(..cut.index(bytes.len()))).is_err());
+            prop_assert_eq!(LogEntry::decode(bytes.clone()), Ok(entry));
+            prop_assert!(LogEntry::decode(bytes.slice(..cut.index(bytes.len()))).is_err());
             let mut longer = BytesMut::from(&bytes[..]);
             longer.put_u8(more);
-            prop_assert!(Entry::decode(longer.freeze()).is_err());
+            prop_assert!(LogEntry::decode(longer.freeze()).is_err());
         }
 
         #[test]
         fn what_reads_at_all_reads_as_its_only_encoding(mut bytes in proptest::collection::vec(any::<u8>(), 1..60)) {
             bytes[0] %= 7;
             let bytes = Bytes::from(bytes);
-            if let Ok(entry) = Entry::decode(bytes.clone()) {
+            if let Ok(entry) = LogEntry::decode(bytes.clone()) {
                 prop_assert_eq!(entry.to_bytes(), bytes);
             }
         }
@@ -532,7 +532,7 @@ mod tests {
             let mut bytes = entry.to_bytes().to_vec();
             let at = at.index(bytes.len());
             bytes[at] ^= 1 << bit;
-            drop(Entry::decode(bytes.into()));
+            drop(LogEntry::decode(bytes.into()));
         }
     }
 
@@ -543,7 +543,7 @@ mod tests {
             RequestIdentity::Numbered(NumberedRequest { session, number: 5_000_000, lowest: 4_999_000 });
         let mut changes = Changes::default();
         changes.push(KindIndex(0), Bytes::from_static(&[7; 64])).unwrap();
-        let record = Entry::Completed { identity, changes, reply: Ok(Bytes::new()) };
+        let record = LogEntry::Completed { identity, changes, reply: Ok(Bytes::new()) };
         assert!(record.to_bytes().len() <= 82, "{}", record.to_bytes().len());
     }
 
@@ -553,7 +553,7 @@ mod tests {
             let mut bytes = BytesMut::new();
             bytes.put_u8(CHANGES);
             put_number(&mut bytes, count);
-            assert!(Entry::decode(bytes.freeze()).is_err());
+            assert!(LogEntry::decode(bytes.freeze()).is_err());
         }
     }
 }

@@ -27,7 +27,7 @@ impl Payload for Bytes {
 
 /// One entry. Its sequence number follows from its place in the log.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Entry<E> {
+pub struct ReplicatedEntry<E> {
     /// Epoch of the primary that wrote it.
     pub epoch: Epoch,
     /// Contents.
@@ -44,7 +44,7 @@ pub enum Body<E> {
     Data(E),
 }
 
-impl<E: Payload> Entry<E> {
+impl<E: Payload> ReplicatedEntry<E> {
     /// Approximate size on the wire in bytes.
     pub fn wire_len(&self) -> usize {
         const HEAD: usize = 12;
@@ -59,7 +59,7 @@ impl<E: Payload> Entry<E> {
 pub(super) struct Log<E> {
     /// Position of the last entry that was trimmed, or [`LogPosition::ZERO`] if none was.
     start: LogPosition,
-    entries: VecDeque<Entry<E>>,
+    entries: VecDeque<ReplicatedEntry<E>>,
     /// Total size of all entries in bytes.
     wire_len: usize,
 }
@@ -84,7 +84,7 @@ impl<E> Log<E> {
         LogPosition::new(epoch, self.end())
     }
 
-    pub(super) fn get(&self, sequence: u64) -> Option<&Entry<E>> {
+    pub(super) fn get(&self, sequence: u64) -> Option<&ReplicatedEntry<E>> {
         let index = sequence.checked_sub(self.start.sequence)?.checked_sub(1)?;
         self.entries.get(usize::try_from(index).ok()?)
     }
@@ -112,13 +112,13 @@ impl<E> Log<E> {
         self.entries.len()
     }
 
-    pub(super) fn entries(&self) -> impl Iterator<Item = &Entry<E>> {
+    pub(super) fn entries(&self) -> impl Iterator<Item = &ReplicatedEntry<E>> {
         self.entries.iter()
     }
 }
 
 impl<E: Payload> Log<E> {
-    pub(super) fn push(&mut self, entry: Entry<E>) {
+    pub(super) fn push(&mut self, entry: ReplicatedEntry<E>) {
         self.wire_len += entry.wire_len();
         self.entries.push_back(entry);
     }
@@ -147,7 +147,7 @@ impl<E: Payload> Log<E> {
     /// Sizes in bytes of the entries after `after` and up to `last`, as far as the log contains them.
     pub(super) fn lens(&self, after: u64, last: u64) -> impl Iterator<Item = usize> {
         let first = after.max(self.start.sequence) + 1;
-        (first..=last).map_while(|sequence| self.get(sequence).map(Entry::wire_len))
+        (first..=last).map_while(|sequence| self.get(sequence).map(ReplicatedEntry::wire_len))
     }
 
     /// True if the entries after `after` and up to `last` have more than `len_max` bytes.
@@ -167,7 +167,7 @@ impl<E: Payload> Log<E> {
             return position.sequence - len as u64;
         }
         let mut bytes = 0_usize;
-        let fits = |entry: &&Entry<E>| {
+        let fits = |entry: &&ReplicatedEntry<E>| {
             bytes = bytes.saturating_add(entry.wire_len());
             bytes <= bytes_max
         };
@@ -176,7 +176,7 @@ impl<E: Payload> Log<E> {
 
     /// Entries from `first` to `last`: at most `entries_max`, and at most `bytes_max` bytes. The first entry may exceed
     /// the size.
-    pub(super) fn batch(&self, first: u64, last: u64, entries_max: usize, bytes_max: usize) -> Vec<Entry<E>> {
+    pub(super) fn batch(&self, first: u64, last: u64, entries_max: usize, bytes_max: usize) -> Vec<ReplicatedEntry<E>> {
         let Some(from) =
             first.checked_sub(self.start.sequence + 1).and_then(|from| usize::try_from(from).ok())
         else {
@@ -188,7 +188,7 @@ impl<E: Payload> Log<E> {
             return Vec::new();
         }
         let mut bytes = 0_usize;
-        let fits = |entry: &&Entry<E>| {
+        let fits = |entry: &&ReplicatedEntry<E>| {
             let first = bytes == 0;
             bytes = bytes.saturating_add(entry.wire_len());
             // An entry above the limit could never be sent otherwise.

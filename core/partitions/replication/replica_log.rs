@@ -17,7 +17,7 @@ mod writes;
 
 use super::log::{Log, Payload};
 use super::wire::{Reply, Request, StateSnapshotHeader};
-use super::{Config, Entry, LogPosition, ReplicaId};
+use super::{Config, ReplicatedEntry, LogPosition, ReplicaId};
 use crate::ids::{Epoch, Generation, StoreId, PartitionId};
 use crate::mark;
 use crate::partitions::fence::Fence;
@@ -69,7 +69,7 @@ pub struct SavedReplica<E> {
     /// Start of the log.
     pub start: LogPosition,
     /// Entries after the start.
-    pub entries: Vec<Entry<E>>,
+    pub entries: Vec<ReplicatedEntry<E>>,
 }
 
 /// State machine of one node's replica.
@@ -258,7 +258,7 @@ impl<E: Payload> ReplicaLog<E> {
         &mut self,
         fence: &Fence,
         prev: LogPosition,
-        entries: Vec<Entry<E>>,
+        entries: Vec<ReplicatedEntry<E>>,
     ) -> Result<(), LogMismatch> {
         if *fence != self.sealed_fence
             || !self.log.contains(prev)
@@ -316,7 +316,7 @@ impl<E: Payload> ReplicaLog<E> {
     }
 
     /// Appends an entry of this node's own primary.
-    pub(super) fn push(&mut self, entry: Entry<E>) {
+    pub(super) fn push(&mut self, entry: ReplicatedEntry<E>) {
         self.log.push(entry);
         self.matched = self.log.end();
     }
@@ -466,7 +466,7 @@ impl<E> ReplicaLog<E> {
     }
 
     /// The entry with this sequence number.
-    pub fn entry(&self, sequence: u64) -> Option<&Entry<E>> {
+    pub fn entry(&self, sequence: u64) -> Option<&ReplicatedEntry<E>> {
         self.log.get(sequence)
     }
 
@@ -476,7 +476,7 @@ impl<E> ReplicaLog<E> {
     }
 
     /// All entries after [`Self::start`].
-    pub fn entries(&self) -> impl Iterator<Item = &Entry<E>> {
+    pub fn entries(&self) -> impl Iterator<Item = &ReplicatedEntry<E>> {
         self.log.entries()
     }
 
@@ -510,7 +510,7 @@ impl<E> ReplicaLog<E> {
 pub(super) struct LogMismatch;
 
 /// True if the epochs never fall, and none is newer than `newest`.
-fn epochs_rise<E>(mut before: Epoch, entries: &[Entry<E>], newest: Epoch) -> bool {
+fn epochs_rise<E>(mut before: Epoch, entries: &[ReplicatedEntry<E>], newest: Epoch) -> bool {
     entries.iter().all(|entry| std::mem::replace(&mut before, entry.epoch) <= entry.epoch)
         && entries.last().is_none_or(|last| last.epoch <= newest)
 }

@@ -232,7 +232,7 @@ fn below_s_all_disks_together_open_a_partition_and_an_event_reports_it() {
         commit_index: 0,
         snapshot_position: write.snapshot_position,
         start: write.start,
-        entries: vec![Entry { epoch: Epoch(1), body: Body::Opening }],
+        entries: vec![ReplicatedEntry { epoch: Epoch(1), body: Body::Opening }],
     };
     let own = ReplicaLog::restore(saved, AckPolicy::BeforeDisk, false, StoreId(2));
     let mut primary = nominated(Config::default(), own, record(2, &members));
@@ -273,7 +273,7 @@ fn a_replica_keeps_its_store_id_if_no_acknowledged_entry_can_be_missing() {
 
 #[test]
 fn a_seal_cuts_no_log_and_refuses_the_former_epoch_whether_the_replica_counts_or_not() {
-    let entry = |epoch| Entry { epoch: Epoch(epoch), body: Body::Data(data()) };
+    let entry = |epoch| ReplicatedEntry { epoch: Epoch(epoch), body: Body::Data(data()) };
     let append = |in_sync_store_id| Request::Append {
         fence: fence(1),
         store_id: StoreId(1),
@@ -298,7 +298,7 @@ fn a_seal_cuts_no_log_and_refuses_the_former_epoch_whether_the_replica_counts_or
 
 #[test]
 fn committed_entries_are_never_replaced_by_entries() {
-    let entry = |epoch| Entry { epoch: Epoch(epoch), body: Body::Data(data()) };
+    let entry = |epoch| ReplicatedEntry { epoch: Epoch(epoch), body: Body::Data(data()) };
     let append = |epoch, entries, commit_index| Request::Append {
         fence: fence(epoch),
         store_id: StoreId(1),
@@ -324,7 +324,7 @@ fn committed_entries_are_never_replaced_by_entries() {
 /// A replica with two entries of epoch 1 that are known to be committed.
 fn with_two_committed(node: &str) -> ReplicaLog<Bytes> {
     let mut replica_log = empty(node, 1, AckPolicy::WithoutDisk);
-    let entry = || Entry { epoch: Epoch(1), body: Body::Data(data()) };
+    let entry = || ReplicatedEntry { epoch: Epoch(1), body: Body::Data(data()) };
     let append = Request::Append {
         fence: fence(1),
         store_id: StoreId(1),
@@ -449,8 +449,8 @@ fn a_replica_with_given_up_entries_is_discarded_and_writes_nothing() {
         replica: id("b", 1),
         prev: LogPosition::ZERO,
         entries: vec![
-            Entry { epoch: Epoch(1), body: Body::Data(data()) },
-            Entry { epoch: Epoch(2), body: Body::Opening },
+            ReplicatedEntry { epoch: Epoch(1), body: Body::Data(data()) },
+            ReplicatedEntry { epoch: Epoch(2), body: Body::Opening },
         ],
     };
     assert_eq!(primary.handle_reply(NOW, tail), [Action::DiscardReplica]);
@@ -470,7 +470,7 @@ fn answers_from_before_a_fetched_snapshot_discard_no_replica() {
         fence: fence(2),
         replica: id("b", 1),
         prev,
-        entries: vec![Entry { epoch: Epoch(1), body: Body::Data(data()) }],
+        entries: vec![ReplicatedEntry { epoch: Epoch(1), body: Body::Data(data()) }],
     };
     let own = empty("a", 1, AckPolicy::WithoutDisk);
     let mut primary = nominated(Config::default(), own, record(2, &[("a", 1), ("b", 1), ("c", 1)]));
@@ -580,7 +580,7 @@ fn the_log_is_kept_for_a_running_state_snapshot_up_to_a_limit() {
 #[test]
 fn a_takeover_keeps_its_replica_if_the_second_source_lacks_the_entries_of_the_first() {
     let config = Config::default();
-    let entry = |epoch| Entry { epoch: Epoch(epoch), body: Body::Data(data()) };
+    let entry = |epoch| ReplicatedEntry { epoch: Epoch(epoch), body: Body::Data(data()) };
     let committed = LogPosition::new(Epoch(1), 2);
 
     // The own log begins after the committed entries. Only c has the entry of epoch 2.

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Entry, LogPosition, ReplicaId};
+use super::{ReplicatedEntry, LogPosition, ReplicaId};
 use crate::ids::StoreId;
 use crate::partitions::fence::Fence;
 
@@ -31,7 +31,7 @@ pub enum Request<E> {
         /// Position of the entry before the first one.
         prev: LogPosition,
         /// Consecutive entries. Empty: only the commit index.
-        entries: Vec<Entry<E>>,
+        entries: Vec<ReplicatedEntry<E>>,
         /// Commit index.
         commit_index: u64,
     },
@@ -109,7 +109,7 @@ pub enum Reply<E> {
         /// Position of the entry before the first one.
         prev: LogPosition,
         /// Consecutive entries.
-        entries: Vec<Entry<E>>,
+        entries: Vec<ReplicatedEntry<E>>,
     },
     /// The log no longer contains the requested entries. Its state snapshot follows in chunks.
     StateSnapshot {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{RecordedResult, Sessions};
-use crate::partitions::entry::{EXPIRED_MAX, Entry, Expiry};
+use crate::partitions::entry::{EXPIRED_MAX, LogEntry, Expiry};
 use crate::partitions::identity::LogPosition;
 use crate::partitions::request::MessageId;
 
@@ -36,7 +36,7 @@ pub struct Erased {
 impl Sessions {
     /// Returns the entries that remove the sessions' replies up to this position. Afterwards, a retry of those requests
     /// or of earlier ones is [forgotten](super::RequestVerdict::Forgotten).
-    pub fn erasing(&self, through: LogPosition) -> Vec<Entry> {
+    pub fn erasing(&self, through: LogPosition) -> Vec<LogEntry> {
         let mut answered = Vec::new();
         for (id, session) in &self.sessions {
             let old = session
@@ -47,7 +47,7 @@ impl Sessions {
         }
         answered
             .chunks(EXPIRED_MAX)
-            .map(|part| Entry::Expire(Expiry { answered: part.to_vec(), ..Expiry::default() }))
+            .map(|part| LogEntry::Expire(Expiry { answered: part.to_vec(), ..Expiry::default() }))
             .collect()
     }
 }

@@ -20,7 +20,7 @@ use twox_hash::{XxHash3_64, XxHash3_128};
 use super::{KEY_REUSED, KeyRecord, RecordedResult, Sessions};
 use crate::compat::failure::is_former_rejection;
 use crate::partitions::content::Digest;
-use crate::partitions::entry::{Changes, Entry};
+use crate::partitions::entry::{Changes, LogEntry};
 use crate::partitions::identity::{Fingerprint, KeyDigest, Keyed, LogPosition, RequestIdentity};
 use crate::partitions::reject_reason::{RejectReason, UNDECIDED};
 use crate::partitions::request::{CallError, Reply};
@@ -99,9 +99,9 @@ impl KeyNote {
     }
 
     /// The entry to log directly before the first entry of `key`, which gets the position `key_at`.
-    pub(super) fn entry(&self, key: KeyDigest, key_at: LogPosition) -> Entry {
+    pub(super) fn entry(&self, key: KeyDigest, key_at: LogPosition) -> LogEntry {
         let identity = RequestIdentity::Keyed(Keyed { key: note_key(key, key_at), fingerprint: NOTE });
-        Entry::Completed { identity, changes: Changes::default(), reply: Ok(self.encode().freeze()) }
+        LogEntry::Completed { identity, changes: Changes::default(), reply: Ok(self.encode().freeze()) }
     }
 
     /// Returns the identity under which the request is recorded, or will be. `first_use` looks a key up.

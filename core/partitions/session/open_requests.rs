@@ -23,7 +23,7 @@ use super::key_rows::{KeyRow, KeyRows};
 use super::keys::{FirstUse, KeyConflict, KeyNote};
 use super::resting::RESTING_SHARE;
 use super::{RecordedResult, RequestVerdict, SessionLimits, Sessions};
-use crate::partitions::entry::{EXPIRED_MAX, Entry, Expiry};
+use crate::partitions::entry::{EXPIRED_MAX, LogEntry, Expiry};
 use crate::partitions::identity::{
     KeyDigest, Keyed, LogPosition, NumberedRequest, RequestIdentity, SessionId,
 };
@@ -233,7 +233,7 @@ impl OpenRequests {
     }
 
     /// Returns the note to log at `position`, if the next entry is the first one of this running request.
-    pub fn note_before(&self, sessions: &Sessions, keyed: &Keyed, position: LogPosition) -> Option<Entry> {
+    pub fn note_before(&self, sessions: &Sessions, keyed: &Keyed, position: LogPosition) -> Option<LogEntry> {
         let (_, note) = self.running_notes.get(&keyed.key)?;
         if sessions.keys.contains_key(&keyed.key) {
             return None;

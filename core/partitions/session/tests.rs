@@ -27,15 +27,15 @@ fn keyed(key: u64) -> RequestIdentity {
     RequestIdentity::Keyed(Keyed::new(&key.to_be_bytes(), MessageId(1), b"").unwrap())
 }
 
-fn record(identity: RequestIdentity, reply: &'static [u8]) -> Entry {
-    Entry::Completed { identity, changes: Changes::default(), reply: Ok(Bytes::from_static(reply)) }
+fn record(identity: RequestIdentity, reply: &'static [u8]) -> LogEntry {
+    LogEntry::Completed { identity, changes: Changes::default(), reply: Ok(Bytes::from_static(reply)) }
 }
 
 /// State with one session, opened at position 1, and `count` recorded requests with the same reply.
 fn with_records(count: u64, reply: &'static [u8]) -> (Sessions, SessionId) {
     let mut sessions = Sessions::default();
     let session = SessionId(at(1));
-    sessions.apply(at(1), &Entry::OpenSession { nonce: 5 });
+    sessions.apply(at(1), &LogEntry::OpenSession { nonce: 5 });
     (1..=count).for_each(|n| sessions.apply(at(1 + n), &record(numbered(session, n, 1), reply)));
     (sessions, session)
 }
@@ -57,7 +57,7 @@ fn a_reply_is_given_again_until_the_client_has_it() {
     sessions.apply(at(4), &record(numbered(session, 3, 3), b"y"));
     assert_eq!(check(&sessions, 1), RequestVerdict::Forgotten);
     assert_eq!(sessions.bytes_len(), RecordedResult::OVERHEAD + 1);
-    sessions.apply(at(5), &Entry::Expire(Expiry { sessions: vec![session], ..Expiry::default() }));
+    sessions.apply(at(5), &LogEntry::Expire(Expiry { sessions: vec![session], ..Expiry::default() }));
     assert_eq!(check(&sessions, 3), RequestVerdict::Expired);
     assert_eq!(sessions.bytes_len(), 0);
 }
@@ -82,8 +82,8 @@ fn a_repeated_opening_opens_one_session() {
     let mut requests = OpenRequests::new(SessionLimits { sessions_max: 1, ..SessionLimits::default() });
     let mut sessions = Sessions::default();
     assert_eq!(requests.check_open(seconds(0), &sessions, 5), OpenDecision::Open);
-    sessions.apply(at(1), &Entry::OpenSession { nonce: 5 });
-    sessions.apply(at(2), &Entry::OpenSession { nonce: 5 });
+    sessions.apply(at(1), &LogEntry::OpenSession { nonce: 5 });
+    sessions.apply(at(2), &LogEntry::OpenSession { nonce: 5 });
     assert_eq!(sessions.len(), 1);
     assert_eq!(requests.check_open(seconds(0), &sessions, 5), OpenDecision::Exists(SessionId(at(1))));
     assert_eq!(requests.check_open(seconds(0), &sessions, 6), OpenDecision::Overloaded);
@@ -106,7 +106,7 @@ fn the_idle_time_starts_when_this_primary_first_checks() {
     requests.handle_unchanged(at(2), &numbered(session, 2, 1), &Ok(Bytes::new()));
     let expiry = requests.due_expiry(seconds(1100), &sessions).unwrap();
     assert_eq!(expiry.sessions, [session]);
-    sessions.apply(at(9), &Entry::Expire(expiry));
+    sessions.apply(at(9), &LogEntry::Expire(expiry));
     assert!(sessions.is_empty());
     assert_eq!(requests.due_expiry(seconds(1101), &sessions), None);
 }
@@ -115,7 +115,7 @@ fn the_idle_time_starts_when_this_primary_first_checks() {
 fn an_idle_session_for_casts_loses_its_replies_and_still_knows_what_ran() {
     let mut sessions = Sessions::default();
     let session = SessionId(at(1));
-    sessions.apply(at(1), &Entry::OpenSession { nonce: resting::seed_for_casts(u128::MAX) + 1 });
+    sessions.apply(at(1), &LogEntry::OpenSession { nonce: resting::seed_for_casts(u128::MAX) + 1 });
     sessions.apply(at(2), &record(numbered(session, 1, 1), b"secret"));
 
     let mut requests = OpenRequests::new(default_limits());
@@ -125,7 +125,7 @@ fn an_idle_session_for_casts_loses_its_replies_and_still_knows_what_ran() {
 
     assert_eq!(requests.due_expiry(seconds(599), &sessions), None);
     let expiry = requests.due_expiry(seconds(600), &sessions).unwrap();
-    sessions.apply(at(3), &Entry::Expire(expiry));
+    sessions.apply(at(3), &LogEntry::Expire(expiry));
     assert_eq!(sessions.bytes_len(), 0);
 
     let much_later = seconds(365 * 86_400);
@@ -143,7 +143,7 @@ fn of_too_many_resting_sessions_the_one_with_the_longest_silence_ends() {
     let mut sessions = Sessions::default();
     let mut requests = OpenRequests::new(default_limits());
     for number in 1..=257 {
-        sessions.apply(at(number), &Entry::OpenSession { nonce: resting::seed_for_casts(number.into()) });
+        sessions.apply(at(number), &LogEntry::OpenSession { nonce: resting::seed_for_casts(number.into()) });
         requests.handle_acknowledged(seconds(number), &sessions, SessionId(at(number)), 1);
     }
     requests.handle_acknowledged(seconds(300), &sessions, SessionId(at(1)), 1);
@@ -161,7 +161,7 @@ fn a_key_is_forgotten_after_its_age_and_not_before() {
     for second in 0..1000 {
         let now = seconds(second);
         if let Some(expiry) = requests.due_expiry(now, &sessions) {
-            sessions.apply(at(second * 2), &Entry::Expire(expiry));
+            sessions.apply(at(second * 2), &LogEntry::Expire(expiry));
         }
         if second < 500 {
             sessions.apply(at(second * 2 + 1), &record(keyed(second), b"x"));
@@ -189,11 +189,11 @@ fn a_full_partition_removes_the_replies_that_its_clients_acknowledged() {
     requests.handle_acknowledged(seconds(1), &sessions, session, 9);
     let expiry = requests.due_expiry(seconds(1), &sessions).unwrap();
     assert_eq!(expiry.answered, [(session, 9)]);
-    sessions.apply(at(20), &Entry::Expire(expiry));
+    sessions.apply(at(20), &LogEntry::Expire(expiry));
     assert_eq!(sessions.bytes_len(), 2 * (100 + RecordedResult::OVERHEAD));
 }
 
-fn entries() -> impl Strategy<Value = Vec<Entry>> {
+fn entries() -> impl Strategy<Value = Vec<LogEntry>> {
     let reply = || prop_oneof![Just(&b""[..]), Just(&b"one"[..]), Just(&b"seventeen"[..])];
     let session = || (1_u64..6).prop_map(|sequence| SessionId(at(sequence)));
     let request = || {
@@ -208,13 +208,13 @@ fn entries() -> impl Strategy<Value = Vec<Entry>> {
     };
     let expiry = (proptest::collection::vec(session(), 0..2), session(), 1_u64..20, 0_u64..40).prop_map(
         |(sessions, one, lowest, through)| {
-            Entry::Expire(Expiry { sessions, answered: vec![(one, lowest)], keys_through: at(through) })
+            LogEntry::Expire(Expiry { sessions, answered: vec![(one, lowest)], keys_through: at(through) })
         },
     );
     let entry = prop_oneof![
-        3 => (0_u128..6).prop_map(|nonce| Entry::OpenSession { nonce }),
+        3 => (0_u128..6).prop_map(|nonce| LogEntry::OpenSession { nonce }),
         12 => (request(), reply()).prop_map(|(identity, reply)| record(identity, reply)),
-        3 => request().prop_map(|identity| Entry::Step { identity, changes: Changes::default() }),
+        3 => request().prop_map(|identity| LogEntry::Step { identity, changes: Changes::default() }),
         1 => expiry,
     ];
     proptest::collection::vec(entry, 1..80)
@@ -228,7 +228,7 @@ proptest! {
         let cut = cut.index(entries.len());
         for (sequence, entry) in (1..).zip(&entries) {
             one.apply(at(sequence), entry);
-            other.apply(at(sequence), &Entry::decode(entry.to_bytes()).unwrap());
+            other.apply(at(sequence), &LogEntry::decode(entry.to_bytes()).unwrap());
             if sequence as usize == cut {
                 let bytes = bincode::serialize(&other).unwrap();
                 other = bincode::deserialize(&bytes).unwrap();
@@ -359,7 +359,7 @@ impl KeyedLog {
         Self { sessions: Sessions::default(), requests: OpenRequests::new(limits), end: 0 }
     }
 
-    fn append(&mut self, entry: &Entry) {
+    fn append(&mut self, entry: &LogEntry) {
         self.end += 1;
         self.sessions.apply(at(self.end), entry);
     }
@@ -431,9 +431,9 @@ fn a_key_with_a_note_is_found_by_a_release_that_knows_no_notes() {
     assert_eq!(log.send("ben", 2, b"more"), Err(keys::KeyConflict::OtherRequest));
     assert_eq!(log.sessions.keys_len(), 2);
     // The key of the second owner outlives that of the first.
-    log.append(&Entry::Expire(Expiry { keys_through: at(2), ..Expiry::default() }));
+    log.append(&LogEntry::Expire(Expiry { keys_through: at(2), ..Expiry::default() }));
     assert_eq!(log.send("ben", 1, b"another order"), Ok(answered(4, "ben")));
-    log.append(&Entry::Expire(Expiry { keys_through: at(4), ..Expiry::default() }));
+    log.append(&LogEntry::Expire(Expiry { keys_through: at(4), ..Expiry::default() }));
     assert_eq!(log.sessions, Sessions::default());
 }
 
@@ -453,7 +453,7 @@ fn a_key_without_a_note_never_runs_again_unless_the_runtime_had_refused_it() {
     {
         let mut log = KeyedLog::new(default_limits());
         let reply = Err(CallError::Rejected(why.into()));
-        log.append(&Entry::Completed { identity: with_bytes(b"first"), changes: Changes::default(), reply });
+        log.append(&LogEntry::Completed { identity: with_bytes(b"first"), changes: Changes::default(), reply });
         assert_eq!(log.send("ann", 1, b"first") == Ok(RequestVerdict::Run), is_runtime_rejection);
         assert_ne!(log.send("ann", 1, b"first"), Ok(RequestVerdict::Run));
     }
@@ -468,13 +468,13 @@ fn full_keys_leave_sessions_their_room_and_expire() {
         let mut log = KeyedLog::new(limits.clone());
         let verdicts = ["ann", "ben", "cy"].map(|owner| log.send(owner, 1, b"").unwrap());
         assert_eq!(verdicts, [RequestVerdict::Run, RequestVerdict::Run, RequestVerdict::Overloaded]);
-        log.append(&Entry::OpenSession { nonce: 1 });
+        log.append(&LogEntry::OpenSession { nonce: 1 });
         let numbered = NumberedRequest { session: SessionId(at(log.end)), number: 1, lowest: 1 };
         assert_eq!(
             log.sessions.check(&limits, COMMITTED, &RequestIdentity::Numbered(numbered)),
             RequestVerdict::Run
         );
-        log.append(&Entry::Expire(Expiry { keys_through: at(2), ..Expiry::default() }));
+        log.append(&LogEntry::Expire(Expiry { keys_through: at(2), ..Expiry::default() }));
         assert_eq!(log.send("cy", 1, b""), Ok(RequestVerdict::Run));
     }
 }

@@ -8,7 +8,7 @@ use futures_util::stream;
 use serde::de::DeserializeOwned;
 use tumen_actors::cluster::config_store::ConfigWatch;
 use tumen_actors::node::{ConfigFailure, ConfigWriteStep, Runtime};
-use tumen_core::cluster::configuration::{self, Entry, ExpectedVersion, Invalid, Json, Key, Written};
+use tumen_core::cluster::configuration::{self, ConfigurationEntry, ExpectedVersion, Invalid, Json, Key, Written};
 use tumen_core::{ConfigVersion, NodeBoot};
 
 use crate::audit;
@@ -18,7 +18,7 @@ use crate::node::topics::subscription::Subscription;
 
 /// A value of the cluster-wide configuration. Clones are cheap.
 #[derive(Clone, PartialEq, Eq)]
-pub struct ConfigValue(pub(crate) Entry);
+pub struct ConfigValue(pub(crate) ConfigurationEntry);
 
 /// A change of the cluster-wide configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl fmt::Debug for ConfigValue {
     }
 }
 
-pub(crate) fn decode_entry<T: DeserializeOwned>(entry: &Entry) -> Result<T> {
+pub(crate) fn decode_entry<T: DeserializeOwned>(entry: &ConfigurationEntry) -> Result<T> {
     serde_json::from_str(entry.value.as_str())
         .map_err(|why| ConfigFailure::Invalid(Invalid::OtherType(why.to_string())).into())
 }
@@ -160,7 +160,7 @@ fn to_event(event: configuration::WatchEvent) -> ConfigEvent {
         configuration::WatchEvent::Changed { version, key, value } => ConfigEvent::Updated {
             version,
             key: key.as_str().to_owned(),
-            value: value.map(|value| ConfigValue(Entry { version, value })),
+            value: value.map(|value| ConfigValue(ConfigurationEntry { version, value })),
         },
         configuration::WatchEvent::Missed { count } => ConfigEvent::Missed { count },
     }

@@ -93,7 +93,7 @@ impl SetAsideData {
 fn list(dir: &Path, node: &NodeName) -> Option<Vec<SetAside>> {
     let entries = set_aside::list(dir)
         .inspect_err(|error| tracing::warn!(%error, "quarantined data could not be listed"));
-    let shape = |entry: set_aside::Entry| SetAside {
+    let shape = |entry: set_aside::QuarantineEntry| SetAside {
         node: node.to_string(),
         name: entry.name,
         path: entry.path.display().to_string(),

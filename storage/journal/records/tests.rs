@@ -26,9 +26,9 @@ fn fence(epoch: u64) -> Fence {
     Fence { generation: Generation::ZERO, epoch: Epoch(epoch), partition: PARTITION }
 }
 
-fn entry(epoch: u64, byte: u8, len: usize) -> Entry<Bytes> {
+fn entry(epoch: u64, byte: u8, len: usize) -> ReplicatedEntry<Bytes> {
     let body = if len == 0 { Body::Opening } else { Body::Data(Bytes::from(vec![byte; len])) };
-    Entry { epoch: Epoch(epoch), body }
+    ReplicatedEntry { epoch: Epoch(epoch), body }
 }
 
 /// Events of a replica.

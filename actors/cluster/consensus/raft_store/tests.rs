@@ -52,8 +52,8 @@ fn openrafts_suite_passes_in_memory() {
     Suite::test_all(InMemory).unwrap();
 }
 
-fn blank(term: u64, index: u64) -> Entry {
-    Entry { log_id: LogId::new(CommittedLeaderId::new(term, 7), index), payload: EntryPayload::Blank }
+fn blank(term: u64, index: u64) -> RaftEntry {
+    RaftEntry { log_id: LogId::new(CommittedLeaderId::new(term, 7), index), payload: EntryPayload::Blank }
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn the_snapshot_and_the_vote_are_there_after_a_restart() {
     let (mut log, mut machine) = open_log_and_machine(&store).await;
     log.save_vote(&Vote::new(3, 9)).await.unwrap();
     let members = Membership::new(vec![[7].into()], None);
-    let entry = Entry { payload: EntryPayload::Membership(members.clone()), ..blank(1, 1) };
+    let entry = RaftEntry { payload: EntryPayload::Membership(members.clone()), ..blank(1, 1) };
     machine.apply([blank(1, 0), entry]).await.unwrap();
     let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
     store.close().await.unwrap();
@@ -135,7 +135,7 @@ async fn only_one_instance_uses_a_store_id_at_a_time() {
 async fn the_entries_in_one_message_are_limited_and_at_least_one() {
     let (mut log, _) = open_log_and_machine(&in_memory()).await;
     let command = Arc::new(long_command());
-    let entry = |index| Entry {
+    let entry = |index| RaftEntry {
         payload: EntryPayload::Normal(Proposal { id: index, command: Arc::clone(&command) }),
         ..blank(1, index)
     };
@@ -175,7 +175,7 @@ async fn a_configuration_as_large_as_it_may_be_survives_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let store = on_disk(&dir);
     let (log, mut machine) = open_log_and_machine(&store).await;
-    let found = Entry {
+    let found = RaftEntry {
         payload: EntryPayload::Normal(Proposal { id: 0, command: Arc::new(long_command()) }),
         ..blank(1, 0)
     };
@@ -189,7 +189,7 @@ async fn a_configuration_as_large_as_it_may_be_survives_a_restart() {
         let write = Write { id: index, known, key, expected: ExpectedVersion::Anything, value };
         let command = Arc::new(Command::Configure(write));
         let payload = EntryPayload::Normal(Proposal { id: index, command });
-        let outcomes = machine.apply([Entry { payload, ..blank(1, index) }]).await.unwrap();
+        let outcomes = machine.apply([RaftEntry { payload, ..blank(1, index) }]).await.unwrap();
         refused += usize::from(matches!(outcomes[..], [Outcome::Configured(Err(_))]));
     }
     assert!(refused > 0, "it is full");

@@ -24,7 +24,7 @@ use crate::cluster::LeaseGuard;
 use crate::names::children::child::Arrival;
 use crate::names::registry::local_actors::{LocalActors, MailboxPermit};
 use crate::names::registry::table::NameTable;
-use crate::overload::queue_budget::Entry;
+use crate::overload::queue_budget::QueueStep;
 use crate::transport::{DATA_LEN_MAX, Deadline, IncomingRequest, Responder, ServeError};
 use crate::{codec, task};
 
@@ -149,7 +149,7 @@ impl Arrivals {
             }
 
             let deadline = within.map(|within| Deadline::after(within).instant());
-            match self.actors.admit(actor, deadline, Entry::Receive, offered.body.len(), &self.lease_guard) {
+            match self.actors.admit(actor, deadline, QueueStep::Receive, offered.body.len(), &self.lease_guard) {
                 Ok(admission) => Arc::clone(link).deliver(admission, offered, deadline, now),
                 Err(why) if deadline.is_some() || matches!(why, CallError::Fenced { .. }) => {
                     if why == CallError::Overloaded {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tumen_core::names::queue::outbox::{Outbox, Outgoing, Unfinished};
 
-use crate::overload::queue_budget::{Entry, QueueBudget, queued_size};
+use crate::overload::queue_budget::{QueueStep, QueueBudget, queued_size};
 
 pub(super) struct CountedOutbox<T> {
     /// Messages enter and leave it only through the methods below.
@@ -19,7 +19,7 @@ impl<T> CountedOutbox<T> {
     }
 
     #[inline]
-    pub(super) fn has_room(&self, actor: u64, entry: Entry, body_len: usize) -> bool {
+    pub(super) fn has_room(&self, actor: u64, entry: QueueStep, body_len: usize) -> bool {
         let queued = self.bytes_by_actor.get(&actor).copied().unwrap_or(0);
         self.outbox.has_room(actor) && self.budget.admits(entry, queued, queued_size(body_len))
     }

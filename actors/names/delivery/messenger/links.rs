@@ -32,7 +32,7 @@ use super::dropped::DropReason;
 use super::frames::{Ended, EndedRange, LINK_ACTOR, LinkRequest, Offered, REPEAT_FOR, Step};
 use super::{ActorHeader, AttemptResult, OnEnd, Parcel};
 use crate::clock::Clock;
-use crate::overload::queue_budget::{Entry, QueueBudget};
+use crate::overload::queue_budget::{QueueStep, QueueBudget};
 use crate::transport::{DATA_LEN_MAX, Deadline, LaneError, Service, Transport};
 use crate::{codec, task};
 
@@ -173,7 +173,7 @@ impl Links {
         let members = self.members.read();
         let link = members.get(&to.node)?.link.as_ref()?;
         let mut guard = link.outbox.lock();
-        let outbox = guard.as_mut().filter(|outbox| outbox.has_room(to.actor, Entry::Send, bytes))?;
+        let outbox = guard.as_mut().filter(|outbox| outbox.has_room(to.actor, QueueStep::Send, bytes))?;
 
         let (origin, permit, cast) = take()?;
         let item = Pending::Direct(origin, permit, cast);
@@ -237,7 +237,7 @@ impl Drop for Links {
 
 impl Link {
     /// Accepts a message, or else calls `on_end` before returning.
-    pub(super) fn send(&self, actor: u64, parcel: Parcel, entry: Entry, on_end: OnEnd) {
+    pub(super) fn send(&self, actor: u64, parcel: Parcel, entry: QueueStep, on_end: OnEnd) {
         let bytes = parcel.body.len();
         let is_cast = parcel.is_cast;
         let item = Pending::Parcel(parcel, on_end);

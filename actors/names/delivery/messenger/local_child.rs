@@ -24,7 +24,7 @@ use crate::calls::local_reply::LocalReply;
 use crate::calls::outcomes::{CountedCall, ReceiverKey};
 use crate::names::delivery::queue::{InFlight, LocalRoute, NameQueue, RoutedQueue};
 use crate::names::failure::NameFailure;
-use crate::overload::queue_budget::{Entry, queued_size};
+use crate::overload::queue_budget::{QueueStep, queued_size};
 use crate::partitions::router::CallOptions;
 use crate::transport::Deadline;
 
@@ -104,7 +104,7 @@ impl Messenger {
         let actor_tracker = lease_guard.actor_tracker();
         let mailbox = Arc::clone(&route.mailbox);
         let admitted =
-            match mailbox.reserve(Some(deadline.instant()), Entry::Receive, delivery.body_len(), actor_tracker) {
+            match mailbox.reserve(Some(deadline.instant()), QueueStep::Receive, delivery.body_len(), actor_tracker) {
                 Some(place) => place.admit(&mut delivery, actor_tracker),
                 None => {
                     route.mailbox.count_rejection(message, actor_tracker);

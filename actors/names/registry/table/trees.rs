@@ -5,7 +5,7 @@ use std::ops::Bound;
 use parking_lot::RwLock;
 use tumen_core::names::children::ending::{Note, Register};
 use tumen_core::names::children::schedules;
-use tumen_core::names::children::tree::{self, Entry, Forest, NoteEntry, Record, ClaimStage};
+use tumen_core::names::children::tree::{self, ForestEntry, Forest, NoteEntry, Record, ClaimStage};
 use tumen_core::names::{Meta, Name, directories};
 use tumen_core::sorting::SharedSort;
 
@@ -97,7 +97,7 @@ impl ShardState {
             forest.insert_note(register, NoteEntry { stage: self.stage_of(&note.child), version, note });
         } else if let Some(record) = Record::decode(key, &meta.value) {
             watchers.wake(&record.name);
-            forest.insert(Entry { stage: self.stage_of(&record.name), version, record });
+            forest.insert(ForestEntry { stage: self.stage_of(&record.name), version, record });
         }
     }
 
@@ -113,7 +113,7 @@ impl NameTable {
     }
 
     /// Returns the child with this name, if it is in a tree.
-    pub fn tree_entry(&self, name: &Name) -> Option<Entry> {
+    pub fn tree_entry(&self, name: &Name) -> Option<ForestEntry> {
         self.forest(|forest| forest.get(name).cloned())
     }
 

@@ -7,7 +7,7 @@ use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::entities::WORKER_KIND;
 use tumen_core::ids::Kind;
 use tumen_core::names::Directory;
-use tumen_core::partitions::entry::{Change, Entry, KindId};
+use tumen_core::partitions::entry::{Change, LogEntry, KindId};
 use tumen_core::partitions::identity::LogPosition;
 use tumen_core::partitions::session::Sessions;
 use tumen_core::table::{Part, RUNTIME_KIND};
@@ -74,7 +74,7 @@ impl DetachedState {
         kind_ids: &KindIdTable,
         is_for_workers: bool,
     ) -> Result<(), ReadError> {
-        for change in Entry::decode(entry).map_err(|why| ReadError::Malformed(why.to_string()))?.changes() {
+        for change in LogEntry::decode(entry).map_err(|why| ReadError::Malformed(why.to_string()))?.changes() {
             let kind = kind_ids.kind_of(&change.kind).ok_or(ReadError::UnknownKind)?;
             match part_of(kind) {
                 Some(part) => self.apply_to_table(part, change)?,
@@ -133,7 +133,7 @@ pub fn load_worker(salvaged: Bytes, worker: &mut dyn StateMachine) -> Result<(),
 /// The changes of rows in a log entry. `None`: it cannot be read.
 pub(crate) fn row_changes(entry: Bytes, kind_ids: &KindIdTable) -> Option<Vec<(Part, Vec<u8>)>> {
     let mut changes = Vec::new();
-    for change in Entry::decode(entry).ok()?.changes() {
+    for change in LogEntry::decode(entry).ok()?.changes() {
         changes.extend(
             part_of(kind_ids.kind_of(&change.kind)?).map(|part| (part, change.payload.bytes().to_vec())),
         );

@@ -2,7 +2,7 @@
 
 use tumen_core::cluster::deploys::kinds::KindIdTable;
 use tumen_core::ids::Kind;
-use tumen_core::partitions::entry::{Entry, KindId};
+use tumen_core::partitions::entry::{LogEntry, KindId};
 use tumen_core::table::{Part, Payload};
 
 /// Those kinds of this program, under the ids that log entries have for them.
@@ -18,7 +18,7 @@ impl TableKinds {
 
     /// The changes of an entry that belong to the table.
     #[inline]
-    pub(crate) fn changes_in<'a>(&'a self, entry: &'a Entry) -> impl Iterator<Item = (Part, &'a Payload)> {
+    pub(crate) fn changes_in<'a>(&'a self, entry: &'a LogEntry) -> impl Iterator<Item = (Part, &'a Payload)> {
         let changes =
             entry.changes().iter().filter_map(|change| Some((self.part_of(&change.kind)?, &change.payload)));
         changes.chain(entry.rows().iter().map(|row| (Part::Runtime, row)))

@@ -9,7 +9,7 @@ use std::path::Path;
 use bytes::Bytes;
 use tumen_core::ids::PartitionId;
 use tumen_core::partitions::identity::LogPosition;
-use tumen_core::partitions::replication::{AckPolicy, DiskWrite, Entry};
+use tumen_core::partitions::replication::{AckPolicy, DiskWrite, ReplicatedEntry};
 use tumen_storage::compat::run_files;
 
 use super::super::journal::replay::{self, Found};
@@ -24,7 +24,7 @@ const SECTOR_LEN: usize = 4096;
 #[derive(Default)]
 pub(super) struct Log {
     /// By their sequence numbers.
-    pub(super) entries: BTreeMap<u64, Entry<Bytes>>,
+    pub(super) entries: BTreeMap<u64, ReplicatedEntry<Bytes>>,
     /// Number of the state that it names.
     pub(super) state: Option<u64>,
     /// Position of that state.

@@ -50,7 +50,7 @@ impl ClaimStage {
 
 /// One child of a tree.
 #[derive(Clone, Debug)]
-pub struct Entry {
+pub struct ForestEntry {
     /// Its record.
     pub record: Record,
     /// Version of that record.
@@ -59,7 +59,7 @@ pub struct Entry {
     pub stage: ClaimStage,
 }
 
-impl Entry {
+impl ForestEntry {
     /// Returns a command that applies only while the record is unchanged.
     pub fn order(&self, action: Action) -> TreeCommand {
         TreeCommand { name: self.record.name.clone(), version: self.version, action }
@@ -104,7 +104,7 @@ struct Family {
 /// The records of all directories, indexed by owner.
 #[derive(Debug, Default)]
 pub struct Forest {
-    entries: SortedMap<Name, Entry>,
+    entries: SortedMap<Name, ForestEntry>,
     families: BTreeMap<FamilyId, Family>,
     /// Families without their owner, or with unsettled members.
     unsettled: BTreeSet<FamilyId>,
@@ -117,7 +117,7 @@ pub struct Forest {
 
 impl Forest {
     /// Adds or replaces a child.
-    pub fn insert(&mut self, entry: Entry) {
+    pub fn insert(&mut self, entry: ForestEntry) {
         let name = entry.record.name.clone();
         self.remove(&name);
         let phase = &entry.record.phase;
@@ -137,7 +137,7 @@ impl Forest {
     }
 
     /// Removes a child.
-    pub fn remove(&mut self, name: &Name) -> Option<Entry> {
+    pub fn remove(&mut self, name: &Name) -> Option<ForestEntry> {
         let entry = self.entries.remove(name)?;
         self.strays.remove(name);
         let id = entry.family();
@@ -177,7 +177,7 @@ impl Forest {
         match self.entries.get_mut(name) {
             Some(entry) if entry.stage != ClaimStage::Gone && stage != ClaimStage::Gone => entry.stage = stage,
             Some(entry) => {
-                let entry = Entry { stage, ..entry.clone() };
+                let entry = ForestEntry { stage, ..entry.clone() };
                 self.insert(entry);
             }
             None => {}
@@ -261,15 +261,15 @@ impl Forest {
     }
 
     /// Returns the child with this name, if it is in a tree.
-    pub fn get(&self, name: &Name) -> Option<&Entry> {
+    pub fn get(&self, name: &Name) -> Option<&ForestEntry> {
         self.entries.get(name).filter(|entry| entry.exists())
     }
 
     /// Returns the children of an owner, sorted.
-    pub fn children_of(&self, owner: &Name) -> Vec<&Entry> {
+    pub fn children_of(&self, owner: &Name) -> Vec<&ForestEntry> {
         let families = self.families_of(owner).filter(|(id, _)| !self.has_lost_owner(id));
         let names = families.flat_map(|(_, family)| family.members.values().flatten());
-        let mut children: Vec<&Entry> = names.filter_map(|name| self.get(name)).collect();
+        let mut children: Vec<&ForestEntry> = names.filter_map(|name| self.get(name)).collect();
         children.sort_by(|one, other| one.record.name.cmp(&other.record.name));
         children
     }
@@ -372,7 +372,7 @@ impl Forest {
 
     fn plan_restarts(
         &self,
-        owner: &Entry,
+        owner: &ForestEntry,
         family: &Family,
         led: &BTreeSet<PartitionId>,
         has_older_members: bool,
@@ -392,11 +392,11 @@ impl Forest {
         let orders = if let Some(failure) = escalated {
             vec![owner.order(failure)]
         } else if !has_older_members && unsettled().any(|entry| entry.record.phase == Phase::Failed) {
-            let takes_part = |entry: &&Entry| entry.exists() && entry.record.rules().all_for_one;
+            let takes_part = |entry: &&ForestEntry| entry.exists() && entry.record.rules().all_for_one;
             let has_ended =
-                |entry: &Entry| entry.stage == ClaimStage::Waiting && entry.record.phase.delays_start();
+                |entry: &ForestEntry| entry.stage == ClaimStage::Waiting && entry.record.phase.delays_start();
             let all_have_ended = self.members_in(family, &reads).filter(takes_part).all(has_ended);
-            let needs_hold = |entry: &&Entry| match (&entry.record.phase, entry.stage) {
+            let needs_hold = |entry: &&ForestEntry| match (&entry.record.phase, entry.stage) {
                 (_, ClaimStage::Starting | ClaimStage::Running) | (Phase::Active, ClaimStage::Waiting | ClaimStage::Stopping) => {
                     true
                 }
@@ -418,7 +418,7 @@ impl Forest {
         &'a self,
         family: &'a Family,
         directories: &'a BTreeSet<PartitionId>,
-    ) -> impl Iterator<Item = &'a Entry> {
+    ) -> impl Iterator<Item = &'a ForestEntry> {
         let names = directories.iter().filter_map(|directory| family.members.get(directory)).flatten();
         names.map(|name| &self.entries[name])
     }
@@ -428,7 +428,7 @@ impl Forest {
         self.families.range(with(None)..=with(Some(u64::MAX)))
     }
 
-    fn owner(&self, family: &FamilyId) -> Option<&Entry> {
+    fn owner(&self, family: &FamilyId) -> Option<&ForestEntry> {
         self.get(&family.owner).filter(|owner| Some(owner.record.id) == family.id)
     }
 

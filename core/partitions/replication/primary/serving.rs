@@ -6,7 +6,7 @@ use crate::ids::NodeName;
 use crate::mark;
 use crate::partitions::fence::Fence;
 use crate::partitions::replica_set::MEMBERS_MAX;
-use crate::partitions::replication::log::{Body, Entry, Payload};
+use crate::partitions::replication::log::{Body, ReplicatedEntry, Payload};
 use crate::partitions::replication::peer::{BatchLimits, Peer, CatchUpStage};
 use crate::partitions::replication::replica_log::ReplicaLog;
 use crate::partitions::replication::wire::Request;
@@ -48,7 +48,7 @@ impl<E: Payload> Primary<E> {
             return Err(AppendError::Overloaded(pending));
         }
 
-        self.own.push(Entry { epoch: self.fence.epoch, body: Body::Data(data) });
+        self.own.push(ReplicatedEntry { epoch: self.fence.epoch, body: Body::Data(data) });
         Ok(LogPosition::new(self.fence.epoch, self.own.log.end()))
     }
 

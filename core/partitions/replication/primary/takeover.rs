@@ -3,7 +3,7 @@
 use super::{Action, LogSource, Phase, Primary};
 use crate::ids::NodeName;
 use crate::mark;
-use crate::partitions::replication::log::{Body, Entry, Payload};
+use crate::partitions::replication::log::{Body, ReplicatedEntry, Payload};
 use crate::partitions::replication::peer::Peer;
 use crate::partitions::replication::wire::Request;
 use crate::partitions::replication::{LogPosition, ReplicaId, SealProgress};
@@ -105,7 +105,7 @@ impl<E: Payload> Primary<E> {
         self.phase = Phase::Opening;
         self.holders.clear();
         self.update_peers();
-        self.own.push(Entry { epoch: self.fence.epoch, body: Body::Opening });
+        self.own.push(ReplicatedEntry { epoch: self.fence.epoch, body: Body::Opening });
         self.opening_sequence = self.own.last().sequence;
         self.quorum_index = self.own.commit_position().sequence;
         for at in 0..self.peers.len() {
@@ -139,7 +139,7 @@ impl<E: Payload> Primary<E> {
         now: MonotonicTime,
         replica: &ReplicaId,
         prev: LogPosition,
-        entries: Vec<Entry<E>>,
+        entries: Vec<ReplicatedEntry<E>>,
         actions: &mut Vec<Action<E>>,
     ) {
         let Some(source) = self.source.as_mut().filter(|source| source.id == *replica) else { return };

@@ -5,7 +5,7 @@
 //! ```
 
 use super::{AckPolicy, ReplicaLog};
-use crate::partitions::replication::log::{Entry, Payload};
+use crate::partitions::replication::log::{ReplicatedEntry, Payload};
 use crate::self_checks::{Validity, require};
 
 /// The bytes of a longer log are not counted again, because that would slow down each step.
@@ -47,7 +47,7 @@ impl<E: Payload> ReplicaLog<E> {
         );
 
         if self.log.len() <= RECOUNTED_ENTRIES_MAX {
-            let len: usize = self.log.entries().map(Entry::wire_len).sum();
+            let len: usize = self.log.entries().map(ReplicatedEntry::wire_len).sum();
             let counted = self.log.wire_len();
             require!(counted == len, "the log counts {counted} bytes, but its entries have {len}");
         }

@@ -16,7 +16,7 @@ fn new(acks: AckPolicy) -> ReplicaLog<Bytes> {
 
 /// Appends one entry. Returns the write that has to be on disk before the entry is acknowledged.
 fn append(replica_log: &mut ReplicaLog<Bytes>, len: usize) -> Option<WriteNumber> {
-    let entries = vec![Entry { epoch: Epoch(1), body: Body::Data(Bytes::from(vec![0; len])) }];
+    let entries = vec![ReplicatedEntry { epoch: Epoch(1), body: Body::Data(Bytes::from(vec![0; len])) }];
     let fence = Fence { generation: Generation::ZERO, epoch: Epoch(1), partition: PARTITION };
     let prev = replica_log.last();
     let request = Request::Append {
@@ -140,7 +140,7 @@ fn entries_kept_before_a_snapshot_are_limited_in_number_and_size() {
 fn with_uncommitted_entries() -> (ReplicaLog<Bytes>, WriteNumber) {
     let mut replica_log = new(AckPolicy::AfterDisk);
     let fence = Fence { generation: Generation::ZERO, epoch: Epoch(1), partition: PARTITION };
-    let entries = vec![Entry { epoch: Epoch(1), body: Body::Data(Bytes::new()) }; 5];
+    let entries = vec![ReplicatedEntry { epoch: Epoch(1), body: Body::Data(Bytes::new()) }; 5];
     replica_log.seal(fence).unwrap();
     replica_log.accept(&fence, LogPosition::ZERO, entries).unwrap();
 
@@ -166,7 +166,7 @@ fn a_log_that_a_state_snapshot_replaced_no_longer_counts_as_on_disk() {
             replica_log.handle_written(former);
             assert_eq!(replica_log.acknowledged_index(), 0, "at {sequence}, under way: {is_under_way}");
 
-            replica_log.push(Entry { epoch: Epoch(2), body: Body::Data(Bytes::new()) });
+            replica_log.push(ReplicatedEntry { epoch: Epoch(2), body: Body::Data(Bytes::new()) });
             let next = write(&mut replica_log);
             assert_eq!(answer.after, Some(next.number));
             assert_eq!(next.truncate_after, sequence);
@@ -187,7 +187,7 @@ fn entries_that_were_cut_off_no_longer_count_as_on_disk() {
             replica_log.handle_written(former);
         }
 
-        let entries = vec![Entry { epoch: Epoch(2), body: Body::Data(Bytes::new()) }; 4];
+        let entries = vec![ReplicatedEntry { epoch: Epoch(2), body: Body::Data(Bytes::new()) }; 4];
         replica_log.seal(fence).unwrap();
         replica_log.accept(&fence, LogPosition { epoch: Epoch(1), sequence: 2 }, entries).unwrap();
         replica_log.handle_written(former);

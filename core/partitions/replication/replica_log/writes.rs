@@ -10,7 +10,7 @@ use super::{AckPolicy, ReplicaLog};
 use crate::ids::StoreId;
 use crate::partitions::fence::Fence;
 use crate::partitions::replication::log::Payload;
-use crate::partitions::replication::{Entry, LogPosition, ReplicaId};
+use crate::partitions::replication::{ReplicatedEntry, LogPosition, ReplicaId};
 
 /// Number of a write. Each write contains all changes since the previous one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -39,7 +39,7 @@ pub struct DiskWrite<E> {
     /// Delete all entries after this sequence number, before the new ones are written.
     pub truncate_after: u64,
     /// New entries, the first one at `truncate_after + 1`.
-    pub entries: Vec<Entry<E>>,
+    pub entries: Vec<ReplicatedEntry<E>>,
 }
 
 /// Collected changes, and writes in progress.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tumen_core::MonotonicTime;
 use tumen_core::ids::Epoch;
-use tumen_core::partitions::entry::{Changes, Entry, KindIndex};
+use tumen_core::partitions::entry::{Changes, LogEntry, KindIndex};
 use tumen_core::partitions::identity::{LogPosition, RequestIdentity, SessionId};
 use tumen_core::partitions::request::{CallError, Reply};
 use tumen_core::partitions::session::client::Attempt;
@@ -105,7 +105,7 @@ pub(crate) struct Replica {
 
 impl Replica {
     fn apply(&mut self, position: LogPosition, bytes: &Bytes) {
-        let entry = Entry::decode(bytes.clone()).unwrap();
+        let entry = LogEntry::decode(bytes.clone()).unwrap();
         entry.changes().iter().for_each(|change| self.state.apply(change.payload.bytes().to_vec().into()));
         self.sessions.apply(position, &entry);
         self.applied += 1;
@@ -176,7 +176,7 @@ impl Primary {
             replies: Vec::new(),
             seen: Vec::new(),
         };
-        primary.append(&Entry::Changes(Changes::default()), true);
+        primary.append(&LogEntry::Changes(Changes::default()), true);
         primary.advance_commit_index(usize::MAX);
         primary
     }
@@ -223,7 +223,7 @@ impl Primary {
     }
 
     /// Appends an entry. The working state may already contain its changes.
-    fn append(&mut self, entry: &Entry, with_changes: bool) -> LogPosition {
+    fn append(&mut self, entry: &LogEntry, with_changes: bool) -> LogPosition {
         let position = LogPosition::new(self.epoch, self.log.len() as u64 + 1);
         let bytes = entry.to_bytes();
         if with_changes {
@@ -239,7 +239,7 @@ impl Primary {
     /// Opens a session. Its id must not leave the primary before it is committed.
     pub(crate) fn open(&mut self, now: MonotonicTime, nonce: u128) -> Option<SessionId> {
         match self.open_requests.check_open(now, &self.working.sessions, nonce) {
-            OpenDecision::Open => Some(SessionId(self.append(&Entry::OpenSession { nonce }, true))),
+            OpenDecision::Open => Some(SessionId(self.append(&LogEntry::OpenSession { nonce }, true))),
             OpenDecision::Exists(session) => Some(session),
             OpenDecision::Overloaded => None,
         }
@@ -247,7 +247,7 @@ impl Primary {
 
     pub(crate) fn end_session(&mut self, session: SessionId) {
         if let Some(expiry) = self.open_requests.handle_end(&self.working.sessions, session) {
-            self.append(&Entry::Expire(expiry), true);
+            self.append(&LogEntry::Expire(expiry), true);
         }
     }
 
@@ -257,7 +257,7 @@ impl Primary {
 
     pub(crate) fn tick(&mut self, now: MonotonicTime) {
         if let Some(expiry) = self.open_requests.due_expiry(now, &self.working.sessions) {
-            self.append(&Entry::Expire(expiry), true);
+            self.append(&LogEntry::Expire(expiry), true);
         }
     }
 
@@ -314,7 +314,7 @@ impl Primary {
             self.commit(&mut handler);
             let changes = std::mem::take(&mut handler.changes);
             let identity = handler.request.identity;
-            handler.step = Some(self.append(&Entry::Step { identity, changes }, false));
+            handler.step = Some(self.append(&LogEntry::Step { identity, changes }, false));
             handler.decided = vec![addition(id, 1)];
         }
         self.handlers.push_back(handler);
@@ -328,7 +328,7 @@ impl Primary {
         }
         if self.flaw == Flaw::ChangesBeforeReply && !handler.changes.is_empty() {
             let changes = std::mem::take(&mut handler.changes);
-            self.append(&Entry::Changes(changes), false);
+            self.append(&LogEntry::Changes(changes), false);
         }
     }
 
@@ -344,7 +344,7 @@ impl Primary {
         logged |= self.flaw == Flaw::ChangesBeforeReply;
         let unchanged = changes.is_empty() && self.flaw == Flaw::UnchangedKeysUnlogged;
         if logged && !unchanged {
-            self.append(&Entry::Completed { identity, changes, reply: reply.clone() }, false);
+            self.append(&LogEntry::Completed { identity, changes, reply: reply.clone() }, false);
             self.open_requests.handle_logged(&identity);
         } else if self.flaw == Flaw::UnchangedForgotten {
             self.open_requests.handle_logged(&identity);

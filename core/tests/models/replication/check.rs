@@ -8,7 +8,7 @@ use super::world::{
     STAYS_LOST, SURVIVES, State, Value, World,
 };
 use tumen_core::cluster::placement::snapshot::Mode;
-use tumen_core::partitions::replication::{Entry, Phase};
+use tumen_core::partitions::replication::{ReplicatedEntry, Phase};
 use tumen_core::self_checks::Validity;
 
 impl World {
@@ -45,7 +45,7 @@ impl World {
                     return Some(ONE_PER_EPOCH);
                 }
             }
-            let is_readable = |(sequence, entry): &(u64, Entry<Value>)| {
+            let is_readable = |(sequence, entry): &(u64, ReplicatedEntry<Value>)| {
                 *sequence <= committed && node.entry(*sequence) == Some(entry)
             };
             // A previous primary that does not know of its successor still has its old entries. If all stores were lost
@@ -72,7 +72,7 @@ impl World {
                     state.promised.insert(sequence, entry.clone());
                 }
             }
-            let other = |(sequence, promised): (&u64, &Entry<Value>)| {
+            let other = |(sequence, promised): (&u64, &ReplicatedEntry<Value>)| {
                 *sequence <= committed && node.entry(*sequence).is_some_and(|entry| entry != promised)
             };
             if state.promised.iter().any(other) {
@@ -141,7 +141,7 @@ fn last(node: &Node) -> LogPosition {
     }
 }
 
-fn kept(node: &Node, sequence: u64) -> Option<&Entry<Value>> {
+fn kept(node: &Node, sequence: u64) -> Option<&ReplicatedEntry<Value>> {
     match node.disk.as_ref().filter(|_| node.replica_log().acks() == AckPolicy::AfterDisk) {
         None => node.entry(sequence),
         Some((saved, snapshot)) => {

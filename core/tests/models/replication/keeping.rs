@@ -2,7 +2,7 @@
 
 use tumen_core::cluster::placement::snapshot::Mode;
 use tumen_core::partitions::replication::wire::Request;
-use tumen_core::partitions::replication::{AckPolicy, Entry, ReplicaLog};
+use tumen_core::partitions::replication::{AckPolicy, ReplicatedEntry, ReplicaLog};
 
 use super::mutant::Mutant;
 use super::world::{Action, Message, NOTHING_DESTROYED, Role, State, Value, World, partition};
@@ -11,7 +11,7 @@ use super::world::{Action, Message, NOTHING_DESTROYED, Role, State, Value, World
 pub struct Held {
     at: usize,
     sequence: u64,
-    entry: Entry<Value>,
+    entry: ReplicatedEntry<Value>,
 }
 
 impl World {

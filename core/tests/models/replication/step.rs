@@ -2,7 +2,7 @@
 
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, DeferredReply, DiskWrite, Action as PrimaryAction, Entry, Phase, Primary, ReplicaLog, SavedReplica,
+    AckPolicy, DeferredReply, DiskWrite, Action as PrimaryAction, ReplicatedEntry, Phase, Primary, ReplicaLog, SavedReplica,
 };
 
 use super::keeping::check_kept;
@@ -334,7 +334,7 @@ impl World {
         // The remaining acknowledged entries are those in the best of the remaining logs.
         let best = survivors.first().map(|replica| state.nodes[index_of(&replica.node) as usize].clone());
         let end = best.as_ref().map_or(0, |node| node.replica_log().last().sequence);
-        let left = |sequence: &u64, entry: &Entry<Value>| {
+        let left = |sequence: &u64, entry: &ReplicatedEntry<Value>| {
             *sequence <= end && best.as_ref().and_then(|node| node.entry(*sequence)) == Some(entry)
         };
         // A survivor may have lost its store since it answered. The partition is then lost again.

@@ -20,7 +20,7 @@ use tumen_core::ids::{Epoch, Generation, StoreId, NodeName, PartitionId};
 use tumen_core::partitions::fence::Fence;
 use tumen_core::partitions::replication::wire::{Reply, Request, StateSnapshotHeader};
 use tumen_core::partitions::replication::{
-    AckPolicy, Change, Config, DeferredReply, DiskWrite, Entry, Payload, Primary, Record, ReplicaId,
+    AckPolicy, Change, Config, DeferredReply, DiskWrite, ReplicatedEntry, Payload, Primary, Record, ReplicaId,
     ReplicaLog, SavedReplica,
 };
 use tumen_core::{MonotonicTime, Revision};
@@ -38,7 +38,7 @@ impl Payload for Value {
 }
 
 /// Entries by sequence number.
-pub type Contents = BTreeMap<u64, Entry<Value>>;
+pub type Contents = BTreeMap<u64, ReplicatedEntry<Value>>;
 
 /// Number of times that the adversary may take each action.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -195,7 +195,7 @@ pub struct State {
     /// True if the partition was opened after all members had lost the entries that were not on disk.
     pub renewed: bool,
     /// Acknowledged entries that were abandoned in an accepted loss.
-    pub given_up: Vec<(u64, Entry<Value>)>,
+    pub given_up: Vec<(u64, ReplicatedEntry<Value>)>,
     /// Number of accepted losses.
     pub accepted: u8,
     pub broken: Option<&'static str>,
@@ -471,7 +471,7 @@ impl Node {
     }
 
     /// The entry with this sequence number, from the log or the state snapshot.
-    pub fn entry(&self, sequence: u64) -> Option<&Entry<Value>> {
+    pub fn entry(&self, sequence: u64) -> Option<&ReplicatedEntry<Value>> {
         self.replica_log().entry(sequence).or_else(|| self.snapshot.get(&sequence))
     }
 
