@@ -18,7 +18,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 use tumen_core::cluster::configuration::Key;
-use tumen_core::cluster::consensus::control::{Command, ControlState, Outcome};
+use tumen_core::cluster::consensus::control::{Command, ControlState, CommandOutcome};
 use tumen_core::cluster::consensus::frames::{CoordinatorFrame, LeaseFrame};
 use tumen_core::cluster::consensus::lease::{self, Release, Reply};
 use tumen_core::cluster::consensus::requests::{ClusterReply, ClusterRequest, RequestResult};
@@ -91,7 +91,7 @@ pub trait CoordinatorEnvironment: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ProposalOutcome {
     /// It was committed, with this outcome.
-    Committed(Outcome),
+    Committed(CommandOutcome),
     /// The outcome is unknown, or Raft did not accept the proposal.
     Unknown,
     /// It exceeds the size limit, and was not submitted.
@@ -925,7 +925,7 @@ fn changed_members(outline: &ProposedSnapshot, before: Option<&Snapshot>) -> Vec
 /// Logs the outcome of a proposed snapshot.
 fn log_outcome(version: Version, outcome: &ProposalOutcome) {
     match outcome {
-        ProposalOutcome::Committed(Outcome::Published { .. }) => {
+        ProposalOutcome::Committed(CommandOutcome::Published { .. }) => {
             tracing::debug!(%version, "snapshot committed");
         }
         ProposalOutcome::Committed(reason) => {

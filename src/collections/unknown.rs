@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tumen_core::encoding::{self, Container, Outcome, Place, Rewrite, keep_unknown_in};
+use tumen_core::encoding::{self, Container, PlaceOutcome, Place, Rewrite, keep_unknown_in};
 use tumen_core::table::{CollectionId, Row};
 
 use super::items::{ItemTooLong, checked_row};
@@ -74,7 +74,7 @@ impl StoredItem {
             && (self.rewrite)(stored).is_ok_and(|known| encoding::has_unknown(stored, &known, self.rewrite))
     }
 
-    fn place<'a>(&'a self, outcome: Outcome<'a>) -> Place<'a> {
+    fn place<'a>(&'a self, outcome: PlaceOutcome<'a>) -> Place<'a> {
         let Self { container, rewrite, .. } = *self;
         Place { container, rewrite, stored: Some(self.row.value()), was_read: true, outcome }
     }
@@ -132,7 +132,7 @@ impl Seen {
                     rewrite: collection.rewrite,
                     stored: former.map(|former| former.row.value()),
                     was_read: read.is_some(),
-                    outcome: Outcome::Written(row.value()),
+                    outcome: PlaceOutcome::Written(row.value()),
                 }
             }));
         }
@@ -169,8 +169,8 @@ impl Seen {
             }
             match changed.get(&item.container).filter(|it| it.rows.contains(&item.row)) {
                 Some(collection) if collection.replaces(&item.row) => _ = replaced.insert(key, item),
-                None if present.contains(&item.container) => places.push(item.place(Outcome::Unchanged)),
-                _ => places.push(item.place(Outcome::Removed)),
+                None if present.contains(&item.container) => places.push(item.place(PlaceOutcome::Unchanged)),
+                _ => places.push(item.place(PlaceOutcome::Removed)),
             }
         }
         replaced

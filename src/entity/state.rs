@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use tumen_actors::entities::{EncodedState, EntityScope, ReadStateError, WriteStateError};
 use tumen_actors::table::Table;
-use tumen_core::encoding::{self, Container, Encoding, Outcome, Place, Rewrite, rewrite};
+use tumen_core::encoding::{self, Container, Encoding, PlaceOutcome, Place, Rewrite, rewrite};
 use tumen_core::entities::EntityRecord;
 use tumen_core::entities::handlers::origin::holds_origins;
 use tumen_core::entities::watches::events::holds_events;
@@ -345,7 +345,7 @@ fn complete(
         rewrite,
         stored: resolved.as_deref().or(stored),
         was_read: true,
-        outcome: Outcome::Written(&saved.bytes),
+        outcome: PlaceOutcome::Written(&saved.bytes),
     };
     let completed = seen
         .complete(place, &saved.collections, changed)

@@ -10,7 +10,7 @@ mod sample;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use self::probe::{Outcome, Request, Shape, Step};
+use self::probe::{ProbeOutcome, Request, Shape, Step};
 
 /// Depth from which a schema is left open. A description stays within the 128 levels that JSON parsers commonly accept.
 const DEPTH_MAX: usize = 24;
@@ -31,7 +31,7 @@ pub(super) fn of<T: DeserializeOwned>() -> Schema {
     of_any(probe::follow::<T>)
 }
 
-fn of_any(follow: fn(&[Step]) -> Outcome) -> Schema {
+fn of_any(follow: fn(&[Step]) -> ProbeOutcome) -> Schema {
     let path = Vec::new();
     let outer = Vec::new();
     let mut walk = Walk { follow, path, outer, probes: 0, is_endless: false };
@@ -41,7 +41,7 @@ fn of_any(follow: fn(&[Step]) -> Outcome) -> Schema {
 
 /// A walk through all places of a type.
 struct Walk {
-    follow: fn(&[Step]) -> Outcome,
+    follow: fn(&[Step]) -> ProbeOutcome,
     path: Vec<Step>,
     /// The request before each step of the path.
     outer: Vec<Request>,
@@ -138,7 +138,7 @@ impl Walk {
         let mut path = self.path.clone();
         path.push(Step::OnlyGiven);
         let mut outcome = (self.follow)(&path);
-        while let Outcome::MissingField(name) = outcome
+        while let ProbeOutcome::MissingField(name) = outcome
             && names.contains(&name)
             && !required.contains(&name)
         {
@@ -146,7 +146,7 @@ impl Walk {
             for text in sample::TEXTS {
                 path.push(Step::Given { name, text });
                 outcome = (self.follow)(&path);
-                if matches!(outcome, Outcome::MissingField(_)) {
+                if matches!(outcome, ProbeOutcome::MissingField(_)) {
                     break;
                 }
                 path.pop();
@@ -161,7 +161,7 @@ impl Walk {
         sample::TEXTS.into_iter().find_map(|text| {
             let given = Step::Given { name, text };
             match (self.follow)(&[&self.path[..], &[Step::OnlyGiven, given, given]].concat()) {
-                Outcome::DuplicateField(main) => Some(main),
+                ProbeOutcome::DuplicateField(main) => Some(main),
                 _ => None,
             }
         })
@@ -190,14 +190,14 @@ impl Walk {
     /// The request at the end of the path, or one step further.
     fn request(&mut self, step: Option<Step>) -> Option<Request> {
         match self.probe(step) {
-            Outcome::Reached(request) => Some(request),
-            Outcome::DuplicateField(_) | Outcome::MissingField(_) | Outcome::Unknown => None,
+            ProbeOutcome::Reached(request) => Some(request),
+            ProbeOutcome::DuplicateField(_) | ProbeOutcome::MissingField(_) | ProbeOutcome::Unknown => None,
         }
     }
 
-    fn probe(&mut self, step: Option<Step>) -> Outcome {
+    fn probe(&mut self, step: Option<Step>) -> ProbeOutcome {
         if !self.may_probe() {
-            return Outcome::Unknown;
+            return ProbeOutcome::Unknown;
         }
         self.probes += 1;
         (self.follow)(&[&self.path[..], step.as_slice()].concat())

@@ -25,7 +25,7 @@ use tumen_core::encoding::Encoding;
 use tumen_core::names::children::schedules::{Times, key_of};
 use tumen_core::partitions::request::Reply;
 
-use self::driver::{Board, Driver, Offer, Outcome, SCHEDULES_MAX, stored_names, stored_times};
+use self::driver::{Board, Driver, Offer, ScheduledRunOutcome, SCHEDULES_MAX, stored_names, stored_times};
 pub use self::times::{Schedule, ScheduledRun};
 use super::child::{Child, Receive};
 use super::context::{ChildContext, RunHandler, handler_of};
@@ -282,8 +282,8 @@ pub(super) fn run_offered<'a, C: Send + 'static>(
             cx.schedules.active.iter_mut().for_each(|active| active.running = None);
 
             let outcome = match cx.replies.take_present() {
-                Some(kept) => Outcome::Kept(kept),
-                None => Outcome::Replied(reply),
+                Some(kept) => ScheduledRunOutcome::Kept(kept),
+                None => ScheduledRunOutcome::Replied(reply),
             };
             // The driver reports a failure.
             drop(done.send(outcome));

@@ -22,7 +22,7 @@ use tumen_core::partitions::replication::DiskWrite;
 use super::end_mark::End;
 use super::records::{self, KEY_LEN, RECORD_HEADER_LEN, Spans, StateRecord};
 use super::segments::{self, Manifest, STAMP_LEN, START, SYNCED, read_stamp};
-use super::versions::{Outcome, Version, Versions};
+use super::versions::{ReplayOutcome, Version, Versions};
 use crate::store::DataDir;
 
 /// Length of a record's head, which is also that of the shortest record.
@@ -142,9 +142,9 @@ pub fn replay_into(dir: &DataDir, manifest: &Manifest, contents: Option<Vec<Byte
             found.damaged.insert(manifest.first);
         }
         let replica = match versions.finish() {
-            Outcome::Whole(last) => Found::Written(Box::new((last.write, last.state, last.spans))),
-            Outcome::Deleted => Found::Deleted,
-            Outcome::Damaged(remnant) => {
+            ReplayOutcome::Whole(last) => Found::Written(Box::new((last.write, last.state, last.spans))),
+            ReplayOutcome::Deleted => Found::Deleted,
+            ReplayOutcome::Damaged(remnant) => {
                 found.remnants.extend(remnant.map(|remnant| (partition, remnant)));
                 Found::Damaged
             }

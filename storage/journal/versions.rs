@@ -16,7 +16,7 @@ pub struct Version {
 }
 
 /// The result of all records of a replica.
-pub(super) enum Outcome {
+pub(super) enum ReplayOutcome {
     Whole(Version),
     Deleted,
     /// With the last version that was whole.
@@ -71,11 +71,11 @@ impl Versions {
         self.last.as_ref().is_some_and(Version::lacks_entries)
     }
 
-    pub(super) fn finish(self) -> Outcome {
+    pub(super) fn finish(self) -> ReplayOutcome {
         match self.last.map(Version::into_whole) {
-            None if !self.may_be_outdated => Outcome::Deleted,
-            Some(Some(last)) if !self.may_be_outdated => Outcome::Whole(last),
-            last => Outcome::Damaged(last.flatten().or(self.earlier)),
+            None if !self.may_be_outdated => ReplayOutcome::Deleted,
+            Some(Some(last)) if !self.may_be_outdated => ReplayOutcome::Whole(last),
+            last => ReplayOutcome::Damaged(last.flatten().or(self.earlier)),
         }
     }
 }

@@ -8,7 +8,7 @@ use openraft::error::{ClientWriteError, Fatal, InitializeError, RaftError};
 use ractor::ActorRef;
 use tokio::sync::{broadcast, oneshot};
 use tumen_core::cluster::configuration::Configuration;
-use tumen_core::cluster::consensus::control::{Command, Founding, Outcome};
+use tumen_core::cluster::consensus::control::{Command, Founding, CommandOutcome};
 use tumen_core::cluster::consensus::slow_disks::Allowance;
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::placement::snapshot::Snapshot;
@@ -123,7 +123,7 @@ impl Handle {
     /// them.
     ///
     /// The other nodes must be reachable, and their number must be even, so that the number of voters is odd. Returns
-    /// [`Outcome::Founded`], or [`Outcome::AlreadyFounded`]. The same holds for a call after a restart in the middle of
+    /// [`CommandOutcome::Founded`], or [`CommandOutcome::AlreadyFounded`]. The same holds for a call after a restart in the middle of
     /// the bootstrap.
     pub async fn found_cluster(
         &self,
@@ -131,7 +131,7 @@ impl Handle {
         inherited: &Configuration,
         others: &Voters,
         deadline: MonotonicTime,
-    ) -> Result<Outcome, CommitError> {
+    ) -> Result<CommandOutcome, CommitError> {
         let mut voters = others.clone();
         voters.insert(self.store_id(), self.shared.store.node().clone());
         if voters.len().is_multiple_of(2) {
@@ -158,8 +158,8 @@ impl Handle {
 
         for piece in inherited.pieces(PIECE_COST) {
             match self.commit(Command::InheritConfiguration(piece), deadline).await? {
-                Outcome::ConfigurationInherited => {}
-                Outcome::AlreadyFounded { .. } => break,
+                CommandOutcome::ConfigurationInherited => {}
+                CommandOutcome::AlreadyFounded { .. } => break,
                 refused => return Ok(refused),
             }
         }
@@ -180,7 +180,7 @@ impl Handle {
     ///
     /// If no majority has acknowledged this leader recently, the leader first requests an acknowledgement. A command
     /// that can't be committed is therefore never appended, and the caller knows that nothing changed.
-    pub async fn commit(&self, command: Command, deadline: MonotonicTime) -> Result<Outcome, CommitError> {
+    pub async fn commit(&self, command: Command, deadline: MonotonicTime) -> Result<CommandOutcome, CommitError> {
         let raft = self.raft_if_leader()?;
         let len = codec::packed_len(&command);
         if len > COMMAND_LEN_MAX {

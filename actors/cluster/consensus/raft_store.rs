@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, broadcast};
-use tumen_core::cluster::consensus::control::{Command, ControlState, Founding, Outcome};
+use tumen_core::cluster::consensus::control::{Command, ControlState, Founding, CommandOutcome};
 use tumen_core::cluster::placement::snapshot::Snapshot as ClusterSnapshot;
 use tumen_core::ids::{StoreId, NodeName, Term};
 
@@ -355,7 +355,7 @@ impl RaftStateMachine<TypeConfig> for ControlStateMachine {
         Ok((self.last_applied, self.membership.clone()))
     }
 
-    async fn apply<I>(&mut self, entries: I) -> Result<Vec<Outcome>, StorageError>
+    async fn apply<I>(&mut self, entries: I) -> Result<Vec<CommandOutcome>, StorageError>
     where
         I: IntoIterator<Item = RaftEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
@@ -366,8 +366,8 @@ impl RaftStateMachine<TypeConfig> for ControlStateMachine {
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
             }
-            let outcome = command_of(&entry).map_or(Outcome::NoCommand, |command| self.state.apply(command));
-            if matches!(outcome, Outcome::Published { .. })
+            let outcome = command_of(&entry).map_or(CommandOutcome::NoCommand, |command| self.state.apply(command));
+            if matches!(outcome, CommandOutcome::Published { .. })
                 && let (Some(snapshots), Some(snapshot)) = (&self.cluster_snapshots, &self.state.snapshot)
             {
                 // There may be no subscriber.

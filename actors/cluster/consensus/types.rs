@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 use serde::{Deserialize, Serialize};
-use tumen_core::cluster::consensus::control::{Command, Outcome};
+use tumen_core::cluster::consensus::control::{Command, CommandOutcome};
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::ids::{StoreId, NodeName};
 use tumen_core::sorting::CollectOrdered;
@@ -14,7 +14,7 @@ openraft::declare_raft_types!(
     /// A voter's id is its store id, so a node that has lost its data can never vote again under the old id.
     pub(crate) TypeConfig:
         D = Proposal,
-        R = Outcome,
+        R = CommandOutcome,
         NodeId = u64,
         Node = VoterNode,
         Entry = openraft::Entry<TypeConfig>,

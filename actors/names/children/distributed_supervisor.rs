@@ -37,7 +37,7 @@ use tumen_core::supervision::Exit;
 use self::child_tasks::ChildTasks;
 use super::child::{
     ChildActor, ChildControl, ChildFactory, ChildInbox, ChildKinds, ChildMsg, ChildStartInfo, NodeDeadline,
-    Outcome, actor_name,
+    InstanceOutcome, actor_name,
 };
 use super::child_reports::ReportSender;
 use super::directory_agent::{DirectoryAgent, SupervisionContext};
@@ -98,7 +98,7 @@ impl Instance {
         self.inbox.send(ChildMsg::Stop { moves });
     }
 
-    fn take_outcome(&self) -> Outcome {
+    fn take_outcome(&self) -> InstanceOutcome {
         std::mem::take(&mut *self.control.outcome.lock())
     }
 }
@@ -427,7 +427,7 @@ impl DistributedSupervisor {
         };
         let running = self.remove_instance(state, instance, reason);
 
-        let Outcome { handed, is_restarted, is_refused, .. } =
+        let InstanceOutcome { handed, is_restarted, is_refused, .. } =
             running.map(|it| it.take_outcome()).unwrap_or_default();
         let actions = self.with_children(|children| match exit {
             _ if is_restarted => children.handle_restarted(instance, handed),

@@ -25,7 +25,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{NodeBoot, NodeName};
 use tumen_core::names::children::commands::MemberFacts;
-use tumen_core::names::children::pace::{Outcome, Pace, StopTime};
+use tumen_core::names::children::pace::{MoveResults, Pace, StopTime};
 use tumen_core::names::children::planner::{self, ChildFacts, Goal, Move, MoveOrder};
 use tumen_core::names::children::shards;
 use tumen_core::names::{Name, directories, directory_of};
@@ -125,8 +125,8 @@ impl Mover {
     }
 
     /// Starts the moves of [`Self::balance`] for a few seconds, and waits for the started moves.
-    pub async fn take_rebalance_step(&self) -> Outcome {
-        let Some(snapshot) = self.link.snapshots.newest() else { return Outcome::default() };
+    pub async fn take_rebalance_step(&self) -> MoveResults {
+        let Some(snapshot) = self.link.snapshots.newest() else { return MoveResults::default() };
         let members = member_facts(&snapshot);
         let children = pin_older_sets(&snapshot, self.table.child_facts(|_| true));
         let mut moves = self
@@ -136,7 +136,7 @@ impl Mover {
         let lossy = self.hold_back_lossy(&mut moves).await;
         let down = self.hold_back(&mut moves).await;
         if moves.is_empty() {
-            return Outcome { down, lossy, ..Outcome::default() };
+            return MoveResults { down, lossy, ..MoveResults::default() };
         }
 
         let (mut moves, older): (Vec<_>, Vec<_>) =
@@ -271,14 +271,14 @@ impl Mover {
     }
 
     /// Performs those optional moves that do no harm, and waits for them.
-    pub async fn carry_out(&self, mut moves: Vec<Move>) -> Outcome {
+    pub async fn carry_out(&self, mut moves: Vec<Move>) -> MoveResults {
         let lossy = self.hold_back_lossy(&mut moves).await;
         let down = self.hold_back(&mut moves).await;
         let outcome = self.follow(moves).await;
-        Outcome { down: outcome.down.clone().or(down), lossy: outcome.lossy.clone().or(lossy), ..outcome }
+        MoveResults { down: outcome.down.clone().or(down), lossy: outcome.lossy.clone().or(lossy), ..outcome }
     }
 
-    async fn follow(&self, moves: Vec<Move>) -> Outcome {
+    async fn follow(&self, moves: Vec<Move>) -> MoveResults {
         let mut pace = Pace::new(self.clock.now(), moves);
         while !pace.is_done() {
             // Wait for the restore, because a child's hooks could neither save nor send during it.

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tumen_core::cluster::configuration::{
     CatchUp, Change, Configuration, ExpectedVersion, Followed, Invalid, Json, Key, Refused, Write, Written,
 };
-use tumen_core::cluster::consensus::control::{Command, ControlState, Outcome};
+use tumen_core::cluster::consensus::control::{Command, ControlState, CommandOutcome};
 use tumen_core::cluster::topics::{Message, Topic};
 use tumen_core::ids::{ClusterId, ConfigVersion, NodeName};
 use tumen_core::partitions::request;
@@ -284,7 +284,7 @@ impl ClusterConfig {
             return ConfigReply::NotLeader(None);
         }
         match consensus.commit(Command::Configure(write), deadline).await {
-            Ok(Outcome::Configured(outcome)) => ConfigReply::Written(outcome),
+            Ok(CommandOutcome::Configured(outcome)) => ConfigReply::Written(outcome),
             // The cluster is not bootstrapped yet.
             Ok(_) => ConfigReply::NotLeader(None),
             Err(CommitError::NotLeader { hint }) => ConfigReply::NotLeader(hint),

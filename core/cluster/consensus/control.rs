@@ -52,11 +52,11 @@ pub struct Founding {
 /// A change that the voters are asked to commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Bootstrap the cluster. The outcome is [`Outcome::Founded`], or [`Outcome::AlreadyFounded`] with the existing
+    /// Bootstrap the cluster. The outcome is [`CommandOutcome::Founded`], or [`CommandOutcome::AlreadyFounded`] with the existing
     /// cluster.
     FoundCluster(Founding),
-    /// Publish the next snapshot, if the current version is still `based_on`. Answered by [`Outcome::Published`]. With
-    /// [`Outcome::Conflict`] or [`Outcome::Invalid`] nothing changed.
+    /// Publish the next snapshot, if the current version is still `based_on`. Answered by [`CommandOutcome::Published`]. With
+    /// [`CommandOutcome::Conflict`] or [`CommandOutcome::Invalid`] nothing changed.
     Publish {
         /// The current version when the snapshot was computed; [`Version::ZERO`] before the first.
         based_on: Version,
@@ -64,7 +64,7 @@ pub enum Command {
         outline: ProposedSnapshot,
     },
     /// Change the in-sync replicas of some partitions in the current snapshot. Each update is checked separately.
-    /// Answered by [`Outcome::InSyncUpdated`].
+    /// Answered by [`CommandOutcome::InSyncUpdated`].
     UpdateInSync(Vec<InSyncUpdate>),
     /// Let a lost partition continue with the replicas that are left, on an operator's request. This publishes the next
     /// snapshot, if the current version is still `based_on`. Answered like [`Command::Publish`].
@@ -78,11 +78,11 @@ pub enum Command {
         /// The replicas that it continues with, sorted. If empty, the partition restarts empty.
         survivors: Vec<ReplicaId>,
     },
-    /// Change the cluster's own configuration. Answered by [`Outcome::Configured`].
+    /// Change the cluster's own configuration. Answered by [`CommandOutcome::Configured`].
     Configure(configuration::Write),
     /// Start with this piece of another cluster's configuration. A node sends this before it bootstraps a cluster that
-    /// continues the other one. The outcome is [`Outcome::ConfigurationInherited`]. With [`Outcome::AlreadyFounded`] or
-    /// [`Outcome::Invalid`] nothing changed.
+    /// continues the other one. The outcome is [`CommandOutcome::ConfigurationInherited`]. With [`CommandOutcome::AlreadyFounded`] or
+    /// [`CommandOutcome::Invalid`] nothing changed.
     InheritConfiguration(configuration::Inherited),
 }
 
@@ -101,7 +101,7 @@ pub struct InSyncUpdate {
 
 /// Result of a [`Command`], the same on every voter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Outcome {
+pub enum CommandOutcome {
     /// The log entry contains no command.
     NoCommand,
     /// The cluster is bootstrapped.
@@ -180,7 +180,7 @@ impl ControlState {
     }
 
     /// Applies one committed command. Every voter calls this with the same commands in the same order.
-    pub fn apply(&mut self, command: &Command) -> Outcome {
+    pub fn apply(&mut self, command: &Command) -> CommandOutcome {
         match command {
             Command::FoundCluster(founding) => self.apply_founding(founding),
             Command::Publish { based_on, outline } => self.apply_publish(*based_on, outline, None),
@@ -188,33 +188,33 @@ impl ControlState {
             Command::AcceptLoss { based_on, outline, partition, survivors } => {
                 self.apply_publish(*based_on, outline, Some((*partition, survivors)))
             }
-            Command::Configure(_) if self.founding.is_none() => Outcome::Invalid(Invalid::NotFounded),
+            Command::Configure(_) if self.founding.is_none() => CommandOutcome::Invalid(Invalid::NotFounded),
             Command::Configure(write) => {
-                Outcome::Configured(Arc::make_mut(&mut self.configuration).write(write))
+                CommandOutcome::Configured(Arc::make_mut(&mut self.configuration).write(write))
             }
             Command::InheritConfiguration(piece) => self.apply_inherit(piece),
         }
     }
 
-    fn apply_inherit(&mut self, piece: &configuration::Inherited) -> Outcome {
+    fn apply_inherit(&mut self, piece: &configuration::Inherited) -> CommandOutcome {
         if let Some(existing) = &self.founding {
-            return Outcome::AlreadyFounded { id: existing.id };
+            return CommandOutcome::AlreadyFounded { id: existing.id };
         }
         match Arc::make_mut(&mut self.configuration).inherit(piece) {
-            true => Outcome::ConfigurationInherited,
-            false => Outcome::Invalid(Invalid::ConfigurationTooLarge),
+            true => CommandOutcome::ConfigurationInherited,
+            false => CommandOutcome::Invalid(Invalid::ConfigurationTooLarge),
         }
     }
 
-    fn apply_founding(&mut self, founding: &Founding) -> Outcome {
+    fn apply_founding(&mut self, founding: &Founding) -> CommandOutcome {
         if let Some(existing) = &self.founding {
-            return Outcome::AlreadyFounded { id: existing.id };
+            return CommandOutcome::AlreadyFounded { id: existing.id };
         }
         if let Err(why) = founding.validate() {
-            return Outcome::Invalid(why);
+            return CommandOutcome::Invalid(why);
         }
         self.founding = Some(founding.clone());
-        Outcome::Founded
+        CommandOutcome::Founded
     }
 
     fn apply_publish(
@@ -222,12 +222,12 @@ impl ControlState {
         based_on: Version,
         outline: &ProposedSnapshot,
         loss: Option<(PartitionId, &[ReplicaId])>,
-    ) -> Outcome {
+    ) -> CommandOutcome {
         let version = self.version();
         let previous = self.snapshot.as_deref();
         // In-sync replicas changed since it was computed. The leader can compute it again.
         if based_on != version || previous.is_some_and(|previous| previous.steps != outline.steps()) {
-            return Outcome::Conflict { version };
+            return CommandOutcome::Conflict { version };
         }
 
         let checked = match (previous, loss) {
@@ -242,16 +242,16 @@ impl ControlState {
             Ok(snapshot) => {
                 let version = snapshot.version;
                 self.snapshot = Some(Arc::new(snapshot));
-                Outcome::Published { version }
+                CommandOutcome::Published { version }
             }
-            Err(why) => Outcome::Invalid(why),
+            Err(why) => CommandOutcome::Invalid(why),
         }
     }
 
-    fn apply_in_sync_updates(&mut self, updates: &[InSyncUpdate]) -> Outcome {
+    fn apply_in_sync_updates(&mut self, updates: &[InSyncUpdate]) -> CommandOutcome {
         let Some(current) = &self.snapshot else {
             let refused = |update: &InSyncUpdate| Err(InSyncUpdateRefused::NoPartition(update.partition));
-            return Outcome::InSyncUpdated(updates.iter().map(refused).collect());
+            return CommandOutcome::InSyncUpdated(updates.iter().map(refused).collect());
         };
 
         let mut next = Snapshot::clone(current);
@@ -260,7 +260,7 @@ impl ControlState {
             next.steps += 1;
             self.snapshot = Some(Arc::new(next.sealed()));
         }
-        Outcome::InSyncUpdated(outcomes)
+        CommandOutcome::InSyncUpdated(outcomes)
     }
 
     /// Returns the snapshot if it may be the next one.

@@ -71,7 +71,7 @@ pub use self::replicas::strategies::{Move, Preview, certify_change};
 pub use self::primaries::unreadable::UnreadableReplicas;
 use crate::assignment::Strategy;
 use crate::cluster::configuration::Key;
-use crate::cluster::consensus::control::{Command, ControlState, Outcome};
+use crate::cluster::consensus::control::{Command, ControlState, CommandOutcome};
 use crate::cluster::consensus::lease::{self, Grantor, Release, SnapshotId};
 use crate::cluster::consensus::voters::VOTERS_MAX;
 use crate::cluster::deploys::format::SwitchStage;
@@ -439,7 +439,7 @@ impl Coordinator {
 
     /// Raft responded to a proposed snapshot. `None` means that the outcome is unknown. It is then safe to propose the
     /// same snapshot again, because a snapshot is accepted only on top of the version that it was made for.
-    pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&Outcome>) -> Vec<Action> {
+    pub fn handle_snapshot_outcome(&mut self, now: Now, outcome: Option<&CommandOutcome>) -> Vec<Action> {
         self.losses.handle_outcome(outcome);
         self.proposals.handle_snapshot_outcome(now.moment, outcome, &mut self.grantor);
         self.decide(now)
@@ -456,7 +456,7 @@ impl Coordinator {
         &mut self,
         now: Now,
         key: &Key,
-        outcome: Option<&Outcome>,
+        outcome: Option<&CommandOutcome>,
     ) -> Vec<Action> {
         self.departures.handle_configure_outcome(key, outcome);
         if outcome.is_none() {

@@ -29,7 +29,7 @@ pub struct Place<'a> {
     /// False if the handler has not seen that value, which therefore can't have moved.
     pub was_read: bool,
     /// The handler's effect.
-    pub outcome: Outcome<'a>,
+    pub outcome: PlaceOutcome<'a>,
 }
 
 /// The state, or a collection with its id.
@@ -45,7 +45,7 @@ pub enum Container {
 
 /// The effect of a handler on a [`Place`].
 #[derive(Clone, Copy, Debug)]
-pub enum Outcome<'a> {
+pub enum PlaceOutcome<'a> {
     /// The value stays as it is stored.
     Unchanged,
     /// The value was removed.
@@ -81,7 +81,7 @@ pub fn keep_unknown_in(places: &[Place<'_>]) -> Result<Vec<Option<Vec<u8>>>, Err
         return Err(unclear());
     }
     let encode = |(place, trees): (&Place<'_>, &Trees)| match (place.outcome, &trees.changed) {
-        (Outcome::Written(bytes), Some(tree)) if tree.seal() => {
+        (PlaceOutcome::Written(bytes), Some(tree)) if tree.seal() => {
             encode_checked(tree, bytes.to_vec(), place.rewrite).map(Some)
         }
         _ => Ok(None),
@@ -98,9 +98,9 @@ impl Trees {
         let known = place.stored.map(read).transpose()?;
         let mut changed = None;
         match place.outcome {
-            Outcome::Unchanged => known.iter().for_each(|known| known.walk(&mut |it| it.set_carried())),
-            Outcome::Removed => {}
-            Outcome::Written(bytes) => changed = Some(parse(bytes)?),
+            PlaceOutcome::Unchanged => known.iter().for_each(|known| known.walk(&mut |it| it.set_carried())),
+            PlaceOutcome::Removed => {}
+            PlaceOutcome::Written(bytes) => changed = Some(parse(bytes)?),
         }
         Ok(Self { site: Site { at, container: place.container }, known, changed })
     }

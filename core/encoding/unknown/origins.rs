@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::lists::{CANDIDATES_MAX, count_equal_parts, id, label, parts};
-use super::moves::{Container, Outcome, Place, Trees};
+use super::moves::{Container, PlaceOutcome, Place, Trees};
 use crate::SortedMap;
 use crate::encoding::tree::{Form, Value, mix};
 
@@ -96,9 +96,9 @@ impl Origins {
                 }
 
                 let fate = match place.outcome {
-                    Outcome::Removed => Fate::Removed,
-                    Outcome::Written(_) if !hashes.contains(&value.hash) => Fate::Overwritten,
-                    Outcome::Written(_) | Outcome::Unchanged => Fate::Stays,
+                    PlaceOutcome::Removed => Fate::Removed,
+                    PlaceOutcome::Written(_) if !hashes.contains(&value.hash) => Fate::Overwritten,
+                    PlaceOutcome::Written(_) | PlaceOutcome::Unchanged => Fate::Stays,
                 };
                 let origin = Origin { value: Arc::clone(value), site: trees.site, fate };
                 if let Some(identity) = identity(value) {

@@ -55,7 +55,7 @@ pub struct StopTime {
 
 /// The results of the moves so far.
 #[derive(Clone, Debug, Default)]
-pub struct Outcome {
+pub struct MoveResults {
     /// Number of children that run again.
     pub moved: usize,
     /// Number of children that did not start on their planned nodes.
@@ -81,7 +81,7 @@ pub struct Pace {
     lanes: SortedMap<(Option<NodeBoot>, Kind), Lane>,
     /// The kinds of which a child has arrived.
     proven: BTreeSet<Kind>,
-    outcome: Outcome,
+    outcome: MoveResults,
 }
 
 impl Pace {
@@ -93,7 +93,7 @@ impl Pace {
             lane.is_forced |= is_forced;
             lane.queue.push_back(order);
         }
-        Self { begun: now, lanes, proven: BTreeSet::new(), outcome: Outcome::default() }
+        Self { begun: now, lanes, proven: BTreeSet::new(), outcome: MoveResults::default() }
     }
 
     /// Follows the moves in progress, and returns the commands to send.
@@ -222,7 +222,7 @@ impl Pace {
     }
 
     /// The results so far.
-    pub const fn outcome(&self) -> &Outcome {
+    pub const fn outcome(&self) -> &MoveResults {
         &self.outcome
     }
 }
@@ -264,7 +264,7 @@ impl Lane {
         }
     }
 
-    fn follow(&mut self, now: MonotonicTime, status_of: StatusOf<'_>, outcome: &mut Outcome) {
+    fn follow(&mut self, now: MonotonicTime, status_of: StatusOf<'_>, outcome: &mut MoveResults) {
         // Quick children must not widen the window while slow ones pile up in it.
         let late = self.flights.iter().filter(|flight| self.is_late(now.since(flight.begun))).count();
         let may_grow = late < WINDOW_MIN + self.window() / 8;
@@ -331,7 +331,7 @@ impl Lane {
         }
     }
 
-    const fn handle_failed(&mut self, outcome: &mut Outcome) {
+    const fn handle_failed(&mut self, outcome: &mut MoveResults) {
         outcome.failed += 1;
         self.failures += 1;
         self.credit /= 2;

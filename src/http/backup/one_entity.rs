@@ -23,7 +23,7 @@ use crate::http::app::AppState;
 use crate::http::requests::error_response::ErrorResponse;
 use crate::http::requests::json_body::{self, Parser};
 use crate::http::requests::query;
-use crate::node::backup::one_entity::{Outcome, OverdueSchedule, Request, Restorer};
+use crate::node::backup::one_entity::{EntityRestoreOutcome, OverdueSchedule, Request, Restorer};
 use crate::node::messages::client::parameters_of;
 
 /// Records of a backup. Those of other entities are ignored.
@@ -146,7 +146,7 @@ fn read_upload(
 }
 
 impl Report {
-    fn of(Outcome { letters: messages, schedules, unanswered, has_unknown_keys }: Outcome) -> Self {
+    fn of(EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys }: EntityRestoreOutcome) -> Self {
         let all = messages.iter().filter_map(Pending::of);
         let (unknown, pending) = all.partition(|it| matches!(it.fate, Fate::Unknown | Fate::MaybeDropped));
         Self {

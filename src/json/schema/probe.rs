@@ -66,7 +66,7 @@ pub(super) struct Request {
 /// The end of a probe.
 #[derive(Debug, thiserror::Error)]
 #[error("the type was only probed")]
-pub(super) enum Outcome {
+pub(super) enum ProbeOutcome {
     Reached(Request),
     DuplicateField(&'static str),
     MissingField(&'static str),
@@ -74,7 +74,7 @@ pub(super) enum Outcome {
     Unknown,
 }
 
-impl de::Error for Outcome {
+impl de::Error for ProbeOutcome {
     fn custom<T: Display>(_: T) -> Self {
         Self::Unknown
     }
@@ -89,9 +89,9 @@ impl de::Error for Outcome {
 }
 
 /// Follows a path through a type.
-pub(super) fn follow<T: DeserializeOwned>(path: &[Step]) -> Outcome {
+pub(super) fn follow<T: DeserializeOwned>(path: &[Step]) -> ProbeOutcome {
     // A `Deserialize` that unwraps its errors panics here.
-    catch_unwind(|| T::deserialize(Probe(path)).err()).ok().flatten().unwrap_or(Outcome::Unknown)
+    catch_unwind(|| T::deserialize(Probe(path)).err()).ok().flatten().unwrap_or(ProbeOutcome::Unknown)
 }
 
 /// The rest of the path.
@@ -101,54 +101,54 @@ struct Probe<'a>(&'a [Step]);
 /// Each shape has its own function, so that a visitor is compiled only for the one that it requests.
 impl Probe<'_> {
     /// Returns the next step and the path after it. At the end of the path, it returns the request.
-    fn next(self, shape: Shape, visitor: &'static str) -> Result<(Step, Self), Outcome> {
+    fn next(self, shape: Shape, visitor: &'static str) -> Result<(Step, Self), ProbeOutcome> {
         match self.0.split_first() {
             Some((step, rest)) => Ok((*step, Probe(rest))),
-            None => Err(Outcome::Reached(Request { shape, visitor })),
+            None => Err(ProbeOutcome::Reached(Request { shape, visitor })),
         }
     }
 
-    fn plain<'de, V: Visitor<'de>>(self, shape: Shape, _: V) -> Result<V::Value, Outcome> {
+    fn plain<'de, V: Visitor<'de>>(self, shape: Shape, _: V) -> Result<V::Value, ProbeOutcome> {
         self.next(shape, type_name::<V>())?;
-        Err(Outcome::Unknown)
+        Err(ProbeOutcome::Unknown)
     }
 
-    fn option<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, Outcome> {
-        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else { return Err(Outcome::Unknown) };
+    fn option<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
+        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else { return Err(ProbeOutcome::Unknown) };
         visitor.visit_some(rest)
     }
 
-    fn newtype<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, Outcome> {
-        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else { return Err(Outcome::Unknown) };
+    fn newtype<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
+        let (Step::Inner, rest) = self.next(shape, type_name::<V>())? else { return Err(ProbeOutcome::Unknown) };
         visitor.visit_newtype_struct(rest)
     }
 
-    fn elements<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, Outcome> {
+    fn elements<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
         let (Step::Element(before), rest) = self.next(shape, type_name::<V>())? else {
-            return Err(Outcome::Unknown);
+            return Err(ProbeOutcome::Unknown);
         };
         visitor.visit_seq(Elements { before: Some(before), rest })
     }
 
-    fn entries<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, Outcome> {
+    fn entries<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
         let (Step::MapValue, rest) = self.next(shape, type_name::<V>())? else {
-            return Err(Outcome::Unknown);
+            return Err(ProbeOutcome::Unknown);
         };
         visitor.visit_map(MapValue(Some(rest)))
     }
 
-    fn fields<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, Outcome> {
+    fn fields<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
         match self.next(shape, type_name::<V>())? {
             (Step::Field(_), _) => visitor.visit_map(Fields(self.0)),
             // The value is dropped, so that no outer struct reports its own missing fields.
-            (Step::OnlyGiven, rest) => visitor.visit_map(Fields(rest.0)).and(Err(Outcome::Unknown)),
-            _ => Err(Outcome::Unknown),
+            (Step::OnlyGiven, rest) => visitor.visit_map(Fields(rest.0)).and(Err(ProbeOutcome::Unknown)),
+            _ => Err(ProbeOutcome::Unknown),
         }
     }
 
-    fn variant<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, Outcome> {
+    fn variant<'de, V: Visitor<'de>>(self, shape: Shape, visitor: V) -> Result<V::Value, ProbeOutcome> {
         let (Step::Variant(name), rest) = self.next(shape, type_name::<V>())? else {
-            return Err(Outcome::Unknown);
+            return Err(ProbeOutcome::Unknown);
         };
         visitor.visit_enum(Variant { name, rest })
     }
@@ -162,14 +162,14 @@ macro_rules! requests {
         requests!(@one $method $arguments $enter $shape);
     )+};
     (@one $method:ident ($($argument:ident: $type:ty),*) $enter:ident $shape:expr) => {
-        fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, Outcome> {
+        fn $method<V: Visitor<'de>>(self, $($argument: $type,)* visitor: V) -> Result<V::Value, ProbeOutcome> {
             self.$enter($shape, visitor)
         }
     };
 }
 
 impl<'de> Deserializer<'de> for Probe<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
     requests! {
         deserialize_any deserialize_ignored_any () => plain(Shape::Any);
@@ -199,9 +199,9 @@ struct Elements<'a> {
 }
 
 impl<'de> SeqAccess<'de> for Elements<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Outcome> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, ProbeOutcome> {
         let Some(before) = self.before else { return Ok(None) };
         self.before = before.checked_sub(1);
         if before == 0 { seed.deserialize(self.rest) } else { sample::of(seed, sample::TEXTS[0]) }.map(Some)
@@ -212,23 +212,23 @@ impl<'de> SeqAccess<'de> for Elements<'_> {
 struct MapValue<'a>(Option<Probe<'a>>);
 
 impl<'de> MapAccess<'de> for MapValue<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, _: K) -> Result<Option<K::Value>, Outcome> {
-        Err(Outcome::Unknown)
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, _: K) -> Result<Option<K::Value>, ProbeOutcome> {
+        Err(ProbeOutcome::Unknown)
     }
 
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, _: S) -> Result<S::Value, Outcome> {
-        Err(Outcome::Unknown)
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, _: S) -> Result<S::Value, ProbeOutcome> {
+        Err(ProbeOutcome::Unknown)
     }
 
     fn next_entry_seed<K: DeserializeSeed<'de>, S: DeserializeSeed<'de>>(
         &mut self,
         _: K,
         seed: S,
-    ) -> Result<Option<(K::Value, S::Value)>, Outcome> {
+    ) -> Result<Option<(K::Value, S::Value)>, ProbeOutcome> {
         let Some(rest) = self.0.take() else { return Ok(None) };
-        Err(seed.deserialize(rest).err().unwrap_or(Outcome::Unknown))
+        Err(seed.deserialize(rest).err().unwrap_or(ProbeOutcome::Unknown))
     }
 }
 
@@ -236,21 +236,21 @@ impl<'de> MapAccess<'de> for MapValue<'_> {
 struct Fields<'a>(&'a [Step]);
 
 impl<'de> MapAccess<'de> for Fields<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
-    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, Outcome> {
+    fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, ProbeOutcome> {
         let [Step::Field(name) | Step::Given { name, .. }, ..] = self.0 else { return Ok(None) };
         seed.deserialize(StrDeserializer::new(name)).map(Some)
     }
 
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Outcome> {
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, ProbeOutcome> {
         match std::mem::take(&mut self.0) {
             [Step::Given { text, .. }, rest @ ..] => {
                 self.0 = rest;
                 sample::of(seed, text)
             }
-            [_, rest @ ..] => seed.deserialize(Probe(rest)).and(Err(Outcome::Unknown)),
-            [] => Err(Outcome::Unknown),
+            [_, rest @ ..] => seed.deserialize(Probe(rest)).and(Err(ProbeOutcome::Unknown)),
+            [] => Err(ProbeOutcome::Unknown),
         }
     }
 }
@@ -261,26 +261,26 @@ struct Variant<'a> {
 }
 
 impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
     type Variant = Probe<'a>;
 
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Probe<'a>), Outcome> {
-        Ok((seed.deserialize(StrDeserializer::<Outcome>::new(self.name))?, self.rest))
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Probe<'a>), ProbeOutcome> {
+        Ok((seed.deserialize(StrDeserializer::<ProbeOutcome>::new(self.name))?, self.rest))
     }
 }
 
 impl<'de> VariantAccess<'de> for Probe<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
-    fn unit_variant(self) -> Result<(), Outcome> {
-        Err(Outcome::Reached(Request { shape: Shape::UnitVariant, visitor: "" }))
+    fn unit_variant(self) -> Result<(), ProbeOutcome> {
+        Err(ProbeOutcome::Reached(Request { shape: Shape::UnitVariant, visitor: "" }))
     }
 
-    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Outcome> {
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, ProbeOutcome> {
         seed.deserialize(self)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Outcome> {
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, ProbeOutcome> {
         self.elements(Shape::Tuple(len), visitor)
     }
 
@@ -288,7 +288,7 @@ impl<'de> VariantAccess<'de> for Probe<'_> {
         self,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Outcome> {
+    ) -> Result<V::Value, ProbeOutcome> {
         self.fields(Shape::Struct(fields), visitor)
     }
 }

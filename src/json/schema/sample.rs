@@ -6,7 +6,7 @@ use std::cell::Cell;
 use serde::de::value::{MapDeserializer, StrDeserializer};
 use serde::de::{DeserializeSeed, Deserializer, EnumAccess, SeqAccess, VariantAccess, Visitor};
 
-use super::probe::Outcome;
+use super::probe::ProbeOutcome;
 
 /// Number of nested values that a sample may have. This bounds recursion.
 const VALUES_MAX: usize = 64;
@@ -26,9 +26,9 @@ pub(super) const TEXTS: [&str; 10] = [
 ];
 
 /// Makes up a value whose strings are all `text`.
-pub(super) fn of<'de, S: DeserializeSeed<'de>>(seed: S, text: &str) -> Result<S::Value, Outcome> {
+pub(super) fn of<'de, S: DeserializeSeed<'de>>(seed: S, text: &str) -> Result<S::Value, ProbeOutcome> {
     // A field that is missing from the sample doesn't belong to the probed type.
-    seed.deserialize(Sample { text, values_left: &Cell::new(VALUES_MAX) }).map_err(|_| Outcome::Unknown)
+    seed.deserialize(Sample { text, values_left: &Cell::new(VALUES_MAX) }).map_err(|_| ProbeOutcome::Unknown)
 }
 
 #[derive(Clone, Copy)]
@@ -38,22 +38,22 @@ struct Sample<'a> {
 }
 
 impl Sample<'_> {
-    fn nested(self) -> Result<Self, Outcome> {
-        self.values_left.set(self.values_left.get().checked_sub(1).ok_or(Outcome::Unknown)?);
+    fn nested(self) -> Result<Self, ProbeOutcome> {
+        self.values_left.set(self.values_left.get().checked_sub(1).ok_or(ProbeOutcome::Unknown)?);
         Ok(self)
     }
 }
 
 macro_rules! constants {
     ($($($method:ident)+ => $visit:ident $value:tt;)*) => {$($(
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeOutcome> {
             visitor.$visit $value
         }
     )+)*};
 }
 
 impl<'de> Deserializer<'de> for Sample<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
     constants! {
         deserialize_ignored_any deserialize_unit => visit_unit();
@@ -67,7 +67,7 @@ impl<'de> Deserializer<'de> for Sample<'_> {
         deserialize_map => visit_map(MapDeserializer::new(std::iter::empty::<((), ())>()));
     }
 
-    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeOutcome> {
         match self.text {
             "a" => visitor.visit_unit(),
             "1" => visitor.visit_u64(1),
@@ -75,27 +75,27 @@ impl<'de> Deserializer<'de> for Sample<'_> {
         }
     }
 
-    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeOutcome> {
         visitor.visit_str(self.text)
     }
 
-    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeOutcome> {
         visitor.visit_str(self.text)
     }
 
-    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Outcome> {
+    fn deserialize_unit_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, ProbeOutcome> {
         visitor.visit_unit()
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Outcome> {
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, ProbeOutcome> {
         visitor.visit_newtype_struct(self.nested()?)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Outcome> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, ProbeOutcome> {
         self.deserialize_tuple(0, visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Outcome> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, ProbeOutcome> {
         visitor.visit_seq(Elements { left: len, sample: self })
     }
 
@@ -104,7 +104,7 @@ impl<'de> Deserializer<'de> for Sample<'_> {
         _: &str,
         len: usize,
         visitor: V,
-    ) -> Result<V::Value, Outcome> {
+    ) -> Result<V::Value, ProbeOutcome> {
         self.deserialize_tuple(len, visitor)
     }
 
@@ -113,7 +113,7 @@ impl<'de> Deserializer<'de> for Sample<'_> {
         _: &str,
         fields: &[&str],
         visitor: V,
-    ) -> Result<V::Value, Outcome> {
+    ) -> Result<V::Value, ProbeOutcome> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 
@@ -122,10 +122,10 @@ impl<'de> Deserializer<'de> for Sample<'_> {
         _: &str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> Result<V::Value, Outcome> {
+    ) -> Result<V::Value, ProbeOutcome> {
         let sample = self.nested()?;
         // The variant changes with the depth, so that a recursive enum reaches one that terminates the recursion.
-        let at = sample.values_left.get().checked_rem(variants.len()).ok_or(Outcome::Unknown)?;
+        let at = sample.values_left.get().checked_rem(variants.len()).ok_or(ProbeOutcome::Unknown)?;
         visitor.visit_enum(Variant { name: variants[at], sample })
     }
 }
@@ -136,9 +136,9 @@ struct Elements<'a> {
 }
 
 impl<'de> SeqAccess<'de> for Elements<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Outcome> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, ProbeOutcome> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
         seed.deserialize(self.sample.nested()?).map(Some)
@@ -151,30 +151,30 @@ struct Variant<'a> {
 }
 
 impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
     type Variant = Sample<'a>;
 
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Sample<'a>), Outcome> {
-        Ok((seed.deserialize(StrDeserializer::<Outcome>::new(self.name))?, self.sample))
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Sample<'a>), ProbeOutcome> {
+        Ok((seed.deserialize(StrDeserializer::<ProbeOutcome>::new(self.name))?, self.sample))
     }
 }
 
 impl<'de> VariantAccess<'de> for Sample<'_> {
-    type Error = Outcome;
+    type Error = ProbeOutcome;
 
-    fn unit_variant(self) -> Result<(), Outcome> {
+    fn unit_variant(self) -> Result<(), ProbeOutcome> {
         Ok(())
     }
 
-    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Outcome> {
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, ProbeOutcome> {
         seed.deserialize(self)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Outcome> {
+    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, ProbeOutcome> {
         self.deserialize_tuple(len, visitor)
     }
 
-    fn struct_variant<V: Visitor<'de>>(self, fields: &[&str], visitor: V) -> Result<V::Value, Outcome> {
+    fn struct_variant<V: Visitor<'de>>(self, fields: &[&str], visitor: V) -> Result<V::Value, ProbeOutcome> {
         self.deserialize_tuple(fields.len(), visitor)
     }
 }

@@ -88,12 +88,12 @@ struct Declared {
 /// A run whose beginning is stored.
 pub(super) struct Offer {
     pub(super) run: ScheduledRun,
-    pub(super) done: oneshot::Sender<Outcome>,
+    pub(super) done: oneshot::Sender<ScheduledRunOutcome>,
     at: Instant,
 }
 
 /// The result of a run's handler.
-pub(super) enum Outcome {
+pub(super) enum ScheduledRunOutcome {
     Replied(Reply),
     /// The run continues until this reply is sent or dropped.
     Kept(Arc<KeptReply>),
@@ -142,7 +142,7 @@ impl Board {
         self.state.lock().offer.as_ref().map(|offer| offer.at)
     }
 
-    fn offer(&self, run: ScheduledRun) -> oneshot::Receiver<Outcome> {
+    fn offer(&self, run: ScheduledRun) -> oneshot::Receiver<ScheduledRunOutcome> {
         let (done, result) = oneshot::channel();
         let mut state = self.state.lock();
         state.offer = if state.is_finishing { None } else { Some(Offer { run, done, at: Instant::now() }) };
@@ -455,8 +455,8 @@ impl Driver {
         let result = self.board.offer(run.clone());
         self.waker.wake_by_ref();
         match result.await {
-            Ok(Outcome::Replied(reply)) => self.handle_reply(run, &reply),
-            Ok(Outcome::Kept(reply)) => self.add_pending(run, reply),
+            Ok(ScheduledRunOutcome::Replied(reply)) => self.handle_reply(run, &reply),
+            Ok(ScheduledRunOutcome::Kept(reply)) => self.add_pending(run, reply),
             // The handler did not begin, or the overseer has reported its interruption.
             Err(_) => {}
         }

@@ -48,7 +48,7 @@ pub(crate) struct Request {
     pub(crate) schedule_name: fn(&str) -> &str,
 }
 
-pub(crate) struct Outcome {
+pub(crate) struct EntityRestoreOutcome {
     /// The entity's letters in the cluster, and those that only the backup has.
     pub(crate) letters: Vec<Found>,
     pub(crate) schedules: Vec<OverdueSchedule>,
@@ -82,7 +82,7 @@ pub(crate) struct Restorer {
 }
 
 impl Restorer {
-    pub(crate) async fn run(&self, request: &Request) -> Result<Outcome> {
+    pub(crate) async fn run(&self, request: &Request) -> Result<EntityRestoreOutcome> {
         for attempt in 0..ATTEMPTS {
             let token = clock::random_u64();
             let outcome = self.attempt(request, token).await;
@@ -102,7 +102,7 @@ impl Restorer {
     }
 
     /// `None`: the hold has not lasted, so the listings may be missing letters. None was dropped.
-    async fn attempt(&self, request: &Request, token: u64) -> Result<Option<Outcome>> {
+    async fn attempt(&self, request: &Request, token: u64) -> Result<Option<EntityRestoreOutcome>> {
         let own = self.own_partition()?;
         let within = self.partitions.call_options().within * HELD_FOR_CALLS;
         let first = if request.is_check { Step::Search } else { Step::Hold { token, within } };
@@ -137,7 +137,7 @@ impl Restorer {
             self.drop_rolled_back(&mut messages).await;
         }
         messages.extend(self.backup.missing_from(&request.letters, &messages, unanswered.is_empty()));
-        Ok(Some(Outcome { letters: messages, schedules, unanswered, has_unknown_keys }))
+        Ok(Some(EntityRestoreOutcome { letters: messages, schedules, unanswered, has_unknown_keys }))
     }
 
     /// Returns the parts that replace the entity, and what becomes of the overdue schedules in them.

@@ -190,7 +190,7 @@ async fn a_configuration_as_large_as_it_may_be_survives_a_restart() {
         let command = Arc::new(Command::Configure(write));
         let payload = EntryPayload::Normal(Proposal { id: index, command });
         let outcomes = machine.apply([RaftEntry { payload, ..blank(1, index) }]).await.unwrap();
-        refused += usize::from(matches!(outcomes[..], [Outcome::Configured(Err(_))]));
+        refused += usize::from(matches!(outcomes[..], [CommandOutcome::Configured(Err(_))]));
     }
     assert!(refused > 0, "it is full");
     let before = Arc::clone(&machine.state.configuration);

@@ -44,7 +44,7 @@ impl NodeDeadline {
 /// The result of an instance, for its supervisor. It is shared here because ractor passes an actor's error only as
 /// text.
 #[derive(Debug, Default)]
-pub(crate) struct Outcome {
+pub(crate) struct InstanceOutcome {
     /// Reason why it did not start.
     pub(crate) start_error: Option<ChildStartError>,
     /// Data for the next instance.
@@ -58,7 +58,7 @@ pub(crate) struct Outcome {
 #[derive(Debug)]
 pub(crate) struct ChildControl {
     pub(crate) supervised: SupervisedInstance,
-    pub(crate) outcome: Mutex<Outcome>,
+    pub(crate) outcome: Mutex<InstanceOutcome>,
     /// Set once the instance's claim has appeared in this node's name table.
     pub(crate) fence: OnceLock<FencingToken>,
     pub(crate) offers: Offers,

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use tumen_core::backoff::Backoff;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::names::children::commands::MemberFacts;
-use tumen_core::names::children::pace::Outcome;
+use tumen_core::names::children::pace::MoveResults;
 use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::names::children::planner::lasting::{Ages, confirmed_by};
 use tumen_core::names::children::planner::{ChildFacts, Goal, Move, is_worthwhile};
@@ -88,7 +88,7 @@ impl Mover {
         })
     }
 
-    async fn move_active_children(&self, members: &[MemberFacts]) -> Outcome {
+    async fn move_active_children(&self, members: &[MemberFacts]) -> MoveResults {
         let children = self.table.child_facts(|spec| *spec.strategy() == PlacementStrategy::UniformActive);
         let mut moves = self.plan_idle_first(children, &|all| self.plan(members, all, Goal::Placed)).await;
         moves.retain(|planned| !planned.is_forced && shards::parse(&planned.order.name).is_none());
@@ -167,7 +167,7 @@ struct Rests {
 
 impl Rests {
     /// Returns the backoff to apply after a plan.
-    fn after(&mut self, outcome: &Outcome) -> Duration {
+    fn after(&mut self, outcome: &MoveResults) -> Duration {
         if self.ended_at.elapsed() >= RESTS.longest {
             self.plans = 0;
             self.failures = 0;

@@ -6,7 +6,7 @@ use tumen_core::ids::{Kind, NodeBoot, NodeName};
 use tumen_core::load::{Balancer, LoadMove, Proposal, MovableUnit, Surroundings};
 use tumen_core::names::Name;
 use tumen_core::names::children::commands::fitting_hosts;
-use tumen_core::names::children::pace::Outcome;
+use tumen_core::names::children::pace::MoveResults;
 use tumen_core::names::children::placement::PlacementStrategy;
 use tumen_core::names::children::planner::{ChildFacts, Move, MoveOrder};
 use tumen_core::names::children::shards;
@@ -51,7 +51,7 @@ impl Mover {
     }
 
     /// Carries out the children's moves of a proposal, as optional ones.
-    pub async fn follow_load(&self, proposed: &[LoadMove]) -> Outcome {
+    pub async fn follow_load(&self, proposed: &[LoadMove]) -> MoveResults {
         let mut moves = Vec::new();
         for LoadMove { subject, from, to, .. } in proposed {
             if let MovableUnit::Child(name) = subject

@@ -7,7 +7,7 @@ use tumen_core::backoff::Backoff;
 use tumen_core::cluster::feature::Feature;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::children::commands::MemberFacts;
-use tumen_core::names::children::pace::{Outcome, Pace, StopTime};
+use tumen_core::names::children::pace::{MoveResults, Pace, StopTime};
 use tumen_core::names::children::planner::{Goal, Move};
 
 use super::Mover;
@@ -74,7 +74,7 @@ impl Mover {
     }
 
     /// Returns when the children have their next nodes, or need another plan.
-    async fn hand_over(&self, moves: Vec<Move>) -> Outcome {
+    async fn hand_over(&self, moves: Vec<Move>) -> MoveResults {
         tracing::debug!(children = moves.len(), "moving this node's children");
         let mut pace = Pace::new(self.clock.now(), moves);
         let mut reported = 0;

@@ -13,7 +13,7 @@ use tumen_core::cluster::feature::Feature;
 use tumen_core::cluster::placement::snapshot::Snapshot;
 use tumen_core::ids::{Kind, NodeBoot};
 use tumen_core::names::children::commands::{MemberFacts, allowed_hosts};
-use tumen_core::names::children::pace::Outcome;
+use tumen_core::names::children::pace::MoveResults;
 use tumen_core::names::children::planner::{ChildFacts, Move, MoveOrder};
 use tumen_core::names::{ChildStatus, Name};
 use tumen_core::sorting::{CollectOrdered, SharedSort};
@@ -58,7 +58,7 @@ impl Memory {
         hosts.zip(planned.order.to.as_ref()).is_none_or(|(hosts, to)| hosts.contains(to))
     }
 
-    pub(super) fn handle_outcome(&mut self, outcome: &Outcome) {
+    pub(super) fn handle_outcome(&mut self, outcome: &MoveResults) {
         if outcome.down.is_some() {
             self.down.clone_from(&outcome.down);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::world::{World, eventually, founding, next_snapshot, not_leader};
 use tumen_actors::cluster::consensus::{CommitError, VoterNotReady};
 use tumen_actors::store::Store;
-use tumen_core::cluster::consensus::control::{Command, Outcome};
+use tumen_core::cluster::consensus::control::{Command, CommandOutcome};
 use tumen_core::ids::{NodeName, Version};
 
 const MS: Duration = Duration::from_millis(1);
@@ -22,7 +22,7 @@ async fn a_lone_voter_founds_and_commits_at_once() {
     let handle = world.handle("n1");
     assert_eq!(
         handle.commit(next_snapshot(&handle), world.deadline()).await,
-        Ok(Outcome::Published { version: Version(1) })
+        Ok(CommandOutcome::Published { version: Version(1) })
     );
     assert!(world.clock.now().since(before) < 50 * MS, "nobody had to be waited for");
     let led = handle.leadership().borrow().clone();
@@ -30,7 +30,7 @@ async fn a_lone_voter_founds_and_commits_at_once() {
     assert!(handle.acks().borrow().is_some_and(|ack| ack.term == led.term));
     let again =
         handle.found_cluster(founding(), &Default::default(), &Default::default(), world.deadline()).await;
-    assert_eq!(again, Ok(Outcome::AlreadyFounded { id: founding().id }));
+    assert_eq!(again, Ok(CommandOutcome::AlreadyFounded { id: founding().id }));
     assert_eq!(handle.state().borrow().state.version(), Version(1));
 }
 
@@ -113,7 +113,7 @@ async fn round_trips_of_several_heartbeats_cost_no_lease_and_no_election() {
             let in_time = || world.clock.now() + 2 * round_trip + 20 * MS;
             assert!(leader.quorum_ack(in_time()).await.is_ok(), "no confirmation with {round_trip:?}");
             let outcome = leader.commit(next_snapshot(&leader), in_time()).await;
-            assert_eq!(outcome, Ok(Outcome::Published { version }), "with {round_trip:?}");
+            assert_eq!(outcome, Ok(CommandOutcome::Published { version }), "with {round_trip:?}");
         }
         tokio::time::sleep(5000 * MS).await;
         for node in all {
@@ -152,7 +152,7 @@ async fn heartbeats_continue_while_the_leader_waits_for_lost_replies() {
             tokio::time::sleep(120 * MS).await;
             world.heal();
         });
-        assert_eq!(outcome, Ok(Outcome::Published { version }));
+        assert_eq!(outcome, Ok(CommandOutcome::Published { version }));
     }
     assert!(all.iter().all(|node| world.handle(node).metrics().borrow().candidacies == 0));
 }

@@ -8,7 +8,7 @@ use super::world::{World, founding, next_snapshot};
 use bytes::Bytes;
 use tumen_actors::clock::Clock;
 use tumen_actors::store::{Batch, Keyspace};
-use tumen_core::cluster::consensus::control::Outcome;
+use tumen_core::cluster::consensus::control::CommandOutcome;
 use tumen_core::ids::{NodeName, Version};
 
 const ALL: [&str; 3] = ["n1", "n2", "n3"];
@@ -79,7 +79,7 @@ async fn commits(world: &World, count: usize) -> (f64, f64) {
         let before = Instant::now();
         let outcome = leader.commit(command, world.deadline()).await;
         times.push(before.elapsed());
-        assert!(matches!(outcome, Ok(Outcome::Published { .. })), "{outcome:?}");
+        assert!(matches!(outcome, Ok(CommandOutcome::Published { .. })), "{outcome:?}");
     }
     quantiles(times)
 }

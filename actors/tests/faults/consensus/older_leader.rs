@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tumen_core::cluster::consensus::control::Outcome;
+use tumen_core::cluster::consensus::control::CommandOutcome;
 use tumen_core::cluster::consensus::lease::{AUTOMATIC_MIN, FORMER_DEFAULT, Origin, Setting};
 use tumen_core::cluster::membership::member::{Member, NodeInfo, Status};
 use tumen_core::ids::{Boot, NodeBoot, NodeName, Version};
@@ -65,5 +65,5 @@ async fn commit(world: &World, setting: Setting) {
 
     let leader = world.handle(&world.leader_among(&["n1"]).await);
     let outcome = leader.commit(next_snapshot_with(&leader, members), world.deadline()).await;
-    assert!(matches!(outcome, Ok(Outcome::Published { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Ok(CommandOutcome::Published { .. })), "{outcome:?}");
 }

@@ -15,7 +15,7 @@ use tumen_actors::cluster::consensus::{
     CommitError, Consensus, ConsensusMsg, Handle, PortError, RaftPort, Settings,
 };
 use tumen_actors::store::{Store, StoreError};
-use tumen_core::cluster::consensus::control::{Command, Founding, Outcome};
+use tumen_core::cluster::consensus::control::{Command, Founding, CommandOutcome};
 use tumen_core::cluster::consensus::voters::Voters;
 use tumen_core::cluster::membership::member::Member;
 use tumen_core::cluster::placement::proposed_snapshot::ProposedSnapshot;
@@ -222,7 +222,7 @@ impl World {
             .handle(names[0])
             .found_cluster(founding(), &Default::default(), &others, self.deadline())
             .await;
-        assert_eq!(outcome, Ok(Outcome::Founded));
+        assert_eq!(outcome, Ok(CommandOutcome::Founded));
     }
 
     /// Waits until one of these nodes leads with a majority behind it, and returns its name.
@@ -258,8 +258,8 @@ impl World {
             let leader = self.handle(&self.leader_among(names).await);
             let next = next_snapshot(&leader);
             match leader.commit(next, self.deadline()).await {
-                Ok(Outcome::Published { version }) => return version,
-                Ok(Outcome::Conflict { .. }) | Err(_) => {}
+                Ok(CommandOutcome::Published { version }) => return version,
+                Ok(CommandOutcome::Conflict { .. }) | Err(_) => {}
                 Ok(other) => panic!("{other:?}"),
             }
         }
@@ -337,6 +337,6 @@ pub fn next_snapshot_with(handle: &Handle, members: Vec<Member>) -> Command {
     Command::Publish { based_on, outline: ProposedSnapshot::of(snapshot.sealed()) }
 }
 
-pub fn not_leader(result: &Result<Outcome, CommitError>) -> bool {
+pub fn not_leader(result: &Result<CommandOutcome, CommitError>) -> bool {
     matches!(result, Err(CommitError::NotLeader { .. }))
 }

@@ -84,7 +84,7 @@ fn publish(based_on: u64, snapshot: Snapshot) -> Command {
 
 fn founded() -> ControlState {
     let mut state = ControlState::default();
-    assert_eq!(state.apply(&Command::FoundCluster(founding(7))), Outcome::Founded);
+    assert_eq!(state.apply(&Command::FoundCluster(founding(7))), CommandOutcome::Founded);
     state
 }
 
@@ -94,7 +94,7 @@ fn a_cluster_is_founded_once() {
     let before = state.clone();
     assert_eq!(
         state.apply(&Command::FoundCluster(founding(8))),
-        Outcome::AlreadyFounded { id: ClusterId(7) }
+        CommandOutcome::AlreadyFounded { id: ClusterId(7) }
     );
     assert_eq!(state, before);
 }
@@ -109,20 +109,20 @@ fn a_configuration_needs_a_founding_and_leaves_snapshots_alone() {
         Command::Configure(Write { id, known: ConfigVersion::ZERO, key, expected, value })
     };
     let mut state = ControlState::default();
-    assert_eq!(state.apply(&write(1, ExpectedVersion::Anything)), Outcome::Invalid(Invalid::NotFounded));
+    assert_eq!(state.apply(&write(1, ExpectedVersion::Anything)), CommandOutcome::Invalid(Invalid::NotFounded));
     assert_eq!(state, ControlState::default());
     let mut state = founded();
     state.apply(&publish(0, first(7)));
     let before = state.clone();
     let written = Written { version: ConfigVersion(1), changed: true };
-    assert_eq!(state.apply(&write(1, ExpectedVersion::Nothing)), Outcome::Configured(Ok(written)));
+    assert_eq!(state.apply(&write(1, ExpectedVersion::Nothing)), CommandOutcome::Configured(Ok(written)));
     assert_eq!(
         state.apply(&write(1, ExpectedVersion::Nothing)),
-        Outcome::Configured(Ok(written)),
+        CommandOutcome::Configured(Ok(written)),
         "known again"
     );
     let differs = Refused::Differs { found: Some(ConfigVersion(1)) };
-    assert_eq!(state.apply(&write(2, ExpectedVersion::Nothing)), Outcome::Configured(Err(differs)));
+    assert_eq!(state.apply(&write(2, ExpectedVersion::Nothing)), CommandOutcome::Configured(Err(differs)));
     assert_eq!((&state.snapshot, state.version()), (&before.snapshot, before.version()));
     assert_eq!(before.configuration.len(), 0, "who holds the state before sees it as it was");
     assert_eq!(state.configuration.get("feature").unwrap().value.as_str(), "true");
@@ -146,16 +146,16 @@ fn a_cluster_begins_with_what_it_inherited_before_it_was_founded() {
     for piece in pieces.iter().chain(&pieces) {
         assert_eq!(
             state.apply(&Command::InheritConfiguration(piece.clone())),
-            Outcome::ConfigurationInherited
+            CommandOutcome::ConfigurationInherited
         );
     }
-    assert_eq!(state.apply(&Command::FoundCluster(founding(7))), Outcome::Founded);
+    assert_eq!(state.apply(&Command::FoundCluster(founding(7))), CommandOutcome::Founded);
     assert!(state.configuration.under("").eq(former.under("")));
     let next = Written { version: ConfigVersion(4), changed: true };
-    assert_eq!(state.apply(&Command::Configure(write(4, "b"))), Outcome::Configured(Ok(next)));
+    assert_eq!(state.apply(&Command::Configure(write(4, "b"))), CommandOutcome::Configured(Ok(next)));
     let before = state.clone();
     let again = state.apply(&Command::InheritConfiguration(pieces[0].clone()));
-    assert_eq!((again, &state), (Outcome::AlreadyFounded { id: ClusterId(7) }, &before));
+    assert_eq!((again, &state), (CommandOutcome::AlreadyFounded { id: ClusterId(7) }, &before));
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn a_founding_names_the_users_partitions() {
     ] {
         let mut state = ControlState::default();
         let outcome = state.apply(&Command::FoundCluster(Founding { groups, ..founding(7) }));
-        assert_eq!(outcome, Outcome::Invalid(Invalid::Groups));
+        assert_eq!(outcome, CommandOutcome::Invalid(Invalid::Groups));
         assert_eq!(state, ControlState::default());
     }
 }
@@ -176,24 +176,24 @@ fn a_founding_names_the_users_partitions() {
 #[test]
 fn snapshots_follow_each_other_and_the_slower_of_two_is_refused() {
     let mut state = founded();
-    assert_eq!(state.apply(&publish(0, first(7))), Outcome::Published { version: Version(1) });
+    assert_eq!(state.apply(&publish(0, first(7))), CommandOutcome::Published { version: Version(1) });
     let mine = after(&first(7), 0);
     let yours = after(&first(7), 1);
-    assert_eq!(state.apply(&publish(1, mine.clone())), Outcome::Published { version: Version(2) });
-    assert_eq!(state.apply(&publish(1, yours)), Outcome::Conflict { version: Version(2) });
+    assert_eq!(state.apply(&publish(1, mine.clone())), CommandOutcome::Published { version: Version(2) });
+    assert_eq!(state.apply(&publish(1, yours)), CommandOutcome::Conflict { version: Version(2) });
     assert_eq!(state.snapshot.as_deref(), Some(&mine));
 }
 
 #[test]
 fn a_snapshot_without_a_founding_or_of_another_cluster_is_refused() {
     let mut state = ControlState::default();
-    assert_eq!(state.apply(&publish(0, first(7))), Outcome::Invalid(Invalid::NotFounded));
+    assert_eq!(state.apply(&publish(0, first(7))), CommandOutcome::Invalid(Invalid::NotFounded));
     let mut state = founded();
     let mut refused = |snapshot: Snapshot| {
         let before = state.clone();
         let outcome = state.apply(&publish(0, snapshot));
         assert_eq!(state, before);
-        matches!(outcome, Outcome::Invalid(Invalid::FoundingMismatch(_)))
+        matches!(outcome, CommandOutcome::Invalid(Invalid::FoundingMismatch(_)))
     };
     assert!(refused(first(8)));
     assert!(refused(Snapshot { name: ClusterName::new("other").unwrap(), ..first(7) }.sealed()));
@@ -212,12 +212,12 @@ fn an_inconsistent_snapshot_and_one_that_does_not_continue_are_refused() {
     let mut state = founded();
     let broken = Snapshot { hash: 1, ..first(7) };
     let outcome = state.apply(&publish(0, broken));
-    assert_eq!(outcome, Outcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Hash)));
+    assert_eq!(outcome, CommandOutcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Hash)));
     state.apply(&publish(0, first(7)));
     let mut same_epoch = after(&first(7), 0);
     same_epoch.groups[0].assignments[0].epoch = Epoch(1);
     let outcome = state.apply(&publish(1, same_epoch.sealed()));
-    assert!(matches!(outcome, Outcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Follows(_)))));
+    assert!(matches!(outcome, CommandOutcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Follows(_)))));
     assert_eq!(state.version(), Version(1));
 }
 
@@ -279,16 +279,16 @@ fn in_sync_updates_apply_within_a_snapshot_and_an_earlier_proposal_is_refused() 
     ]));
     let outdated = Err(InSyncUpdateRefused::Outdated { epoch: Epoch(1), revision: Revision(1) });
     let nowhere = Err(InSyncUpdateRefused::NoPartition(PartitionId { index: 7, ..partition }));
-    assert_eq!(outcome, Outcome::InSyncUpdated(vec![Ok(()), outdated.clone(), outdated, nowhere]));
+    assert_eq!(outcome, CommandOutcome::InSyncUpdated(vec![Ok(()), outdated.clone(), outdated, nowhere]));
     let now = state.snapshot.clone().unwrap();
     assert_eq!(
         (now.version, &now.assignment(partition).unwrap().members),
         (snapshot.version, &vec![replica(0)])
     );
     assert_eq!(now.validate(), Ok(()));
-    assert_eq!(state.apply(&publish(1, late)), Outcome::Conflict { version: snapshot.version });
+    assert_eq!(state.apply(&publish(1, late)), CommandOutcome::Conflict { version: snapshot.version });
     let next = Snapshot { version: now.version.next(), ..Snapshot::clone(&now) }.sealed();
-    assert_eq!(state.apply(&publish(1, next)), Outcome::Published { version: now.version.next() });
+    assert_eq!(state.apply(&publish(1, next)), CommandOutcome::Published { version: now.version.next() });
 }
 
 #[test]
@@ -300,12 +300,12 @@ fn versions_go_on_over_every_round_number_and_only_from_the_one_in_force() {
             let next = after(&state.snapshot.clone().unwrap(), 0);
             assert_eq!(
                 state.apply(&publish(based_on, next.clone())),
-                Outcome::Published { version: Version(based_on + 1) }
+                CommandOutcome::Published { version: Version(based_on + 1) }
             );
             // The same command is too late when it is sent again.
             assert_eq!(
                 state.apply(&publish(based_on, next)),
-                Outcome::Conflict { version: Version(based_on + 1) }
+                CommandOutcome::Conflict { version: Version(based_on + 1) }
             );
         }
     }
@@ -332,13 +332,13 @@ fn a_proposed_snapshot_omits_the_in_sync_replicas_and_keeps_them() {
     assert!(bytes.len() < bincode::serialize(&next).unwrap().len(), "who counts is not sent");
     let read: Command = bincode::deserialize(&bytes).unwrap();
     assert_eq!(read, command);
-    assert_eq!(state.apply(&read), Outcome::Published { version: Version(2) });
+    assert_eq!(state.apply(&read), CommandOutcome::Published { version: Version(2) });
     assert_eq!(state.snapshot.as_deref(), Some(&next));
     // A snapshot that would change in-sync replicas does not match its own hash.
     let mut other = after(&next, 1);
     other.groups[0].assignments[1].revision = Revision::ZERO;
     other.groups[0].assignments[1].members = vec![replica(1)];
-    let refused = Outcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Hash));
+    let refused = CommandOutcome::Invalid(Invalid::Snapshot(snapshot::Invalid::Hash));
     assert_eq!(state.apply(&publish(2, other.sealed())), refused);
     assert_eq!(state.snapshot.as_deref(), Some(&next));
 }
@@ -354,19 +354,19 @@ proptest! {
             let outcome = state.apply(&command);
             prop_assert_eq!(&outcome, &twin.apply(&command), "deterministic");
             match outcome {
-                Outcome::Founded => {
+                CommandOutcome::Founded => {
                     prop_assert_eq!(&before.founding, &None);
                     prop_assert!(state.founding.is_some());
                     prop_assert_eq!(&before.snapshot, &state.snapshot);
                 }
-                Outcome::ConfigurationInherited => {
+                CommandOutcome::ConfigurationInherited => {
                     prop_assert_eq!((&before.founding, &before.snapshot), (&None, &state.snapshot));
                 }
-                Outcome::InSyncUpdated(outcomes) => {
+                CommandOutcome::InSyncUpdated(outcomes) => {
                     prop_assert_eq!(before.version(), state.version());
                     prop_assert_eq!(outcomes.iter().any(Result::is_ok), before.snapshot != state.snapshot);
                 }
-                Outcome::Published { version } => {
+                CommandOutcome::Published { version } => {
                     prop_assert_eq!(version, before.version().next());
                     prop_assert_eq!(version, state.version());
                     prop_assert_eq!(&before.founding, &state.founding);
@@ -376,10 +376,10 @@ proptest! {
                         prop_assert!(snapshot.validate_after(previous).is_ok());
                     }
                 }
-                Outcome::AlreadyFounded { .. } | Outcome::Conflict { .. } | Outcome::Invalid(_) => {
+                CommandOutcome::AlreadyFounded { .. } | CommandOutcome::Conflict { .. } | CommandOutcome::Invalid(_) => {
                     prop_assert_eq!(&before, &state);
                 }
-                Outcome::NoCommand | Outcome::Configured(_) => {
+                CommandOutcome::NoCommand | CommandOutcome::Configured(_) => {
                     prop_assert!(false, "every command is answered, and none of these configures");
                 }
             }

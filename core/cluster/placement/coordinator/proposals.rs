@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::Action;
 use crate::SortedMap;
-use crate::cluster::consensus::control::{Command, InSyncUpdate, Outcome};
+use crate::cluster::consensus::control::{Command, InSyncUpdate, CommandOutcome};
 use crate::cluster::consensus::lease::{Grantor, ProposalId, SnapshotId};
 use crate::cluster::placement::proposed_snapshot::ProposedSnapshot;
 use crate::cluster::placement::snapshot::Snapshot;
@@ -97,12 +97,12 @@ impl Proposals {
     pub(super) fn handle_snapshot_outcome(
         &mut self,
         now: MonotonicTime,
-        outcome: Option<&Outcome>,
+        outcome: Option<&CommandOutcome>,
         grantor: &mut Grantor,
     ) {
         match outcome {
-            Some(Outcome::Published { .. }) => {}
-            Some(Outcome::Conflict { .. } | Outcome::Invalid(_)) => {
+            Some(CommandOutcome::Published { .. }) => {}
+            Some(CommandOutcome::Conflict { .. } | CommandOutcome::Invalid(_)) => {
                 mark!("coordinator: the voters reject a snapshot");
                 self.last_error =
                     outcome.map(|outcome| format!("the voters rejected the proposed snapshot: {outcome:?}"));
@@ -110,12 +110,12 @@ impl Proposals {
                 self.retry_later(now);
             }
             Some(
-                Outcome::NoCommand
-                | Outcome::Founded
-                | Outcome::AlreadyFounded { .. }
-                | Outcome::InSyncUpdated(_)
-                | Outcome::Configured(_)
-                | Outcome::ConfigurationInherited,
+                CommandOutcome::NoCommand
+                | CommandOutcome::Founded
+                | CommandOutcome::AlreadyFounded { .. }
+                | CommandOutcome::InSyncUpdated(_)
+                | CommandOutcome::Configured(_)
+                | CommandOutcome::ConfigurationInherited,
             )
             | None => {
                 mark!("coordinator: the outcome of a proposed snapshot is unknown");

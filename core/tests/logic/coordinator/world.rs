@@ -40,8 +40,8 @@ enum Event {
     Wake,
     Tick,
     Probed(NodeBoot, bool),
-    SnapshotOutcome(Option<tumen_core::cluster::consensus::control::Outcome>),
-    ConfigureOutcome(Key, Option<tumen_core::cluster::consensus::control::Outcome>),
+    SnapshotOutcome(Option<tumen_core::cluster::consensus::control::CommandOutcome>),
+    ConfigureOutcome(Key, Option<tumen_core::cluster::consensus::control::CommandOutcome>),
     InSyncOutcome,
     Control(ControlState),
     InSyncUpdatesRequested(Vec<InSyncUpdate>),
@@ -346,7 +346,7 @@ impl World {
             }
         } else {
             assert!(
-                matches!(outcome, tumen_core::cluster::consensus::control::Outcome::Conflict { .. }),
+                matches!(outcome, tumen_core::cluster::consensus::control::CommandOutcome::Conflict { .. }),
                 "a leader proposed what is refused: {outcome:?}"
             );
         }

@@ -21,7 +21,7 @@ use crate::cluster::placement::coordinator::ask_error::AskError;
 use crate::cluster::placement::coordinator::proposals::Proposals;
 use crate::cluster::placement::coordinator::{Action, Now};
 use crate::SortedMap;
-use crate::cluster::consensus::control::{Command, Outcome};
+use crate::cluster::consensus::control::{Command, CommandOutcome};
 use crate::cluster::consensus::lease::Grantor;
 use crate::cluster::consensus::requests::AcceptLossOutcome;
 use crate::cluster::membership::start_marks::Mark;
@@ -217,17 +217,17 @@ impl PendingLosses {
     }
 
     /// Raft responded to the proposal that accepts a loss.
-    pub(crate) fn handle_outcome(&mut self, outcome: Option<&Outcome>) {
+    pub(crate) fn handle_outcome(&mut self, outcome: Option<&CommandOutcome>) {
         // This response belongs to an earlier snapshot, which was current when this one was proposed.
         let earlier =
-            |version: Version| matches!(outcome, Some(Outcome::Published { version: v }) if *v < version);
+            |version: Version| matches!(outcome, Some(CommandOutcome::Published { version: v }) if *v < version);
         let Some(ProposedLoss { partition, version }) = self.proposed.take_if(|it| !earlier(it.version))
         else {
             return;
         };
 
         match outcome {
-            Some(Outcome::Published { .. }) => {
+            Some(CommandOutcome::Published { .. }) => {
                 let Some(loss) = self.pending.get(&partition) else { return };
                 let standing = loss.remaining.clone().unwrap_or_default();
                 let heirs = standing.best_survivors();

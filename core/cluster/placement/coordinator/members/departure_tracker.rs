@@ -8,7 +8,7 @@ use crate::cluster::placement::coordinator::config::Config;
 use super::known_nodes::{Departure, KnownNodes};
 use crate::SortedMap;
 use crate::cluster::configuration::{Configuration, ExpectedVersion, Key, Write};
-use crate::cluster::consensus::control::{Command, Outcome};
+use crate::cluster::consensus::control::{Command, CommandOutcome};
 use crate::cluster::membership::departures::{self, Departures};
 use crate::cluster::membership::member::{Member, Status};
 use crate::cluster::placement::snapshot::{Assignment, Snapshot};
@@ -91,9 +91,9 @@ impl DepartureTracker {
     }
 
     /// The voters responded to a write. If the outcome is unknown, the write is retried.
-    pub(crate) fn handle_configure_outcome(&mut self, key: &Key, outcome: Option<&Outcome>) {
+    pub(crate) fn handle_configure_outcome(&mut self, key: &Key, outcome: Option<&CommandOutcome>) {
         self.proposed.remove(key);
-        if !matches!(outcome, Some(Outcome::Configured(Err(_)))) {
+        if !matches!(outcome, Some(CommandOutcome::Configured(Err(_)))) {
             return;
         }
         for (_, asked) in self.requested.iter_mut().filter(|(node, _)| departures::key(node) == *key) {

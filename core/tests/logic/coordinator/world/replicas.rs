@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tumen_core::MonotonicTime;
-use tumen_core::cluster::consensus::control::{Command, InSyncUpdate, Outcome};
+use tumen_core::cluster::consensus::control::{Command, InSyncUpdate, CommandOutcome};
 use tumen_core::cluster::placement::snapshot::{Assignment, Snapshot};
 use tumen_core::ids::{Epoch, StoreId, NodeBoot, NodeName, PartitionId};
 use tumen_core::partitions::replica_set::{Change, ReplicaId};
@@ -147,7 +147,7 @@ impl World {
         let lost = self.chance(1000) < self.unknown_outcomes;
         if leads && !lost {
             let outcome = self.control.apply(command);
-            assert!(matches!(outcome, Outcome::InSyncUpdated(_)), "{outcome:?}");
+            assert!(matches!(outcome, CommandOutcome::InSyncUpdated(_)), "{outcome:?}");
             let control = self.control.clone();
             for id in self.alive().collect::<Vec<_>>() {
                 self.send(&id, Event::Control(control.clone()));

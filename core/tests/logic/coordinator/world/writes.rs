@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tumen_core::cluster::configuration::Write;
-use tumen_core::cluster::consensus::control::{Command, Outcome};
+use tumen_core::cluster::consensus::control::{Command, CommandOutcome};
 use tumen_core::ids::NodeBoot;
 
 use super::{Event, World};
@@ -17,7 +17,7 @@ impl World {
             return self.post_in(me, Duration::from_millis(300), Event::ConfigureOutcome(key, None));
         }
         let outcome = self.control.apply(&Command::Configure(write.clone()));
-        assert!(matches!(outcome, Outcome::Configured(Ok(_))), "{outcome:?}");
+        assert!(matches!(outcome, CommandOutcome::Configured(Ok(_))), "{outcome:?}");
         let control = self.control.clone();
         for id in self.alive().collect::<Vec<_>>() {
             self.send(&id, Event::Control(control.clone()));
