@@ -71,15 +71,15 @@ impl NodeReport {
     /// Returns the report for a primary without `Feature::RefusedEnds`, which counts an exit after tumen's rejection as
     /// a failure.
     pub fn without_refused_end(self) -> Self {
-        let Self::Refused { name, number, why, handed } = self else { return self };
-        Self::Ended { name, number, exit: Some(Exit::Failed(why)), handed: Some(handed) }
+        let Self::Refused { name, claim_number, why, handed } = self else { return self };
+        Self::Ended { name, claim_number, exit: Some(Exit::Failed(why)), handed: Some(handed) }
     }
 
     /// Returns the report for a primary without `Feature::TaggedFields`, which counts a rejected start as a failure.
     pub fn without_rejection(self) -> Self {
         match self {
-            Self::NotStarted { name, number, why: ChildStartError::Refused(why) } => {
-                Self::NotStarted { name, number, why: ChildStartError::Failed(why) }
+            Self::NotStarted { name, claim_number, why: ChildStartError::Refused(why) } => {
+                Self::NotStarted { name, claim_number, why: ChildStartError::Failed(why) }
             }
             other => other,
         }
@@ -88,9 +88,9 @@ impl NodeReport {
     /// Returns the report for a primary without `Feature::Supervision`, if it needs one.
     pub fn for_older_primary(self) -> Option<Self> {
         match self {
-            Self::Restarted { name, number, handed } => {
+            Self::Restarted { name, claim_number, handed } => {
                 let exit = Some(Exit::Failed(Blameless::Restarted.to_string()));
-                Some(Self::Ended { name, number, exit, handed: Some(handed) })
+                Some(Self::Ended { name, claim_number, exit, handed: Some(handed) })
             }
             Self::Pauses { .. } => None,
             other => Some(other),

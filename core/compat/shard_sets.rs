@@ -70,7 +70,7 @@ pub fn add_guard(directory: &Directory, record: &Record, from: &NodeBoot) -> Vec
 /// Returns the change that removes the guard of a set, if it has one.
 pub(crate) fn guard_removal(directory: &Directory, set: &Name) -> Option<Change> {
     let claim = directory.get(set)?;
-    let released = Change::Released { name: set.clone(), number: claim.number, reason: Reason::Normal };
+    let released = Change::Released { name: set.clone(), claim_number: claim.number, reason: Reason::Normal };
     is_guard(&claim.child()?.spec).then_some(released)
 }
 

@@ -48,17 +48,17 @@ impl ChildTroubles {
 
     /// Counts a committed change. `directory` does not contain it yet.
     pub(crate) fn count(&self, directory: &Directory, change: &Change) {
-        let (name, number, count) = match change {
-            Change::Unassigned { name, number, reason: Reason::Crashed(_) | Reason::Normal, .. } => {
-                (name, number, Count::Restart)
+        let (name, claim_number, count) = match change {
+            Change::Unassigned { name, claim_number, reason: Reason::Crashed(_) | Reason::Normal, .. } => {
+                (name, claim_number, Count::Restart)
             }
-            Change::Released { name, number, reason: Reason::GivenUp(why) } => {
+            Change::Released { name, claim_number, reason: Reason::GivenUp(why) } => {
                 tracing::error!(%name, error = why, "child permanently failed, it does not run until it is started again");
-                (name, number, Count::GiveUp)
+                (name, claim_number, Count::GiveUp)
             }
             _ => return,
         };
-        if let Some(child) = directory.get(name).filter(|it| it.number == *number).and_then(|it| it.child()) {
+        if let Some(child) = directory.get(name).filter(|it| it.number == *claim_number).and_then(|it| it.child()) {
             self.actor_tracker.count(&actor_name(name, &child.spec), count);
         }
     }

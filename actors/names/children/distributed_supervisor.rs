@@ -365,8 +365,8 @@ impl DistributedSupervisor {
         }
 
         let stopped = batch.commands.iter().filter_map(|command| match command {
-            ChildCommand::Stop { number, .. } => {
-                Some(InstanceId { directory: batch.directory, number: *number })
+            ChildCommand::Stop { claim_number, .. } => {
+                Some(InstanceId { directory: batch.directory, number: *claim_number })
             }
             _ => None,
         });

@@ -66,7 +66,7 @@ impl Handovers {
 
     /// Returns the large handover for an instance whose claim is in this node's table.
     pub(crate) async fn fetch(&self, actor: &ActorName, name: &Name) -> Option<Bytes> {
-        let Record { node, number, len } = self.record_of(name)?;
+        let Record { node, number: claim_number, len } = self.record_of(name)?;
         if len > HANDOVER_LEN_MAX {
             self.report_loss(actor, &too_large(len));
             return None;
@@ -75,7 +75,7 @@ impl Handovers {
         let _place = self.fetches.acquire().await;
         let mut bytes = Vec::with_capacity(len);
         while self.peers.table.is_member(&node) || self.peers.has_session(&node) {
-            let request = PeerRequest::Handed { name: name.clone(), number, from: bytes.len() };
+            let request = PeerRequest::Handed { name: name.clone(), claim_number, from: bytes.len() };
             match self.peers.ask(&node, request).await {
                 Some(PeerReply::Handed(Some(piece))) => bytes.extend_from_slice(&piece),
                 Some(PeerReply::Handed(None)) => break,
@@ -154,17 +154,17 @@ impl Handovers {
     }
 
     /// Drops the bytes once a later instance is running, or the child has terminated.
-    async fn drop_after_use(self: Arc<Self>, name: Name, number: FencingToken) {
+    async fn drop_after_use(self: Arc<Self>, name: Name, claim_number: FencingToken) {
         let table = &self.peers.table;
-        let is_recorded = || self.record_of(&name).is_some_and(|record| record.number == number);
+        let is_recorded = || self.record_of(&name).is_some_and(|record| record.number == claim_number);
         let mut watch = table.watch(&name);
         while let Some((present, status)) = table.child_status(&name)
-            && (present == number || (status.holder().is_none() && is_recorded()))
+            && (present == claim_number || (status.holder().is_none() && is_recorded()))
         {
             watch.changed().await;
         }
 
-        self.peers.handovers.lock().remove(&(name.clone(), number));
+        self.peers.handovers.lock().remove(&(name.clone(), claim_number));
         if is_recorded() {
             self.remove_record(&name).await;
         }

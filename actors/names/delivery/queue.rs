@@ -78,12 +78,12 @@ struct QueueState {
 
 impl QueueState {
     #[inline]
-    fn try_send(&mut self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+    fn try_send(&mut self, claim_number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
         if self.is_held {
             return None;
         }
-        let is_new_instance = self.messages.last_instance() != number;
-        let permit = self.messages.try_send(number)?;
+        let is_new_instance = self.messages.last_instance() != claim_number;
+        let permit = self.messages.try_send(claim_number)?;
         if is_new_instance {
             self.record_target(holder);
         }
@@ -183,15 +183,15 @@ impl NameQueue {
     }
 
     /// Lets a message pass immediately if no other message is waiting. Put the permit into an [`InFlight`].
-    pub(crate) fn enter(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
-        self.inner.lock().try_send(number, holder)
+    pub(crate) fn enter(&self, claim_number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+        self.inner.lock().try_send(claim_number, holder)
     }
 
     /// Like `enter`, for a cast. Return the permit with [`Self::complete_casts`] or through [`InFlight::of_cast`].
     #[inline]
-    pub(crate) fn enter_cast(&self, number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
+    pub(crate) fn enter_cast(&self, claim_number: FencingToken, holder: &ActorAddress) -> Option<SendPermit> {
         let mut inner = self.inner.lock();
-        let permit = inner.try_send(number, holder)?;
+        let permit = inner.try_send(claim_number, holder)?;
         inner.casts_in_flight += 1;
         Some(permit)
     }
@@ -254,7 +254,7 @@ impl NameQueue {
     /// The next action while this instance holds the name. `is_member` returns whether a boot of a node is a member.
     pub(crate) fn next_for_holder(
         &self,
-        number: FencingToken,
+        claim_number: FencingToken,
         holder: &ActorAddress,
         policy: WaitPolicy,
         is_member: impl Fn(&NodeBoot) -> bool,
@@ -263,12 +263,12 @@ impl NameQueue {
         if inner.is_held && inner.close_reason.is_none() {
             return NextAction::Wait;
         }
-        let is_new_instance = inner.messages.last_instance() != number;
+        let is_new_instance = inner.messages.last_instance() != claim_number;
         // A node that is gone may have handled its messages, but its responses no longer count.
         let is_gone = is_new_instance && inner.last_node.as_ref().is_some_and(|node| !is_member(node));
         let for_order = policy.waits_for_in_flight && !is_gone;
         let next =
-            inner.messages.next_action(number, WaitPolicy { waits_for_in_flight: for_order, ..policy });
+            inner.messages.next_action(claim_number, WaitPolicy { waits_for_in_flight: for_order, ..policy });
         if is_new_instance && matches!(next, NextAction::Send(..)) {
             inner.record_target(holder);
         }

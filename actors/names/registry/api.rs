@@ -105,11 +105,11 @@ impl Names {
     pub fn put_schedules(
         &self,
         child: &Name,
-        number: FencingToken,
+        claim_number: FencingToken,
         value: Bytes,
         within: Duration,
     ) -> BoxFuture<'_, Result<(), NameFailure>> {
-        self.send(Request::PutSchedules { name: child.clone(), number, value }, within)
+        self.send(Request::PutSchedules { name: child.clone(), claim_number, value }, within)
     }
 
     /// Sends a request to its directory, and waits until this node has applied the result.

@@ -470,7 +470,7 @@ impl Primary {
             }
             Request::Terminate { name } => return Err(Refused::NotFound(name.clone())),
             Request::Move { name } => directory.validate_move(name).into_iter().collect(),
-            Request::PutSchedules { name, number, value } => {
+            Request::PutSchedules { name, claim_number: number, value } => {
                 schedules::validate_put(directory, name, *number, value)?.into_iter().collect()
             }
             Request::Save { saved, holder } => saved::validate_save(directory, saved, holder)?,

@@ -77,7 +77,7 @@ pub(crate) enum PeerRequest {
     /// Requests the children that have long work in progress. Needs `Feature::OptionalMoves`.
     BusyChildren,
     /// Requests a piece of the bytes that this instance has handed over. Needs `Feature::OptionalMoves`.
-    Handed { name: Name, number: FencingToken, from: usize },
+    Handed { name: Name, #[serde(rename = "number")] claim_number: FencingToken, from: usize },
     /// Requests the kinds of which that node has recently lost a handover. Needs `Feature::OptionalMoves`.
     LostHandovers,
 }
@@ -276,8 +276,8 @@ impl PeerRequests {
                 self.link.supervisor.cast(DistributedSupervisorMsg::ListBusy(reply));
                 PeerReply::BusyChildren(names.await.unwrap_or_default())
             }
-            PeerRequest::Handed { name, number, from } => PeerReply::Handed(
-                self.handovers.lock().get(&(name, number)).and_then(|kept| kept.piece(from)),
+            PeerRequest::Handed { name, claim_number, from } => PeerReply::Handed(
+                self.handovers.lock().get(&(name, claim_number)).and_then(|kept| kept.piece(from)),
             ),
             PeerRequest::LostHandovers => {
                 let mut lost = self.lost_until.lock();

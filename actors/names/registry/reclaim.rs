@@ -250,7 +250,7 @@ impl Reclaimer {
         };
         self.table.publish(DirectoryEvent::Unregistered {
             name: name.clone(),
-            number: claim.number,
+            claim_number: claim.number,
             holder: Some(holder.clone()),
             kind: claim.kind().cloned(),
             reason,
@@ -463,7 +463,7 @@ impl Reclaimer {
         let name = one.name.clone();
         self.table.publish(DirectoryEvent::Unregistered {
             name,
-            number,
+            claim_number: number,
             holder,
             kind,
             reason,

@@ -229,9 +229,9 @@ impl NameTable {
     }
 
     /// Returns the holder of a name if its claim is newer than this one.
-    pub(crate) fn newer_holder(&self, name: &Name, number: FencingToken) -> Option<Option<ActorAddress>> {
+    pub(crate) fn newer_holder(&self, name: &Name, claim_number: FencingToken) -> Option<Option<ActorAddress>> {
         self.read(directory_of(name), |shard| {
-            let entry = shard.entries.get(name).filter(|entry| entry.number > number)?;
+            let entry = shard.entries.get(name).filter(|entry| entry.number > claim_number)?;
             Some(entry.claim().holder().cloned())
         })?
     }
@@ -427,7 +427,7 @@ impl NameTable {
                 events.extend(former.and_then(|former| unregistered_event(name, &former)));
                 events.extend(claim.holder().map(|holder| DirectoryEvent::Registered {
                     name: name.clone(),
-                    number: claim.number,
+                    claim_number: claim.number,
                     holder: holder.clone(),
                     kind: claim.kind().cloned(),
                 }));
@@ -626,7 +626,7 @@ fn unregistered_event(name: &Name, former: &Claim) -> Option<DirectoryEvent> {
     let holder = former.holder()?.clone();
     Some(DirectoryEvent::Unregistered {
         name: name.clone(),
-        number: former.number,
+        claim_number: former.number,
         holder: Some(holder),
         kind: former.kind().cloned(),
         reason: Reason::Normal,

@@ -189,11 +189,11 @@ impl Part {
             // The next start then counts as a restart, so neither a failure nor a missing kind abandons the child.
             if child.has_run {
                 let node = self.from.clone();
-                changes.push(Change::Assigned { name: name.clone(), number: FencingToken(last), node });
+                changes.push(Change::Assigned { name: name.clone(), claim_number: FencingToken(last), node });
                 last += 1;
                 changes.push(Change::Unassigned {
                     name: name.clone(),
-                    number: FencingToken(last),
+                    claim_number: FencingToken(last),
                     reason: Reason::Moved,
                     handed: Some(child.handed.clone()),
                 });

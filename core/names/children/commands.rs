@@ -431,13 +431,13 @@ impl StartCommands {
                 }
 
                 has_own_changes = true;
-                let number = claim.number;
+                let claim_number = claim.number;
                 let reason = Reason::NodeDown;
                 let change = match restarts_without_node(child) {
-                    true => Change::Unassigned { name: name.clone(), number, reason, handed },
-                    false => Change::Released { name: name.clone(), number, reason },
+                    true => Change::Unassigned { name: name.clone(), claim_number, reason, handed },
+                    false => Change::Released { name: name.clone(), claim_number, reason },
                 };
-                actions.extend(self.commit_change(name.clone(), number, change));
+                actions.extend(self.commit_change(name.clone(), claim_number, change));
             }
 
             if !has_own_changes {
@@ -507,7 +507,7 @@ impl StartCommands {
         actions: &mut Vec<Action>,
     ) {
         let found = directory.get(name).and_then(|claim| Some((claim.number, claim.child()?)));
-        let (Some((number, child)), Some(task)) = (found, self.tasks.get(name).copied()) else {
+        let (Some((claim_number, child)), Some(task)) = (found, self.tasks.get(name).copied()) else {
             return self.drop_task(name);
         };
 
@@ -540,14 +540,14 @@ impl StartCommands {
             ChildStatus::Starting { node } if serves && !self.lacks_labels(node, &child.spec) => {
                 let spec = child.spec.clone();
                 let handed = child.handed.clone();
-                let command = ChildCommand::Start { name: name.clone(), number, spec, handed };
+                let command = ChildCommand::Start { name: name.clone(), claim_number, spec, handed };
                 batches.entry(node.clone()).or_default().push(command);
                 next.sent_count += 1;
             }
             ChildStatus::Stopping { node, moves } if serves => {
                 // A child that its tree restarts hands nothing over.
                 let moves = *moves && directory.tree_failure(name).is_none();
-                let command = ChildCommand::Stop { name: name.clone(), number, moves };
+                let command = ChildCommand::Stop { name: name.clone(), claim_number, moves };
                 batches.entry(node.clone()).or_default().push(command);
                 next.sent_count += 1;
             }

@@ -110,8 +110,8 @@ pub fn changes_for(directory: &Directory, change: &Change) -> Vec<Change> {
         Change::ChildAdded { name, .. } if directory.get(name).is_none() => {
             Register::Suspended.removal(directory, name)
         }
-        Change::Released { name, number, reason }
-            if directory.get(name).is_some_and(|claim| claim.number == *number) =>
+        Change::Released { name, claim_number, reason }
+            if directory.get(name).is_some_and(|claim| claim.number == *claim_number) =>
         {
             release(directory, name, reason)
         }

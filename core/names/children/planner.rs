@@ -49,7 +49,7 @@ pub struct ChildFacts {
 
 impl ChildFacts {
     /// Describes a child with the cost 1.
-    pub fn new(name: Name, number: FencingToken, child: &Child) -> Self {
+    pub fn new(name: Name, claim_number: FencingToken, child: &Child) -> Self {
         let node = match &child.status {
             ChildStatus::Waiting | ChildStatus::Stopping { .. } => None,
             status => status.node().cloned(),
@@ -57,7 +57,7 @@ impl ChildFacts {
         // A temporary child is meant to run only once.
         let is_pinned =
             child.spec.restart == Restart::Temporary || matches!(child.status, ChildStatus::Starting { .. });
-        Self { name, number, spec: Arc::clone(&child.spec), node, cost: 1, is_pinned, is_busy: false }
+        Self { name, number: claim_number, spec: Arc::clone(&child.spec), node, cost: 1, is_pinned, is_busy: false }
     }
 }
 

@@ -65,7 +65,8 @@ pub enum ChildCommand {
         /// The name.
         name: Name,
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Specification of the child.
         spec: Arc<Specification>,
         /// State from the previous instance.
@@ -76,14 +77,16 @@ pub enum ChildCommand {
         /// The name.
         name: Name,
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// True if the child is to run on another node afterwards. It may then hand over state.
         moves: bool,
     },
     /// The directory received the node's report about this start. The node stops resending it.
     Acknowledge {
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
     },
     /// The directory expects these children to run on this node, and these actors to hold these names. The node reports
     /// all that do not, and then reports [`NodeReport::Audited`].
@@ -99,8 +102,8 @@ impl ChildCommand {
     /// Names of the children that run, or are to run, on the receiving node.
     fn names(&self) -> Vec<(&Name, FencingToken)> {
         match self {
-            Self::Start { name, number, .. } | Self::Stop { name, number, .. } => vec![(name, *number)],
-            Self::Audit { running, .. } => running.iter().map(|(name, number)| (name, *number)).collect(),
+            Self::Start { name, claim_number, .. } | Self::Stop { name, claim_number, .. } => vec![(name, *claim_number)],
+            Self::Audit { running, .. } => running.iter().map(|(name, claim_number)| (name, *claim_number)).collect(),
             Self::Acknowledge { .. } => Vec::new(),
         }
     }
@@ -114,7 +117,8 @@ pub enum NodeReport {
         /// The name.
         name: Name,
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Number of its actor.
         actor: u64,
     },
@@ -123,7 +127,8 @@ pub enum NodeReport {
         /// The name.
         name: Name,
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Reason of the failure.
         why: ChildStartError,
     },
@@ -132,7 +137,8 @@ pub enum NodeReport {
         /// The name.
         name: Name,
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Result of the child. `None`: this node has no record of it.
         exit: Option<Exit>,
         /// State for the next instance.
@@ -152,7 +158,8 @@ pub enum NodeReport {
         /// The name.
         name: Name,
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// State that the instance received and has not used.
         handed: Bytes,
     },
@@ -171,7 +178,8 @@ pub enum NodeReport {
         /// The name.
         name: Name,
         /// Fencing token of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Text of the failure.
         why: String,
         /// State that the instance received and has not used.
@@ -361,37 +369,37 @@ impl RunningChildren {
         let mut actions = Vec::new();
         for command in commands {
             // The directory already knows instances that were kept running here.
-            for (name, number) in command.names() {
-                actions.extend(self.handle_adopted(name, directory, number));
+            for (name, claim_number) in command.names() {
+                actions.extend(self.handle_adopted(name, directory, claim_number));
             }
 
             match command {
-                ChildCommand::Start { name, number, spec, handed } => {
-                    let id = InstanceId { directory, number };
+                ChildCommand::Start { name, claim_number, spec, handed } => {
+                    let id = InstanceId { directory, number: claim_number };
                     actions.extend(self.start(id, name, spec, handed));
                 }
-                ChildCommand::Stop { name, number, moves } => {
-                    let id = InstanceId { directory, number };
+                ChildCommand::Stop { name, claim_number, moves } => {
+                    let id = InstanceId { directory, number: claim_number };
                     match self.instances.get_mut(&id) {
                         Some(instance) => instance.stop(id, moves, &mut actions),
                         None => {
-                            let report = NodeReport::Ended { name, number, exit: None, handed: None };
+                            let report = NodeReport::Ended { name, claim_number, exit: None, handed: None };
                             actions.push(Action::Report { directory, report });
                         }
                     }
                 }
-                ChildCommand::Acknowledge { number } => {
-                    let id = InstanceId { directory, number };
+                ChildCommand::Acknowledge { claim_number } => {
+                    let id = InstanceId { directory, number: claim_number };
                     let is_ended = |instance: &Instance| matches!(instance.state, State::Ended(_));
                     if self.instances.get(&id).is_some_and(is_ended) {
                         self.instances.remove(&id);
                     }
                 }
                 ChildCommand::Audit { running, registered } => {
-                    for (name, number) in running {
-                        let known = self.instances.get(&InstanceId { directory, number });
+                    for (name, claim_number) in running {
+                        let known = self.instances.get(&InstanceId { directory, number: claim_number });
                         let report = match known.map(|instance| &instance.state) {
-                            None => NodeReport::Ended { name, number, exit: None, handed: None },
+                            None => NodeReport::Ended { name, claim_number, exit: None, handed: None },
                             Some(State::Ended(report)) => report.clone(),
                             Some(State::Starting { .. } | State::Running { .. } | State::Stopping) => {
                                 continue;
@@ -420,17 +428,17 @@ impl RunningChildren {
         handed: Bytes,
     ) -> Option<Action> {
         let directory = id.directory;
-        let number = id.number;
+        let claim_number = id.number;
         let send = |report| Some(Action::Report { directory, report });
         if let Some(instance) = self.instances.get(&id) {
             return match &instance.state {
-                State::Running { actor } => send(NodeReport::Started { name, number, actor: *actor }),
+                State::Running { actor } => send(NodeReport::Started { name, claim_number, actor: *actor }),
                 State::Ended(report) => send(report.clone()),
                 State::Starting { .. } | State::Stopping => None,
             };
         }
         if self.instances.len() >= INSTANCES_MAX {
-            return send(NodeReport::NotStarted { name, number, why: ChildStartError::Full });
+            return send(NodeReport::NotStarted { name, claim_number, why: ChildStartError::Full });
         }
         let state = State::Starting { stop: None };
         self.instances.insert(id, Instance { name: name.clone(), restart: spec.restart, state });
@@ -446,7 +454,7 @@ impl RunningChildren {
         match stop {
             Some(moves) => instance.stop(id, moves, &mut actions),
             None => {
-                let report = NodeReport::Started { name: instance.name.clone(), number: id.number, actor };
+                let report = NodeReport::Started { name: instance.name.clone(), claim_number: id.number, actor };
                 actions.push(Action::Report { directory: id.directory, report });
             }
         }
@@ -456,7 +464,7 @@ impl RunningChildren {
     /// An instance could not be started.
     pub fn handle_not_started(&mut self, id: InstanceId, why: ChildStartError) -> Vec<Action> {
         let Some(instance) = self.instances.get(&id) else { return Vec::new() };
-        let report = NodeReport::NotStarted { name: instance.name.clone(), number: id.number, why };
+        let report = NodeReport::NotStarted { name: instance.name.clone(), claim_number: id.number, why };
         self.end(id, report)
     }
 
@@ -469,7 +477,7 @@ impl RunningChildren {
         }
         let Some(instance) = self.instances.get(&id) else { return Vec::new() };
         let report =
-            NodeReport::Ended { name: instance.name.clone(), number: id.number, exit: Some(exit), handed };
+            NodeReport::Ended { name: instance.name.clone(), claim_number: id.number, exit: Some(exit), handed };
         self.end(id, report)
     }
 
@@ -478,7 +486,7 @@ impl RunningChildren {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Normal, None);
         };
-        let report = NodeReport::Restarted { name: instance.name.clone(), number: id.number, handed };
+        let report = NodeReport::Restarted { name: instance.name.clone(), claim_number: id.number, handed };
         self.end(id, report)
     }
 
@@ -487,7 +495,7 @@ impl RunningChildren {
         let Some(instance) = self.instances.get(&id) else {
             return self.handle_ended(id, Exit::Failed(why), None);
         };
-        let report = NodeReport::Refused { name: instance.name.clone(), number: id.number, why, handed };
+        let report = NodeReport::Refused { name: instance.name.clone(), claim_number: id.number, why, handed };
         self.end(id, report)
     }
 

@@ -81,9 +81,9 @@ pub fn is_key(key: &Name) -> bool {
 pub fn validate_put(
     directory: &Directory,
     child: &Name,
-    number: FencingToken,
+    claim_number: FencingToken,
     value: &Bytes,
 ) -> Result<Option<Change>, Refused> {
-    records::check_instance(directory, child, number)?;
+    records::check_instance(directory, child, claim_number)?;
     directory.validate_put_meta(&key_of(child), value)
 }

@@ -59,7 +59,8 @@ pub enum Change {
         /// The name.
         name: Name,
         /// Number of the holder's claim.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// The new value.
         value: Bytes,
     },
@@ -68,7 +69,8 @@ pub enum Change {
         /// The name.
         name: Name,
         /// Number of the released claim.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Reason of the release.
         reason: Reason,
     },
@@ -86,7 +88,8 @@ pub enum Change {
         /// The name.
         name: Name,
         /// Number of the child before this change.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// The node that is to start it.
         node: NodeBoot,
     },
@@ -95,7 +98,8 @@ pub enum Change {
         /// The name.
         name: Name,
         /// Number of the start.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Number of the child's actor on that node.
         actor: u64,
     },
@@ -104,7 +108,8 @@ pub enum Change {
         /// The name.
         name: Name,
         /// Number of the start.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// True if the child is to run on another node afterwards.
         moves: bool,
     },
@@ -113,7 +118,8 @@ pub enum Change {
         /// The name.
         name: Name,
         /// Number of the instance that exited.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// Reason for the exit.
         reason: Reason,
         /// State for the next instance. `None` if this one never ran: the next instance then receives the same state.
@@ -161,7 +167,8 @@ pub enum DirectoryEvent {
         /// The name.
         name: Name,
         /// Number of its claim.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// The actor.
         holder: ActorAddress,
         /// Kind, if the actor is a child.
@@ -172,14 +179,16 @@ pub enum DirectoryEvent {
         /// The name.
         name: Name,
         /// Number of its claim.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
     },
     /// An actor no longer runs under a name.
     Unregistered {
         /// The name.
         name: Name,
         /// Number of its claim.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// The previous holder, if one was running.
         holder: Option<ActorAddress>,
         /// Kind, if the holder was a child.
@@ -241,8 +250,8 @@ impl Directory {
     pub fn apply(&mut self, change: &Change) -> Vec<DirectoryEvent> {
         let events = match change {
             Change::Claimed { name, holder, value } => self.apply_claimed(name, holder, value),
-            Change::Updated { name, number, value } => self.apply_updated(name, *number, value),
-            Change::Released { name, number, reason } => self.apply_released(name, *number, reason.clone()),
+            Change::Updated { name, claim_number: number, value } => self.apply_updated(name, *number, value),
+            Change::Released { name, claim_number: number, reason } => self.apply_released(name, *number, reason.clone()),
             Change::ChildAdded { name, spec, value } => {
                 if !self.names.contains_key(name) {
                     let number = self.next_number();
@@ -258,7 +267,7 @@ impl Directory {
                 }
                 Vec::new()
             }
-            Change::Assigned { name, number, node } => {
+            Change::Assigned { name, claim_number: number, node } => {
                 if self.child(name, *number).is_some_and(|child| child.status == ChildStatus::Waiting) {
                     let next = self.next_number();
                     self.update_child(name, |number, child| {
@@ -268,9 +277,9 @@ impl Directory {
                 }
                 Vec::new()
             }
-            Change::Started { name, number, actor } => self.apply_started(name, *number, *actor),
-            Change::Stopping { name, number, moves } => self.apply_stopping(name, *number, *moves),
-            Change::Unassigned { name, number, reason, handed } => {
+            Change::Started { name, claim_number: number, actor } => self.apply_started(name, *number, *actor),
+            Change::Stopping { name, claim_number: number, moves } => self.apply_stopping(name, *number, *moves),
+            Change::Unassigned { name, claim_number: number, reason, handed } => {
                 self.apply_unassigned(name, *number, reason, handed.as_ref())
             }
             Change::NodeRemoved { node } => self.apply_node_removed(node),
@@ -299,26 +308,26 @@ impl Directory {
     fn apply_claimed(&mut self, name: &Name, holder: &ActorAddress, value: &Bytes) -> Vec<DirectoryEvent> {
         let btree_map::Entry::Vacant(free) = self.names.entry(name.clone()) else { return Vec::new() };
         self.last_number.0 += 1;
-        let number = self.last_number;
+        let claim_number = self.last_number;
         let owner = Owner::Actor(holder.clone());
-        let claim = Claim { number, value: value.clone(), owner, since: self.clock };
+        let claim = Claim { number: claim_number, value: value.clone(), owner, since: self.clock };
         if let Some(index) = &mut self.index {
             index.add(name, &claim);
         }
         free.insert(claim);
-        vec![DirectoryEvent::Registered { name: name.clone(), number, holder: holder.clone(), kind: None }]
+        vec![DirectoryEvent::Registered { name: name.clone(), claim_number, holder: holder.clone(), kind: None }]
     }
 
-    fn apply_updated(&mut self, name: &Name, number: FencingToken, value: &Bytes) -> Vec<DirectoryEvent> {
-        let Some(claim) = self.names.get_mut(name).filter(|claim| claim.number == number) else {
+    fn apply_updated(&mut self, name: &Name, claim_number: FencingToken, value: &Bytes) -> Vec<DirectoryEvent> {
+        let Some(claim) = self.names.get_mut(name).filter(|claim| claim.number == claim_number) else {
             return Vec::new();
         };
         claim.value = value.clone();
-        vec![DirectoryEvent::Updated { name: name.clone(), number }]
+        vec![DirectoryEvent::Updated { name: name.clone(), claim_number }]
     }
 
-    fn apply_released(&mut self, name: &Name, number: FencingToken, reason: Reason) -> Vec<DirectoryEvent> {
-        if self.names.get(name).is_none_or(|claim| claim.number != number) {
+    fn apply_released(&mut self, name: &Name, claim_number: FencingToken, reason: Reason) -> Vec<DirectoryEvent> {
+        if self.names.get(name).is_none_or(|claim| claim.number != claim_number) {
             return Vec::new();
         }
         let Some(claim) = self.remove_claim(name) else { return Vec::new() };
@@ -330,7 +339,7 @@ impl Directory {
         let kind = claim.kind().cloned();
         vec![DirectoryEvent::Unregistered {
             name: name.clone(),
-            number,
+            claim_number,
             holder,
             kind,
             reason,
@@ -338,8 +347,8 @@ impl Directory {
         }]
     }
 
-    fn apply_started(&mut self, name: &Name, number: FencingToken, actor: u64) -> Vec<DirectoryEvent> {
-        let Some(child) = self.child(name, number) else { return Vec::new() };
+    fn apply_started(&mut self, name: &Name, claim_number: FencingToken, actor: u64) -> Vec<DirectoryEvent> {
+        let Some(child) = self.child(name, claim_number) else { return Vec::new() };
         let ChildStatus::Starting { node } = &child.status else { return Vec::new() };
         let kind = Some(child.spec.kind.clone());
         let holder = ActorAddress { node: node.clone(), actor };
@@ -347,11 +356,11 @@ impl Directory {
         if let Some(claim) = self.names.get_mut(name) {
             claim.since = self.clock;
         }
-        vec![DirectoryEvent::Registered { name: name.clone(), number, holder, kind }]
+        vec![DirectoryEvent::Registered { name: name.clone(), claim_number, holder, kind }]
     }
 
-    fn apply_stopping(&mut self, name: &Name, number: FencingToken, moves: bool) -> Vec<DirectoryEvent> {
-        let Some(child) = self.child(name, number) else { return Vec::new() };
+    fn apply_stopping(&mut self, name: &Name, claim_number: FencingToken, moves: bool) -> Vec<DirectoryEvent> {
+        let Some(child) = self.child(name, claim_number) else { return Vec::new() };
         let (holder, node) = match &child.status {
             // A waiting child has no instance to stop: it is released, or keeps waiting.
             ChildStatus::Waiting => return Vec::new(),
@@ -379,7 +388,7 @@ impl Directory {
         let was_running = holder.is_some();
         let event = DirectoryEvent::Unregistered {
             name: name.clone(),
-            number,
+            claim_number,
             holder,
             kind,
             reason,
@@ -391,11 +400,11 @@ impl Directory {
     fn apply_unassigned(
         &mut self,
         name: &Name,
-        number: FencingToken,
+        claim_number: FencingToken,
         reason: &Reason,
         handed: Option<&Bytes>,
     ) -> Vec<DirectoryEvent> {
-        let Some(child) = self.child(name, number).filter(|child| child.status != ChildStatus::Waiting)
+        let Some(child) = self.child(name, claim_number).filter(|child| child.status != ChildStatus::Waiting)
         else {
             return Vec::new();
         };
@@ -415,7 +424,7 @@ impl Directory {
 
         let event = |holder| DirectoryEvent::Unregistered {
             name: name.clone(),
-            number,
+            claim_number,
             holder: Some(holder),
             kind: Some(kind),
             reason: reason.clone(),
@@ -429,16 +438,16 @@ impl Directory {
         let names: Vec<Name> = self.on_node(node).cloned().collect();
         for name in names {
             let Some(claim) = self.names.get(&name) else { continue };
-            let number = claim.number;
+            let claim_number = claim.number;
             events.extend(match &claim.owner {
                 Owner::Child(child) if restarts_without_node(child) => {
-                    self.apply_unassigned(&name, number, &Reason::NodeDown, None)
+                    self.apply_unassigned(&name, claim_number, &Reason::NodeDown, None)
                 }
                 Owner::Child(_) => {
                     mark!("directory: a child ends for good with its node");
-                    self.apply_released(&name, number, Reason::NodeDown)
+                    self.apply_released(&name, claim_number, Reason::NodeDown)
                 }
-                Owner::Actor(_) => self.apply_released(&name, number, Reason::NodeDown),
+                Owner::Actor(_) => self.apply_released(&name, claim_number, Reason::NodeDown),
             });
         }
         events
@@ -477,8 +486,8 @@ impl Directory {
         }
     }
 
-    fn child(&self, name: &Name, number: FencingToken) -> Option<&Child> {
-        self.names.get(name).filter(|claim| claim.number == number)?.child()
+    fn child(&self, name: &Name, claim_number: FencingToken) -> Option<&Child> {
+        self.names.get(name).filter(|claim| claim.number == claim_number)?.child()
     }
 }
 

@@ -43,13 +43,13 @@ impl Fences {
 
     /// Returns the token of a claim's number.
     #[inline]
-    pub fn token(&self, number: FencingToken) -> FencingToken {
-        FencingToken(number.0.saturating_add(self.offset_of(number).map_or(0, |offset| offset.added)))
+    pub fn token(&self, claim_number: FencingToken) -> FencingToken {
+        FencingToken(claim_number.0.saturating_add(self.offset_of(claim_number).map_or(0, |offset| offset.added)))
     }
 
     #[inline]
-    fn offset_of(&self, number: FencingToken) -> Option<&Offset> {
-        self.0[..self.0.partition_point(|offset| offset.from <= number)].last()
+    fn offset_of(&self, claim_number: FencingToken) -> Option<&Offset> {
+        self.0[..self.0.partition_point(|offset| offset.from <= claim_number)].last()
     }
 }
 

@@ -131,7 +131,8 @@ pub enum Request {
         /// Name of the child.
         name: Name,
         /// Number of the instance.
-        number: FencingToken,
+        #[serde(rename = "number")]
+        claim_number: FencingToken,
         /// The record.
         value: Bytes,
     },

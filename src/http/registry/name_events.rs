@@ -86,7 +86,7 @@ mod tests {
         let kind = kind.map(|kind| Kind::new(kind).unwrap());
         DirectoryEvent::Registered {
             name: Name::new(name).unwrap(),
-            number: FencingToken(7),
+            claim_number: FencingToken(7),
             holder: holder(),
             kind,
         }
@@ -108,7 +108,7 @@ mod tests {
         let unregistered_event = |kind: Option<&str>, reason, goes_on| {
             to_event(&DirectoryEvent::Unregistered {
                 name: Name::new("a").unwrap(),
-                number: FencingToken(7),
+                claim_number: FencingToken(7),
                 holder: Some(holder()),
                 kind: kind.map(|kind| Kind::new(kind).unwrap()),
                 reason,

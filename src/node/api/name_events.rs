@@ -157,18 +157,18 @@ async fn next(node: &Node, events: &mut broadcast::Receiver<Arc<DirectoryEvent>>
 
 fn to_event(node: &Node, change: &DirectoryEvent) -> NameEvent {
     match change {
-        DirectoryEvent::Registered { name, number, holder, .. } => {
+        DirectoryEvent::Registered { name, claim_number, holder, .. } => {
             let ActorAddress { node, actor } = holder.clone();
-            NameEvent::Registered { name: name.clone(), fence: *number, node, actor }
+            NameEvent::Registered { name: name.clone(), fence: *claim_number, node, actor }
         }
-        DirectoryEvent::Updated { name, number } => {
+        DirectoryEvent::Updated { name, claim_number } => {
             let value = node.lookup(name.as_bytes()).map(|Registration { value, .. }| value);
-            NameEvent::Updated { name: name.clone(), fence: *number, value }
+            NameEvent::Updated { name: name.clone(), fence: *claim_number, value }
         }
-        DirectoryEvent::Unregistered { name, number, holder, reason, will_restart: goes_on, .. } => {
+        DirectoryEvent::Unregistered { name, claim_number, holder, reason, will_restart: goes_on, .. } => {
             NameEvent::Unregistered {
                 name: name.clone(),
-                fence: *number,
+                fence: *claim_number,
                 node: holder.as_ref().map(|holder| holder.node.clone()),
                 reason: reason.clone(),
                 goes_on: *goes_on,

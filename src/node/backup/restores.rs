@@ -149,13 +149,13 @@ impl Restores {
     }
 
     /// Stops the instance with this fencing token. Its successor starts once the restore has written its records.
-    async fn restart_child(&self, name: Name, number: FencingToken, within: Duration) -> Result<()> {
+    async fn restart_child(&self, name: Name, claim_number: FencingToken, within: Duration) -> Result<()> {
         let names = self.partitions.runtime().names();
         names.relocate(&name, self.partitions.call_options().within).await?;
 
         let begun = Instant::now();
         let mut pause = PAUSES.first;
-        while names.table().claim(&name).is_some_and(|claim| claim.number == number && claim.node().is_some())
+        while names.table().claim(&name).is_some_and(|claim| claim.number == claim_number && claim.node().is_some())
         {
             if begun.elapsed() > within {
                 return Err(Error::failed(format!("the child {name} has not stopped within {within:?}")));

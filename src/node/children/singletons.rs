@@ -226,8 +226,8 @@ async fn wait_until_lost(
                 {
                     return Some(reason.clone());
                 }
-                DirectoryEvent::Unregistered { name, number, reason, will_restart: false, .. }
-                    if name == singleton && *number >= since =>
+                DirectoryEvent::Unregistered { name, claim_number, reason, will_restart: false, .. }
+                    if name == singleton && *claim_number >= since =>
                 {
                     return Some(reason.clone());
                 }

@@ -413,12 +413,12 @@ impl EventKind {
     /// Converts a change of a name.
     pub(crate) fn of_name(event: &DirectoryEvent) -> Self {
         match event.clone() {
-            DirectoryEvent::Registered { name, number: fence, holder, kind } => match kind {
+            DirectoryEvent::Registered { name, claim_number: fence, holder, kind } => match kind {
                 Some(kind) => Self::ChildStarted { name, kind, node: holder.node, fence },
                 None => Self::NameRegistered { name, node: holder.node, actor: holder.actor, fence },
             },
-            DirectoryEvent::Updated { name, number: fence } => Self::NameUpdated { name, fence },
-            DirectoryEvent::Unregistered { name, number: fence, holder, kind, reason, will_restart } => {
+            DirectoryEvent::Updated { name, claim_number: fence } => Self::NameUpdated { name, fence },
+            DirectoryEvent::Unregistered { name, claim_number: fence, holder, kind, reason, will_restart } => {
                 let node = holder.map(|holder| holder.node);
                 match kind {
                     Some(kind) if will_restart && reason == Reason::Moved => {

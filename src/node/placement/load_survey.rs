@@ -47,8 +47,8 @@ impl LoadSurveys {
         Self { cluster, reported: Arc::default() }
     }
 
-    pub(crate) fn reporter(&self, name: Name, number: FencingToken) -> ReportedLoad {
-        ReportedLoad { all: Arc::clone(&self.reported), instance: (name, number) }
+    pub(crate) fn reporter(&self, name: Name, claim_number: FencingToken) -> ReportedLoad {
+        ReportedLoad { all: Arc::clone(&self.reported), instance: (name, claim_number) }
     }
 
     /// Returns the reports of the members that respond, sorted by node. Caller nodes count too, because they shed

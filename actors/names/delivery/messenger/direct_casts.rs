@@ -75,8 +75,8 @@ impl Messenger {
         let shard = to.shard.map(|target| sets.choose(target));
         let mut cast = DirectCast { message, body, is_idempotent: options.idempotent, shard };
         let mut delivered = None;
-        let send = |number: FencingToken, holder: &ActorAddress, queue: &Arc<NameQueue>| {
-            let child = Running { number, holder, queue };
+        let send = |claim_number: FencingToken, holder: &ActorAddress, queue: &Arc<NameQueue>| {
+            let child = Running { number: claim_number, holder, queue };
             if holder.node != *me {
                 return self.cast_over_link(child, &mut cast, options.within);
             }

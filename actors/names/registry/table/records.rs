@@ -113,9 +113,9 @@ impl NameTable {
 /// Returns the event with the claim's number replaced by the fencing token, which is what listeners expect.
 pub(super) fn with_token(fences: &Fences, event: &DirectoryEvent) -> DirectoryEvent {
     let mut event = event.clone();
-    let (DirectoryEvent::Registered { number, .. }
-    | DirectoryEvent::Updated { number, .. }
-    | DirectoryEvent::Unregistered { number, .. }) = &mut event;
+    let (DirectoryEvent::Registered { claim_number: number, .. }
+    | DirectoryEvent::Updated { claim_number: number, .. }
+    | DirectoryEvent::Unregistered { claim_number: number, .. }) = &mut event;
     *number = fences.token(*number);
     event
 }

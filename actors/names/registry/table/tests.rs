@@ -53,11 +53,11 @@ fn steps_apply_in_order_and_a_directory_replaces_only_older_contents() {
     assert_eq!(table.lookup(&name).unwrap().number, FencingToken(3));
     assert!(matches!(
         &*events.try_recv().unwrap(),
-        DirectoryEvent::Unregistered { number: FencingToken(1), .. }
+        DirectoryEvent::Unregistered { claim_number: FencingToken(1), .. }
     ));
     assert!(matches!(
         &*events.try_recv().unwrap(),
-        DirectoryEvent::Registered { number: FencingToken(3), .. }
+        DirectoryEvent::Registered { claim_number: FencingToken(3), .. }
     ));
     table.replace_directory(directory, at(2), &Directory::default());
     assert_eq!(table.position(directory), at(3));

@@ -79,16 +79,16 @@ impl Watchers {
         | DirectoryEvent::Unregistered { name, .. }) = event;
         let Some(watched) = self.0.by_name.get(name) else { return };
         watched.ends.send_modify(|ends| {
-            let DirectoryEvent::Unregistered { number, holder, reason, will_restart, .. } = event else {
+            let DirectoryEvent::Unregistered { claim_number, holder, reason, will_restart, .. } = event else {
                 return;
             };
             if holder.is_some() {
-                ends.last_run = Some(*number);
+                ends.last_run = Some(*claim_number);
             }
 
             let nth = ends.last.as_ref().map_or(0, |last| last.nth) + 1;
             ends.last =
-                Some(End { nth, number: *number, reason: reason.clone(), will_restart: *will_restart });
+                Some(End { nth, number: *claim_number, reason: reason.clone(), will_restart: *will_restart });
             if !will_restart {
                 ends.last_exit.clone_from(&ends.last);
             }
@@ -152,18 +152,18 @@ mod tests {
         let mut other = watchers.watch(&b);
         drop(first);
         let name = a;
-        let number = FencingToken(3);
+        let claim_number = FencingToken(3);
         let reason = Reason::Ignored;
         watchers.handle_event(&DirectoryEvent::Unregistered {
             name,
-            number,
+            claim_number,
             holder: None,
             kind: None,
             reason,
             will_restart: false,
         });
         assert_eq!((second.changed().now_or_never(), other.changed().now_or_never()), (Some(()), None));
-        assert_eq!(second.exit_reason(Some(number)), Some(Reason::Ignored));
+        assert_eq!(second.exit_reason(Some(claim_number)), Some(Reason::Ignored));
         assert_eq!(second.exit_reason(Some(FencingToken(4))), None, "an earlier child's end");
         drop((second, other));
         assert!(watchers.0.by_name.is_empty());

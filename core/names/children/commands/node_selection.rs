@@ -85,16 +85,16 @@ impl StartCommands {
         task: Task,
         actions: &mut Vec<Action>,
     ) -> Result<Change, MonotonicTime> {
-        let Some((number, child)) =
+        let Some((claim_number, child)) =
             directory.get(name).and_then(|claim| Some((claim.number, claim.child()?)))
         else {
             return Err(MonotonicTime::MAX);
         };
 
-        let assigned = |node| Change::Assigned { name: name.clone(), number, node };
+        let assigned = |node| Change::Assigned { name: name.clone(), claim_number, node };
         let refused = |why: String| {
             let reason = Reason::StartFailed(why);
-            Change::Released { name: name.clone(), number, reason }
+            Change::Released { name: name.clone(), claim_number, reason }
         };
 
         let is_first = self.is_first_start(name, child);

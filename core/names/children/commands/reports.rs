@@ -26,27 +26,27 @@ impl StartCommands {
         report: NodeReport,
     ) -> Vec<Action> {
         match report {
-            NodeReport::Started { name, number, actor } => {
-                self.handle_started(directory, from, name, number, actor)
+            NodeReport::Started { name, claim_number, actor } => {
+                self.handle_started(directory, from, name, claim_number, actor)
             }
-            NodeReport::NotStarted { name, number, why } => {
-                self.handle_end(now, directory, from, name, number, End::NotStarted(why))
+            NodeReport::NotStarted { name, claim_number, why } => {
+                self.handle_end(now, directory, from, name, claim_number, End::NotStarted(why))
             }
-            NodeReport::Ended { name, number, exit, handed } => self.handle_end(
+            NodeReport::Ended { name, claim_number, exit, handed } => self.handle_end(
                 now,
                 directory,
                 from,
                 name,
-                number,
+                claim_number,
                 End::Exited { exit, handed, is_runtime_rejection: false },
             ),
-            NodeReport::Refused { name, number, why, handed } => {
+            NodeReport::Refused { name, claim_number, why, handed } => {
                 let end =
                     End::Exited { exit: Some(Exit::Failed(why)), handed: Some(handed), is_runtime_rejection: true };
-                self.handle_end(now, directory, from, name, number, end)
+                self.handle_end(now, directory, from, name, claim_number, end)
             }
-            NodeReport::Restarted { name, number, handed } => {
-                self.handle_end(now, directory, from, name, number, End::Restarted { handed })
+            NodeReport::Restarted { name, claim_number, handed } => {
+                self.handle_end(now, directory, from, name, claim_number, End::Restarted { handed })
             }
             NodeReport::Pauses { kind, first, longest } => {
                 self.policies.insert(kind, Supervision::new().pauses(first, longest));
@@ -69,20 +69,20 @@ impl StartCommands {
         directory: &Directory,
         from: &NodeBoot,
         name: Name,
-        number: FencingToken,
+        claim_number: FencingToken,
         actor: u64,
     ) -> Vec<Action> {
-        let Some(child) = self.current_child(directory, from, &name, number) else {
+        let Some(child) = self.current_child(directory, from, &name, claim_number) else {
             // The start is outdated. The command refers to this fencing token only, and leaves later starts on the node
             // alone.
-            let command = ChildCommand::Stop { name, number, moves: false };
+            let command = ChildCommand::Stop { name, claim_number, moves: false };
             return self.send_batches([(from.clone(), vec![command])].into());
         };
 
         match &child.status {
             ChildStatus::Starting { .. } => {
-                let change = Change::Started { name: name.clone(), number, actor };
-                self.commit_change(name, number, change)
+                let change = Change::Started { name: name.clone(), claim_number, actor };
+                self.commit_change(name, claim_number, change)
             }
             ChildStatus::Waiting | ChildStatus::Running { .. } | ChildStatus::Stopping { .. } => Vec::new(),
         }
@@ -94,26 +94,26 @@ impl StartCommands {
         directory: &'a Directory,
         from: &NodeBoot,
         name: &Name,
-        number: FencingToken,
+        claim_number: FencingToken,
     ) -> Option<&'a Child> {
         let claim =
-            directory.get(name).filter(|claim| claim.number == number && claim.node() == Some(from))?;
+            directory.get(name).filter(|claim| claim.number == claim_number && claim.node() == Some(from))?;
         claim.child()
     }
 
-    fn acknowledge(&mut self, from: &NodeBoot, number: FencingToken) -> Vec<Action> {
-        self.send_batches([(from.clone(), vec![ChildCommand::Acknowledge { number }])].into())
+    fn acknowledge(&mut self, from: &NodeBoot, claim_number: FencingToken) -> Vec<Action> {
+        self.send_batches([(from.clone(), vec![ChildCommand::Acknowledge { claim_number }])].into())
     }
 
     /// Logs a change, at most one at a time for each claim.
-    pub(super) fn commit_change(&mut self, name: Name, number: FencingToken, change: Change) -> Vec<Action> {
-        if self.pending_changes.get(&name) == Some(&number) {
+    pub(super) fn commit_change(&mut self, name: Name, claim_number: FencingToken, change: Change) -> Vec<Action> {
+        if self.pending_changes.get(&name) == Some(&claim_number) {
             return Vec::new();
         }
         if let Some(task) = self.tasks.get(&name).copied() {
             self.put_task(&name, super::Task { has_pending_change: true, ..task });
         }
-        self.pending_changes.insert(name, number);
+        self.pending_changes.insert(name, claim_number);
         vec![Action::Commit(change)]
     }
 
@@ -124,13 +124,13 @@ impl StartCommands {
         directory: &Directory,
         from: &NodeBoot,
         name: Name,
-        number: FencingToken,
+        claim_number: FencingToken,
         end: End,
     ) -> Vec<Action> {
-        let Some(child) = self.current_child(directory, from, &name, number) else {
-            return self.acknowledge(from, number);
+        let Some(child) = self.current_child(directory, from, &name, claim_number) else {
+            return self.acknowledge(from, claim_number);
         };
-        if self.pending_changes.get(&name) == Some(&number) {
+        if self.pending_changes.get(&name) == Some(&claim_number) {
             return Vec::new();
         }
 
@@ -142,11 +142,11 @@ impl StartCommands {
         );
         let failure = |mut why: String| {
             why.truncate(why.floor_char_boundary(FAILURE_LEN_MAX));
-            Failure { number, node: from.clone(), is_start, is_runtime_rejection, why }
+            Failure { number: claim_number, node: from.clone(), is_start, is_runtime_rejection, why }
         };
-        let released = |reason| Change::Released { name: name.clone(), number, reason };
+        let released = |reason| Change::Released { name: name.clone(), claim_number, reason };
         let unassigned =
-            |reason| Change::Unassigned { name: name.clone(), number, reason, handed: handed.clone() };
+            |reason| Change::Unassigned { name: name.clone(), claim_number, reason, handed: handed.clone() };
 
         let is_first = self.is_first_start(&name, child);
         let change = match (&child.status, end) {
@@ -221,7 +221,7 @@ impl StartCommands {
 
         // The record comes first, so that no failover leaves a permanently failed child without a record.
         let record = self.record_permanent_failure(directory, &change).map(Action::Commit);
-        record.into_iter().chain(self.commit_change(name, number, change)).collect()
+        record.into_iter().chain(self.commit_change(name, claim_number, change)).collect()
     }
 }
 

@@ -117,7 +117,7 @@ impl StartCommands {
         name: &Name,
         failure: Failure,
     ) -> Change {
-        let number = failure.number;
+        let claim_number = failure.number;
         let reason = Reason::StartFailed(failure.why.clone());
         let history = self.histories.entry(name.clone()).or_default();
         let since = *history.first_start_failed_at.get_or_insert(now);
@@ -126,9 +126,9 @@ impl StartCommands {
         let (next, _) = self.pick_with_fallback(directory, name);
         let is_untried = next.is_some_and(|next| self.histories[name].avoided_nodes().all(|it| *it != next));
         if is_untried && now.since(since) < FIRST_START_RETRIES_FOR {
-            Change::Unassigned { name: name.clone(), number, reason, handed: None }
+            Change::Unassigned { name: name.clone(), claim_number, reason, handed: None }
         } else {
-            Change::Released { name: name.clone(), number, reason }
+            Change::Released { name: name.clone(), claim_number, reason }
         }
     }
 
@@ -142,7 +142,7 @@ impl StartCommands {
         failure: Failure,
         handed: Option<Bytes>,
     ) -> Change {
-        let Failure { number, node, why, .. } = failure.clone();
+        let Failure { number: claim_number, node, why, .. } = failure.clone();
         let limit = if failure.is_runtime_rejection || (failure.is_start && self.could_have_stayed(name)) {
             None
         } else {
@@ -154,14 +154,14 @@ impl StartCommands {
 
         if let Some(RestartLimit { restarts_max, window }) = limit.filter(|limit| history.exceeds(*limit)) {
             let why = format!("after {restarts_max} restarts within {window:?}: {why} (on {})", node.node);
-            return Change::Released { name: name.clone(), number, reason: Reason::GivenUp(why) };
+            return Change::Released { name: name.clone(), claim_number, reason: Reason::GivenUp(why) };
         }
 
         let mut jitter = StableHasher::new();
         jitter.write_u64(stable_hash(name.as_bytes()));
-        jitter.write_u64(number.0);
+        jitter.write_u64(claim_number.0);
         history.paused_until = Some(now + policy.pause(history.consecutive(), jitter.finish()));
-        Change::Unassigned { name: name.clone(), number, reason: Reason::Crashed(why), handed }
+        Change::Unassigned { name: name.clone(), claim_number, reason: Reason::Crashed(why), handed }
     }
 
     /// True if a child has not run since it was moved from a node that still accepts children. Such a move must not

@@ -203,7 +203,7 @@ impl StartCommands {
             let node = hosts[ordered.unwrap_or(host)].0.clone();
 
             set.nodes.insert(name.clone(), node.clone());
-            let change = Change::Assigned { name: name.clone(), number: claim.number, node };
+            let change = Change::Assigned { name: name.clone(), claim_number: claim.number, node };
             actions.extend(self.commit_change(name.clone(), claim.number, change));
         }
         actions

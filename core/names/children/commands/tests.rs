@@ -108,7 +108,7 @@ impl TestPrimary {
     fn report_started(&mut self, now: MonotonicTime) -> NodeBoot {
         let claim = self.claim().expect("it is there").clone();
         let runs_on = claim.node().expect("a node is told to start it").clone();
-        let answer = NodeReport::Started { name: name(), number: claim.number, actor: 7 };
+        let answer = NodeReport::Started { name: name(), claim_number: claim.number, actor: 7 };
         let actions = self.commands.handle_report(now, &self.directory, &runs_on, answer);
         self.perform(now, actions);
         assert_eq!(self.claim().unwrap().holder(), Some(&ActorAddress { node: runs_on.clone(), actor: 7 }));
@@ -118,8 +118,8 @@ impl TestPrimary {
     fn report_ended(&mut self, now: MonotonicTime, exit: Exit) {
         let claim = self.claim().unwrap();
         let runs_on = claim.node().unwrap().clone();
-        let number = claim.number;
-        let answer = NodeReport::Ended { name: name(), number, exit: Some(exit), handed: None };
+        let claim_number = claim.number;
+        let answer = NodeReport::Ended { name: name(), claim_number, exit: Some(exit), handed: None };
         let actions = self.commands.handle_report(now, &self.directory, &runs_on, answer);
         self.perform(now, actions);
     }

@@ -71,11 +71,11 @@ impl RunningChildren {
         &mut self,
         name: &Name,
         directory: PartitionId,
-        number: FencingToken,
+        claim_number: FencingToken,
     ) -> Option<Action> {
         self.member_since?;
         let Orphan { id: from, restart, actor } = self.orphans.remove(name)?;
-        let to = InstanceId { directory, number };
+        let to = InstanceId { directory, number: claim_number };
         let state = State::Running { actor };
         self.instances.insert(to, Instance { name: name.clone(), restart, state });
         Some(Action::Renumber { from, to })

@@ -183,7 +183,7 @@ pub fn next_steps(directory: &Directory, record: &Record) -> Vec<Step> {
             }
         } else if *index >= next.count {
             let released =
-                Change::Released { name: name.clone(), number: claim.number, reason: Reason::Normal };
+                Change::Released { name: name.clone(), claim_number: claim.number, reason: Reason::Normal };
             steps.push(Step::Log(released));
         } else if next.bars(*index, &child.spec) && has_room(child.handed.len()) {
             steps.push(Step::Replace(name.clone(), Arc::clone(&next.spec)));

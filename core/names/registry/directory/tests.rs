@@ -66,10 +66,10 @@ fn the_names_of_a_removed_node_are_free_and_its_children_wait() {
     for (text, restart) in [("permanent", Restart::Permanent), ("temporary", Restart::Temporary)] {
         let added = directory.validate_start(&name(text), &spec(restart), &Bytes::new()).unwrap().unwrap();
         directory.apply(&added);
-        let number = directory.get(&name(text)).unwrap().number;
-        directory.apply(&Change::Assigned { name: name(text), number, node: node(1) });
-        let number = directory.get(&name(text)).unwrap().number;
-        directory.apply(&Change::Started { name: name(text), number, actor: 9 });
+        let claim_number = directory.get(&name(text)).unwrap().number;
+        directory.apply(&Change::Assigned { name: name(text), claim_number, node: node(1) });
+        let claim_number = directory.get(&name(text)).unwrap().number;
+        directory.apply(&Change::Started { name: name(text), claim_number, actor: 9 });
     }
     claim(&mut directory, "plain", &holder(1, 1)).unwrap();
     claim(&mut directory, "elsewhere", &holder(2, 1)).unwrap();
@@ -104,7 +104,7 @@ fn the_same_child_asked_for_twice_is_one_and_terminate_is_final() {
     let added = directory.validate_start(&name("a"), &spec, &Bytes::new()).unwrap().unwrap();
     directory.apply(&added);
     assert_eq!(directory.validate_start(&name("a"), &spec, &Bytes::new()), Ok(None));
-    directory.apply(&Change::Assigned { name: name("a"), number: FencingToken(1), node: node(1) });
+    directory.apply(&Change::Assigned { name: name("a"), claim_number: FencingToken(1), node: node(1) });
     let stopping = directory.validate_terminate(&name("a")).unwrap().unwrap();
     directory.apply(&stopping);
     assert_eq!(directory.validate_terminate(&name("a")), Ok(None));
@@ -139,12 +139,12 @@ fn changes() -> impl Strategy<Value = Change> {
         }),
         (which(), number(), value()).prop_map(|(name, number, value)| Change::Updated {
             name,
-            number,
+            claim_number: number,
             value
         }),
         (which(), number()).prop_map(|(name, number)| Change::Released {
             name,
-            number,
+            claim_number: number,
             reason: Reason::Normal
         }),
         (which(), restart, value()).prop_map(|(name, restart, value)| Change::ChildAdded {
@@ -152,19 +152,19 @@ fn changes() -> impl Strategy<Value = Change> {
             spec: spec(restart),
             value
         }),
-        (which(), number(), on()).prop_map(|(name, number, node)| Change::Assigned { name, number, node }),
+        (which(), number(), on()).prop_map(|(name, number, node)| Change::Assigned { name, claim_number: number, node }),
         (which(), number(), 0..3_u64).prop_map(|(name, number, actor)| Change::Started {
             name,
-            number,
+            claim_number: number,
             actor
         }),
         (which(), number(), any::<bool>()).prop_map(|(name, number, moves)| Change::Stopping {
             name,
-            number,
+            claim_number: number,
             moves
         }),
         (which(), number(), proptest::option::of(value())).prop_map(|(name, number, handed)| {
-            Change::Unassigned { name, number, reason: Reason::Moved, handed }
+            Change::Unassigned { name, claim_number: number, reason: Reason::Moved, handed }
         }),
         on().prop_map(|node| Change::NodeRemoved { node }),
         (0..9_u64).prop_map(|at| Change::Clock { at: UnixMillis(at) }),

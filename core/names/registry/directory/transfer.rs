@@ -100,9 +100,9 @@ impl Directory {
             Some(Resolution::Comes) => Ok(vec![transferred_change(transferred, Some(claim.number))]),
             None if !involves_child => {
                 let name = transferred.name.clone();
-                let number = claim.number;
-                let refused = Refused::AlreadyRegistered { name: name.clone(), holder: None, number };
-                Err((vec![Change::Released { name, number, reason: Reason::Conflict(None) }], refused))
+                let claim_number = claim.number;
+                let refused = Refused::AlreadyRegistered { name: name.clone(), holder: None, number: claim_number };
+                Err((vec![Change::Released { name, claim_number, reason: Reason::Conflict(None) }], refused))
             }
             Some(Resolution::Here) | None => Err((Vec::new(), already_registered(&transferred.name, claim))),
         }
@@ -134,7 +134,7 @@ impl Directory {
             mark!("directory: a claim from another side replaces a holder");
             events.push(DirectoryEvent::Unregistered {
                 name: name.clone(),
-                number: former.number,
+                claim_number: former.number,
                 holder: Some(loser.clone()),
                 kind: former.kind().cloned(),
                 reason: Reason::Conflict(Some(holder.clone())),
@@ -142,14 +142,14 @@ impl Directory {
             });
         }
 
-        let number = self.next_number();
+        let claim_number = self.next_number();
         let owner = match spec {
             None => Owner::Actor(holder.clone()),
             Some(spec) => Owner::Child(Box::new(running_child(spec, holder, former.as_ref()))),
         };
         let kind = spec.as_ref().map(|spec| spec.kind.clone());
-        self.insert_claim(name.clone(), Claim { number, value: value.clone(), owner, since: *since });
-        events.push(DirectoryEvent::Registered { name: name.clone(), number, holder: holder.clone(), kind });
+        self.insert_claim(name.clone(), Claim { number: claim_number, value: value.clone(), owner, since: *since });
+        events.push(DirectoryEvent::Registered { name: name.clone(), claim_number, holder: holder.clone(), kind });
         events
     }
 }
@@ -304,7 +304,7 @@ mod tests {
             directory.validate_start(&name, comes.spec.as_ref().unwrap(), &Bytes::new()).unwrap().unwrap();
         directory.apply(&Change::Clock { at: UnixMillis(1) });
         directory.apply(&added);
-        directory.apply(&Change::Assigned { name: name.clone(), number: FencingToken(1), node: node(1) });
+        directory.apply(&Change::Assigned { name: name.clone(), claim_number: FencingToken(1), node: node(1) });
         let Ok(TransferCheck::Contested(conflict)) = directory.validate_transfer(&comes, |_| true) else {
             panic!("held")
         };
@@ -313,7 +313,7 @@ mod tests {
             Resolution::Comes
         );
         directory.apply(&Change::Clock { at: UnixMillis(2) });
-        directory.apply(&Change::Started { name: name.clone(), number: FencingToken(2), actor: 4 });
+        directory.apply(&Change::Started { name: name.clone(), claim_number: FencingToken(2), actor: 4 });
         assert_eq!(directory.get(&name).unwrap().since, UnixMillis(2));
         assert_eq!(directory.clock(), UnixMillis(2));
     }

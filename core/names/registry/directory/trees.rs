@@ -124,7 +124,7 @@ impl Directory {
     /// `change` itself, without a request.
     pub fn tree_change_for(&self, change: &Change, is_own: bool) -> Option<Change> {
         match change {
-            Change::Unassigned { name, number, reason, .. } => {
+            Change::Unassigned { name, claim_number: number, reason, .. } => {
                 let record = self.tree_record(name)?;
                 let has_run =
                     matches!(ClaimStage::of(self.child(name, *number)), ClaimStage::Running | ClaimStage::Stopping);
@@ -139,7 +139,7 @@ impl Directory {
                 };
                 Some(put(&Record { phase, ..record }))
             }
-            Change::Released { name, number, reason } => {
+            Change::Released { name, claim_number: number, reason } => {
                 let record = self.tree_record(name)?;
                 let is_terminated = ClaimStage::of(Some(self.child(name, *number)?)) == ClaimStage::Ending;
                 let has_failed = matches!(reason, Reason::Crashed(_) | Reason::GivenUp(_) | Reason::NodeDown);

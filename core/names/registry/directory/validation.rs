@@ -78,20 +78,20 @@ impl Directory {
 
         let claimed = || Change::Claimed { name: name.clone(), holder: holder.clone(), value: value.clone() };
         match self.get(name) {
-            Some(Claim { owner: Owner::Actor(present), number, value: published, .. })
+            Some(Claim { owner: Owner::Actor(present), number: claim_number, value: published, .. })
                 if present == holder =>
             {
-                let updated = Change::Updated { name: name.clone(), number: *number, value: value.clone() };
+                let updated = Change::Updated { name: name.clone(), claim_number: *claim_number, value: value.clone() };
                 check_len(value)?;
                 Ok(if published == value { Vec::new() } else { vec![updated] })
             }
             // The holder's node is no longer a member, but the directory has not applied its removal yet.
-            Some(Claim { owner: Owner::Actor(present), number, .. }) if !is_member(&present.node) => {
+            Some(Claim { owner: Owner::Actor(present), number: claim_number, .. }) if !is_member(&present.node) => {
                 check_len(value)?;
                 let name = name.clone();
-                let number = *number;
+                let claim_number = *claim_number;
                 let reason = Reason::NodeDown;
-                Ok(vec![Change::Released { name, number, reason }, claimed()])
+                Ok(vec![Change::Released { name, claim_number, reason }, claimed()])
             }
             Some(claim) => Err(already_registered(name, claim)),
             None => {
@@ -106,7 +106,7 @@ impl Directory {
     pub fn validate_release(&self, name: &Name, holder: &ActorAddress, reason: &Reason) -> Option<Change> {
         let claim =
             self.get(name).filter(|claim| matches!(&claim.owner, Owner::Actor(there) if there == holder))?;
-        Some(Change::Released { name: name.clone(), number: claim.number, reason: reason.clone() })
+        Some(Change::Released { name: name.clone(), claim_number: claim.number, reason: reason.clone() })
     }
 
     /// Replaces the published value of a holder: a registered actor, or a running child.
@@ -124,7 +124,7 @@ impl Directory {
             return Err(Refused::NotTheHolder { name: name.clone(), asker: holder.clone() });
         }
         check_len(value)?;
-        Ok(Change::Updated { name: name.clone(), number: claim.number, value: value.clone() })
+        Ok(Change::Updated { name: name.clone(), claim_number: claim.number, value: value.clone() })
     }
 
     /// Checks a request to run a child under a name. `None`: the same child has the name already.
@@ -187,7 +187,7 @@ impl Directory {
         let claim = self.get(name)?;
         let child = claim.child().filter(|child| child.status == ChildStatus::Waiting)?;
 
-        let released = Change::Released { name: name.clone(), number: claim.number, reason: Reason::Moved };
+        let released = Change::Released { name: name.clone(), claim_number: claim.number, reason: Reason::Moved };
         let added =
             Change::ChildAdded { name: name.clone(), spec: Arc::clone(spec), value: claim.value.clone() };
         let [assigned, ended] = self.as_restart(name, from, Some(child.handed.clone()));
@@ -198,20 +198,20 @@ impl Directory {
     fn as_restart(&self, name: &Name, from: &NodeBoot, handed: Option<Bytes>) -> [Change; 2] {
         let number = |nth| FencingToken(self.last_number.0 + nth);
         [
-            Change::Assigned { name: name.clone(), number: number(1), node: from.clone() },
-            Change::Unassigned { name: name.clone(), number: number(2), reason: Reason::Moved, handed },
+            Change::Assigned { name: name.clone(), claim_number: number(1), node: from.clone() },
+            Change::Unassigned { name: name.clone(), claim_number: number(2), reason: Reason::Moved, handed },
         ]
     }
 
     /// Corrects a change that was decided on the committed state. A child that was terminated since then does not restart.
     pub fn respect_termination(&self, change: Change) -> Change {
-        let is_terminated = |name: &Name, number| {
-            let child = self.child(name, number);
+        let is_terminated = |name: &Name, claim_number| {
+            let child = self.child(name, claim_number);
             child.is_some_and(|child| matches!(child.status, ChildStatus::Stopping { moves: false, .. }))
         };
         match change {
-            Change::Unassigned { name, number, .. } if is_terminated(&name, number) => {
-                Change::Released { name, number, reason: Reason::Normal }
+            Change::Unassigned { name, claim_number, .. } if is_terminated(&name, claim_number) => {
+                Change::Released { name, claim_number, reason: Reason::Normal }
             }
             other => other,
         }
@@ -225,14 +225,14 @@ impl Directory {
         let claim = self.get(name).ok_or_else(|| Refused::NotFound(name.clone()))?;
         let child = claim.child().ok_or_else(|| Refused::NotFound(name.clone()))?;
         let name = name.clone();
-        let number = claim.number;
+        let claim_number = claim.number;
         Ok(match child.status {
-            ChildStatus::Waiting => Some(Change::Released { name, number, reason: Reason::Normal }),
+            ChildStatus::Waiting => Some(Change::Released { name, claim_number, reason: Reason::Normal }),
             ChildStatus::Stopping { moves: false, .. } => None,
             ChildStatus::Starting { .. }
             | ChildStatus::Running { .. }
             | ChildStatus::Stopping { moves: true, .. } => {
-                Some(Change::Stopping { name, number, moves: false })
+                Some(Change::Stopping { name, claim_number, moves: false })
             }
         })
     }
@@ -242,7 +242,7 @@ impl Directory {
         let claim = self.get(name)?;
         let runs =
             matches!(claim.child()?.status, ChildStatus::Starting { .. } | ChildStatus::Running { .. });
-        runs.then(|| Change::Stopping { name: name.clone(), number: claim.number, moves: true })
+        runs.then(|| Change::Stopping { name: name.clone(), claim_number: claim.number, moves: true })
     }
 
     /// Checks a request to set cluster-wide metadata. `None`: the key has this value already.

@@ -74,11 +74,11 @@ fn a_move_away_from_a_leaving_node_that_was_not_logged_is_retried() {
     let name = Name::new("one").unwrap();
     let spec = Arc::new(Specification::new(Kind::new("echo").unwrap(), Bytes::new(), Restart::Permanent));
     directory.apply(&Change::ChildAdded { name: name.clone(), spec, value: Bytes::new() });
-    directory.apply(&Change::Assigned { name: name.clone(), number: FencingToken(1), node: node(2) });
-    let number = FencingToken(2);
-    directory.apply(&Change::Started { name: name.clone(), number, actor: 1 });
+    directory.apply(&Change::Assigned { name: name.clone(), claim_number: FencingToken(1), node: node(2) });
+    let claim_number = FencingToken(2);
+    directory.apply(&Change::Started { name: name.clone(), claim_number, actor: 1 });
     let mut commands = commands(&directory);
-    let stopping = Change::Stopping { name, number, moves: true };
+    let stopping = Change::Stopping { name, claim_number, moves: true };
     let actions = commands.handle_members(at(1), &directory, Version(1), facts(&[1, 2], Some(2)));
     assert_eq!(commits(&actions), std::slice::from_ref(&stopping));
     commands.handle_commit_failed(at(2), &stopping);
